@@ -133,9 +133,9 @@ class Opening:
         from pyesdb.api.aio.database import AsyncDatabase
         from pyesdb.embedded.aio import AsyncEmbeddedDatabase
         from pyesdb.embedded.database import open_directory
-        from pyesdb.runtime.concurrency.loops import Loop, on_thread
+        from pyesdb.runtime.concurrency.loops import BoundLoop, on_thread
 
-        loop = Loop()
+        loop = BoundLoop()
         running_loop = loop.check()
         future: Future[EmbeddedDatabase] = Future()
         try:

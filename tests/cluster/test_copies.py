@@ -16,7 +16,7 @@ from pyesdb.cluster.upkeep import truncation
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, scavenging
-from pyesdb.engine.node.replicas.files import renew
+from pyesdb.engine.node.replicas.files import renew_replica
 from pyesdb.engine.node.scavenging import clean_replicas
 from tests.support.cluster.copies import (
     are_equal,
@@ -177,7 +177,7 @@ def test_a_copy_is_not_replaced_by_one_that_lacks_entries(
     monkeypatch.setattr(nodes, "fetch", lambda _, __, path: shutil.copy(tmp_path / "old", path))
     node = node_of(nodes.databases[1])
     with pytest.raises(Unavailable, match="Start the other nodes"):
-        renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
+        renew_replica(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
     assert len(list(nodes.databases[1].store("shop").read("s"))) == 25
 
 
@@ -311,7 +311,7 @@ def test_a_late_copy_does_not_replace_another_store_of_its_id(
         nodes.databases[1].create_store("shop").append("s", NewEvent("E", "second"))
 
     monkeypatch.setattr(nodes, "fetch", fetch)
-    renew(node, record, time.monotonic() + LONGEST_S)
+    renew_replica(node, record, time.monotonic() + LONGEST_S)
     assert [event.json() for event in nodes.databases[1].store("shop").read("s")] == ["second"]
 
 
@@ -329,7 +329,7 @@ def test_a_call_during_the_exchange_of_a_copy_does_not_keep_the_old_one(
         real(*args)
 
     monkeypatch.setattr(reconcile, "install_replica", place_copy)
-    renew(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
+    renew_replica(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
     fill(nodes, 1)
     until(lambda: are_equal(nodes, "shop"))
     assert len(list(database.store("shop").read("s"))) == 4

@@ -178,7 +178,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copying = threading.Event()
-    real = replica_files._fetch
+    real = replica_files._fetch_replica
 
     def fetch(node: Any, *args: Any, **options: Any) -> None:
         if node is node_of(served.nodes.databases[2]):
@@ -187,7 +187,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
 
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(2)) as there:
         db.create_store("shop").append("s", NewEvent("E"))
-        monkeypatch.setattr(replica_files, "_fetch", fetch)
+        monkeypatch.setattr(replica_files, "_fetch_replica", fetch)
         db.copy_store("shop", "again")
         served.nodes.catch_up()  # a node that learns of the store by a call makes its copy for it
         again = there.store("again")

@@ -142,9 +142,9 @@ def test_files_stay_that_are_newer_than_the_catalog(
 
     monkeypatch.setattr(node.system, "peek", peek)
     with pytest.raises(StoreStarting):
-        reconcile.make_room(node, "shop")
+        reconcile.move_other_store(node, "shop")
     with pytest.raises(StoreStarting):
-        reconcile.to_trash(node, former)
+        reconcile.move_to_trash(node, former)
     assert folder.exists()
 
 

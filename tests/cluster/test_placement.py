@@ -141,7 +141,7 @@ def test_the_only_copy_is_not_deleted(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node that is not to have a store has made it, and the others cannot copy it yet."""
-    nodes, fetch, blocked = served.nodes, replica_files._fetch, threading.Event()
+    nodes, fetch, blocked = served.nodes, replica_files._fetch_replica, threading.Event()
 
     def late(*args: Any, **options: Any) -> None:
         assert blocked.wait(LONGEST_S)
@@ -151,7 +151,7 @@ def test_the_only_copy_is_not_deleted(
         local.create_store("shop").append("s", NewEvent("E", 0))
         local.backup_store("shop", tmp_path / "backup")
     nodes.raise_machine()
-    monkeypatch.setattr(replica_files, "_fetch", late)
+    monkeypatch.setattr(replica_files, "_fetch_replica", late)
     catalog = node_of(nodes.databases[0]).catalog
     threads: list[threading.Thread] = []
     for number in range(20):
@@ -165,7 +165,7 @@ def test_the_only_copy_is_not_deleted(
     record = catalog.get(name)
     assert record is not None
     assert having(nodes, name) == {"a"}
-    assert not replica_files.release(node, record, time.monotonic() + LONGEST_S)
+    assert not replica_files.release_replica(node, record, time.monotonic() + LONGEST_S)
     assert having(nodes, name) == {"a"}
     blocked.set()
     for thread in threads:
@@ -220,7 +220,7 @@ def test_a_call_finds_a_copy_whose_file_is_replaced_at_that_moment(
     def check_present(*args: Any) -> None:
         if args[0] is node:
             monkeypatch.setattr(reconcile, "check_present", real)
-            reconcile.discard(node, "shop")
+            reconcile.delete_replica(node, "shop")
         real(*args)
 
     monkeypatch.setattr(reconcile, "check_present", check_present)

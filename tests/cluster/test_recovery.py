@@ -207,7 +207,7 @@ def test_a_node_that_is_left_of_an_earlier_cluster_does_not_end_the_logs(
     rest: Any = None
     with pyesdb.open(tmp_path / "b") as db:
         identity = node_of(db).database
-        directory.join(tmp_path / "a", identity if same else str(uuid4()))
+        directory.create_for_node(tmp_path / "a", identity if same else str(uuid4()))
         recovery = LostLogRecovery(cluster, server, rest, rest, rest, db)
         peers: Any = SimpleNamespace(
             ask=lambda _member, request, _wait: recovery.generation_for(request.database)

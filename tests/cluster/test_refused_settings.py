@@ -45,7 +45,7 @@ def test_an_encrypted_backup_is_not_restored(
     db = nodes.databases[0]
     db.backup_store("default", tmp_path / "backup")
     manifest = archive.read_manifest(tmp_path / "backup")
-    encrypted = replace(manifest, key=cipher.new_check(Key(KEY)))  # this needs no ciphers
+    encrypted = replace(manifest, key=cipher.new_key_check(Key(KEY)))  # this needs no ciphers
     monkeypatch.setattr(archive, "read_manifest", lambda _: encrypted)
     with pytest.raises(RequestError, match=r"cluster cannot have encrypted.*Restore it into a dir"):
         db.restore_backup(tmp_path / "backup", as_="shop")

@@ -349,7 +349,7 @@ def test_a_damaged_copy_needs_no_backup_if_another_is_whole(nodes: Nodes) -> Non
     fill(nodes, 3, size=20_000)
     last_entry(nodes, "shop")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(replica_files, "renew", lambda *_: None)
+        patch.setattr(replica_files, "renew_replica", lambda *_: None)
         damage_copies(nodes, "c")
         assert "backup" not in advised(nodes, Remedy.AWAIT_COPY)
     check_well(nodes, 3)

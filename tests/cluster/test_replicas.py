@@ -120,18 +120,18 @@ def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
     agree()
     record, end = by_name["a"].catalog.get("shop"), time.monotonic() + 120
     home, second, third = nodes.replications[0].placement._rank_nodes(record.incarnation)
-    until(lambda: replica_files.release(by_name[third], record, end))
-    real = by_name[second].replication.is_kept
+    until(lambda: replica_files.release_replica(by_name[third], record, end))
+    real = by_name[second].replication.is_redundant
 
-    def is_kept(copy: Any) -> bool:
+    def is_redundant(copy: Any) -> bool:
         until(lambda: real(copy))
         set_drained(by_name[third], home, drained=True)
         agree()
-        replica_files.release(by_name[home], record, end)
+        replica_files.release_replica(by_name[home], record, end)
         return True
 
-    monkeypatch.setattr(by_name[second].replication, "is_kept", is_kept)
-    assert replica_files.release(by_name[second], record, end)
+    monkeypatch.setattr(by_name[second].replication, "is_redundant", is_redundant)
+    assert replica_files.release_replica(by_name[second], record, end)
     assert having(nodes, "shop") == {home}
 
 

@@ -86,8 +86,10 @@ def test_a_restart_creates_no_runtime(
     incarnation = node.catalog.get("shop").incarnation
     key = node.periods.records.of(incarnation).current.stream
     nodes.close()
-    created, create = list[str](), Node._runtime
-    monkeypatch.setattr(Node, "_runtime", lambda *args: created.append(args[1]) or create(*args))
+    created, create = list[str](), Node._create_runtime
+    monkeypatch.setattr(
+        Node, "_create_runtime", lambda *args: created.append(args[1]) or create(*args)
+    )
     nodes.open()
     node = node_of(nodes.databases[2])
     soon(lambda: node.reconciler._indexed.get(key) and incarnation in node.reconciler._settled)

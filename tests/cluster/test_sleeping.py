@@ -344,13 +344,13 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
     shutil.copytree(tmp_path / "outdated", stores / "outdated")
 
     opened: list[Any] = []
-    read = replica_files._file_state
+    read = replica_files._read_file_state
 
     def noting(found: Any, path: Any, **options: Any) -> Any:
         opened.append(path.parent)
         return read(found, path, **options)
 
-    monkeypatch.setattr(replica_files, "_file_state", noting)
+    monkeypatch.setattr(replica_files, "_read_file_state", noting)
     upgraded.open()
     node = node_of(upgraded.databases[0])
     last = record(upgraded, "outdated").last

@@ -34,7 +34,7 @@ from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node import directory, node
-from pyesdb.engine.sqlite.cipher import new_check, write_check
+from pyesdb.engine.sqlite.cipher import new_key_check, write_key_check
 from pyesdb.engine.store.offline.commit import last_entry
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.keys import Key
@@ -386,6 +386,6 @@ def test_damage_that_nobody_has_met_is_found_before_anything_changes(
 
 def test_encrypted_stores_are_named(data_dir: Path) -> None:
     fill(data_dir)
-    write_check(data_dir / "stores" / "shop" / "store.db", new_check(Key(b"k" * 32)))
+    write_key_check(data_dir / "stores" / "shop" / "store.db", new_key_check(Key(b"k" * 32)))
     with pytest.raises(pyesdb.InvalidTarget, match=r"has encrypted stores.*: shop\..*--purge"):
         TakeOver(data_dir, None)

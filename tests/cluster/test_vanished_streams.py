@@ -241,7 +241,7 @@ def test_a_file_under_a_former_id_does_not_count_as_no_replica(
 ) -> None:
     """Node c has the recovery in its catalog, but has not moved its file yet."""
     shop = Shop(nodes)
-    late, step, may_move = shop.nodes[2], reconcile._step, threading.Event()
+    late, step, may_move = shop.nodes[2], reconcile._reconcile_step, threading.Event()
     applied = late.runtime("shop").applier.newest
 
     def held_back(node: Any, store_id: str) -> Any:
@@ -253,7 +253,7 @@ def test_a_file_under_a_former_id_does_not_count_as_no_replica(
             return shop.abandon(2).entry >= applied
         return False
 
-    monkeypatch.setattr(reconcile, "_step", held_back)
+    monkeypatch.setattr(reconcile, "_reconcile_step", held_back)
     try:
         for former, new in pairwise(["shop", *new_ids]):
             nodes.databases[0].remove_store(former)
@@ -282,7 +282,7 @@ def test_a_late_node_moves_its_file_from_the_oldest_former_id_instead_of_copying
         return reconciled(node, *args, **options)
 
     monkeypatch.setattr(reconcile, "reconcile", held_back)
-    monkeypatch.setattr("pyesdb.engine.node.replicas.files._fetch", fetch := Mock())
+    monkeypatch.setattr("pyesdb.engine.node.replicas.files._fetch_replica", fetch := Mock())
     try:
         for former, new in pairwise(["shop", "market", "mall"]):
             nodes.databases[0].remove_store(former)

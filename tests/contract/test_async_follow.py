@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb.embedded.store import EmbeddedStore
-from pyesdb.runtime.concurrency.signals import AsyncWaiter, Head
+from pyesdb.runtime.concurrency.signals import AsyncWaiter, HeadSignal
 from tests.support.contract.tools import new_events, one, positions
 
 SOON_S = 60.0
@@ -87,7 +87,7 @@ def test_a_commit_between_the_look_and_the_wait_is_not_missed(
 
                 def add(waiter: Any) -> None:
                     beside.store().append("a", one())
-                    Head.add(head, waiter)
+                    HeadSignal.add(head, waiter)
 
                 async def wait(_: AsyncWaiter, timeout_s: float | None) -> bool:
                     raise AssertionError(timeout_s)

@@ -17,7 +17,7 @@ import pyesdb
 from pyesdb import StreamState, select
 from pyesdb.engine.node.lifecycle import settings
 from pyesdb.engine.store.reading.read import Read
-from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.concurrency.loops import BoundLoop
 from tests.support.contract.tools import new_events, one
 
 Body = Callable[[Any, Any], Coroutine[Any, Any, None]]
@@ -282,15 +282,15 @@ def test_a_read_of_one_page_takes_one_trip_to_the_pool(
     play: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trips: list[Any] = []
-    real = Loop.run
+    real = BoundLoop.run
 
-    async def run(self: Loop, executor: Any, function: Any) -> Any:
+    async def run(self: BoundLoop, executor: Any, function: Any) -> Any:
         trips.append(function)
         return await real(self, executor, function)
 
     async def body(db: Any, store: Any) -> None:
         await store.append("s", new_events(3))
-        monkeypatch.setattr(Loop, "run", run)
+        monkeypatch.setattr(BoundLoop, "run", run)
         assert len(await store.read("s").to_list()) == 3
         assert [e.version async for e in store.read("s")] == [0, 1, 2]
         assert len(trips) == 2

@@ -284,7 +284,7 @@ def test_one_that_cannot_be_moved_at_once_makes_room_later(
     db: Any, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Handles that had it open get an error, and the next operation moves it."""
-    early, move, calls = db.store(), reconcile.to_trash, [0]
+    early, move, calls = db.store(), reconcile.move_to_trash, [0]
     assert not early.exists("s")
 
     def failing(*arguments: Any) -> None:
@@ -293,7 +293,7 @@ def test_one_that_cannot_be_moved_at_once_makes_room_later(
             raise OSError(5, "Input/output error")
         move(*arguments)
 
-    monkeypatch.setattr(reconcile, "to_trash", failing)
+    monkeypatch.setattr(reconcile, "move_to_trash", failing)
     assert db.restore_backup(backup).version("s") == 2
     with pytest.raises(pyesdb.StoreRemoved):
         early.append("s", one())

@@ -46,8 +46,10 @@ def test_a_scan_that_finds_little_goes_in_spans_and_finds_it_all(
     # the prefix "b-" has more streams, and "a-" fewer
     monkeypatch.setattr(plan, "_BROAD_PREFIX_STREAMS", 200)
     pieces: list[AllRead] = []
-    real = AllRead._rows
-    monkeypatch.setattr(AllRead, "_rows", lambda r, *more: (pieces.append(r), real(r, *more))[1])
+    real = AllRead._fetch_rows
+    monkeypatch.setattr(
+        AllRead, "_fetch_rows", lambda r, *more: (pieces.append(r), real(r, *more))[1]
+    )
     chosen, right = SPARSE[case]
     wanted = [n for n in range(1, 401) if right(n)]
     assert positions(wide.read_all(select=chosen).to_list()) == wanted

@@ -302,7 +302,7 @@ def test_an_index_that_goes_between_the_plan_and_the_page(
     """The index is dropped after the plan was made and before it runs, so it is planned again."""
     with pyesdb.open(data_dir, durability="os") as db:
         store = filled(db, 30, indexed_payload=["n"])
-        real = read.Plan.positions
+        real = read.SelectorPlan.positions
         steps = [[], ["n"], []]
 
         def late(plan: Any, *args: Any, **kwargs: Any) -> list[int]:
@@ -310,7 +310,7 @@ def test_an_index_that_goes_between_the_plan_and_the_page(
                 db.update_store("a", indexed_payload=steps.pop())
             return real(plan, *args, **kwargs)
 
-        monkeypatch.setattr(read.Plan, "positions", late)
+        monkeypatch.setattr(read.SelectorPlan, "positions", late)
         assert positions(store.read_all(select=select.payload({"n": 1}))) == list(range(2, 31, 3))
         assert steps == []
 

@@ -10,5 +10,5 @@ from pyesdb.engine.node.recovery import system_store
 @contextmanager
 def catalogs_beginning_after(position: int = 0) -> Iterator[None]:
     """New databases get this first position instead of a random one. Also a decorator."""
-    with patch.object(system_store, "random_beginning", return_value=position):
+    with patch.object(system_store, "random_start_position", return_value=position):
         yield

@@ -19,11 +19,11 @@ from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.versions import Token
-from pyesdb.runtime.concurrency.changes import Changes
+from pyesdb.runtime.concurrency.changes import StoreSignals
 from pyesdb.runtime.concurrency.signals import Signal
 
 if TYPE_CHECKING:
-    from pyesdb.runtime.concurrency.loops import Loop
+    from pyesdb.runtime.concurrency.loops import BoundLoop
 
 T = TypeVar("T")
 OnProgress = Callable[[int, int], None]
@@ -89,7 +89,7 @@ class RunningStore(Protocol):
         ...
 
     @property
-    def changes(self) -> Changes:
+    def changes(self) -> StoreSignals:
         """The signals that notify waiters of changes to the store."""
         ...
 
@@ -223,7 +223,7 @@ class AsyncDatabaseBackend(OpenDatabase, Protocol):
     """A database for the tasks of one event loop."""
 
     @property
-    def loop(self) -> Loop:
+    def loop(self) -> BoundLoop:
         """The event loop that the database belongs to."""
         ...
 

@@ -118,7 +118,7 @@ def back_up(
         _download(
             begin, transfer, info, part, lambda n: report((total + total * n // info.bytes) // 2)
         )
-        new_file.put(part, target)
+        new_file.rename_into_place(part, target)
     finally:
         with typed_errors(target):
             part.unlink(missing_ok=True)

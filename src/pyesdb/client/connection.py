@@ -16,7 +16,7 @@ from pyesdb.client.homes import HomeLinks
 from pyesdb.client.link import Link, OutgoingCall, PendingCall
 from pyesdb.model.errors import AccessDenied, HistoryChanged, PyesdbError
 from pyesdb.model.mutexes import new_lock, new_rlock
-from pyesdb.runtime.concurrency.changes import Changes
+from pyesdb.runtime.concurrency.changes import StoreSignals
 from pyesdb.runtime.concurrency.groups import close_members
 from pyesdb.runtime.concurrency.signals import Signal
 from pyesdb.runtime.concurrency.weak import live_values
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from pyesdb.client.address import Address
     from pyesdb.client.blocking import BlockingConnection
     from pyesdb.client.reconnecting import MakeReconnector
-    from pyesdb.runtime.concurrency.loops import Loop
+    from pyesdb.runtime.concurrency.loops import BoundLoop
 
 OnDone = Callable[[bytes, int, PyesdbError | None], None]
 _encode = msgspec.msgpack.encode
@@ -72,11 +72,11 @@ class StoreHistory:
         """The link on which the watch request was sent."""
         self.reported: tuple[int, ...] = ()
         """The subscriptions whose changes the server reports."""
-        self.changes = Changes(lambda: watch(self))
+        self.changes = StoreSignals(lambda: watch(self))
 
     def subscriptions(self) -> tuple[int, ...]:
         """Return the numbers of the subscriptions that have consumers in this client."""
-        return tuple(self.changes.groups.numbers())
+        return tuple(self.changes.groups.subscription_numbers())
 
     def record_event(self, position: int, event_id: bytes) -> None:
         """Record the newest event seen. A race is harmless: both events belong to this history."""
@@ -122,7 +122,7 @@ class RemoteConnection:
     def __init__(
         self,
         address: Address,
-        loop: Loop,
+        loop: BoundLoop,
         running: asyncio.AbstractEventLoop,
         caller: m.ForwardedClient | None = None,
         reconnector: MakeReconnector | None = None,
@@ -233,7 +233,7 @@ class RemoteConnection:
         def on_done(_: bytes, __: int, error: PyesdbError | None) -> None:
             if error is not None:  # waiters read again, and raise the error if it persists
                 history.watched = False
-                history.changes.check_failed()
+                history.changes.on_check_failed()
 
         history.link = self.homes.of(history.store_id)
         body = _encode(m.Watch(on=True, subscriptions=history.reported))

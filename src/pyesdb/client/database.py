@@ -34,7 +34,7 @@ from pyesdb.model.errors import DatabaseClosed, HistoryChanged, StoreRemoved
 from pyesdb.model.events import Origin
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import SYSTEM
-from pyesdb.runtime.concurrency.loops import Loop, on_thread
+from pyesdb.runtime.concurrency.loops import BoundLoop, on_thread
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 
@@ -286,7 +286,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
             link.check()
 
     @property
-    def loop(self) -> Loop:
+    def loop(self) -> BoundLoop:
         """The event loop that the database belongs to."""
         return self.connection.loop
 
@@ -348,7 +348,7 @@ def _warn_unclosed(database: RemoteDatabase) -> None:
 
 async def _connect(address: Address, timeout_s: float | None) -> RemoteConnection:
     import_module("pyesdb.client.websocket")  # the import must not count against the timeout
-    loop = Loop()
+    loop = BoundLoop()
     connection = RemoteConnection(address, loop, loop.check())
     try:
         await connection.link.start(max(_OPEN_MIN_S, timeout_s or _DEFAULT_S))

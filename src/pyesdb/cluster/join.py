@@ -304,7 +304,9 @@ def _find_logs(
             and not others_with_stores(connection, cluster, FORMING_S)
         ):
             raise InvalidTarget(f"{base} has no stores to take over: check the path.")
-        directory.join(base, find_or_make_catalog(replication, connection, cluster, FORMING_S))
+        directory.create_for_node(
+            base, find_or_make_catalog(replication, connection, cluster, FORMING_S)
+        )
     return True
 
 

@@ -23,7 +23,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.states import StreamVersion
-from pyesdb.runtime.concurrency.loops import Cancellable, Loop, on_thread
+from pyesdb.runtime.concurrency.loops import BoundLoop, Cancellable, on_thread
 from pyesdb.runtime.telemetry.tracing import traceparent
 
 T = TypeVar("T")
@@ -117,7 +117,7 @@ class AsyncEmbeddedStore(LocalStore):
 class AsyncEmbeddedDatabase:
     """The async backend for a local database; see `api.backend.AsyncDatabaseBackend`."""
 
-    def __init__(self, database: EmbeddedDatabase, loop: Loop) -> None:
+    def __init__(self, database: EmbeddedDatabase, loop: BoundLoop) -> None:
         self._database = database
         self.loop = loop
         self.identity = database.identity
@@ -141,7 +141,7 @@ class AsyncEmbeddedDatabase:
         return await self.loop.run(self._database.node.pool, function)
 
     async def run_long(self, work: Callable[[Cancellable], T], on_progress: OnProgress | None) -> T:
-        """Run long work outside the pool; see `Loop.run_long`."""
+        """Run long work outside the pool; see `BoundLoop.run_long`."""
         self.check()
         return await self.loop.run_long(work, on_progress)
 

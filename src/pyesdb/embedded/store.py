@@ -12,7 +12,7 @@ from pyesdb.engine.sqlite.forking import detect_fork
 from pyesdb.engine.store.checking import verify as checking
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.answers import BRIEF, answer
-from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, read_of
+from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, create_read
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.administration import Job, Redaction, Scavenge, Verify
@@ -25,7 +25,7 @@ from pyesdb.model.results import RedactionResult, ScavengeResult, VerifyResult
 from pyesdb.model.sql import SqlResult
 from pyesdb.model.traceparents import is_traceparent
 from pyesdb.model.versions import Token
-from pyesdb.runtime.concurrency.changes import Changes
+from pyesdb.runtime.concurrency.changes import StoreSignals
 from pyesdb.runtime.telemetry.tracing import traceparent
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class LocalStore:
         self.runtime = runtime
         self.store_id = runtime.store_id
         self.incarnation = runtime.incarnation
-        self.changes: Changes = runtime.changes
+        self.changes: StoreSignals = runtime.changes
 
     @property
     def end_error(self) -> PyesdbError | None:
@@ -164,9 +164,9 @@ class EmbeddedStore(LocalStore):
 
     def read(self, query: ReadStream | ReadAll) -> StreamRead | AllRead:
         """Create a read without starting it."""
-        if query.__class__ is ReadStream:  # skips `read_of`, which would slow down short reads
+        if query.__class__ is ReadStream:  # skips `create_read`, which would slow down short reads
             return StreamRead(self._source, query)  # pyright: ignore[reportArgumentType]
-        return read_of(self._source, query)
+        return create_read(self._source, query)
 
     def run(
         self,

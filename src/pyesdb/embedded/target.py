@@ -96,7 +96,7 @@ def open_target(
         exists = is_database(base)
         if not exists:
             _reject_unexpanded_variable(location)
-        file_systems.check(base, exists=exists, allowed=_allows_any_file_system(loaded))
+        file_systems.check_local(base, exists=exists, allowed=_allows_any_file_system(loaded))
         if exists and keys is not None and (fault := keys.fault()):
             warnings.warn(f"{fault}: encrypted stores cannot be opened.", UserWarning, stacklevel=4)
         node = open_node(
@@ -129,7 +129,7 @@ def resolve_unopened(
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     base = directory(location, depth=2)
-    file_systems.check(base, exists=True, allowed=_allows_any_file_system(loaded))
+    file_systems.check_local(base, exists=True, allowed=_allows_any_file_system(loaded))
     return base, keys
 
 

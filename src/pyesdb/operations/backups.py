@@ -279,7 +279,7 @@ def _write_backup(
             if stale_backups.compare_with_newest(staged) <= 0:
                 return None
             stale_backups.mark(target)
-        new_file.put(staged, target)
+        new_file.rename_into_place(staged, target)
     finally:
         staged.unlink(missing_ok=True)
     return replace(info, path=os.path.abspath(target))

@@ -237,7 +237,7 @@ def verify_restore(
     return report
 
 
-def _verify_rebuilt(rebuilt: replay.Rebuilt) -> None:
+def _verify_rebuilt(rebuilt: replay.RebuiltBackup) -> None:
     path, manifest = rebuilt.path, archive.read_manifest(rebuilt.path)
     keys = [rebuilt.key] if rebuilt.key else []
     os.truncate(path, manifest.bytes)
@@ -248,7 +248,7 @@ def _verify_rebuilt(rebuilt: replay.Rebuilt) -> None:
 @contextmanager
 def _open_for_restore(
     db: pyesdb.Database, url: str, database: str, time: int | None
-) -> Generator[tuple[replay.Source, Keyring]]:
+) -> Generator[tuple[replay.RestoreSource, Keyring]]:
     """Open a bucket for a restore into `db`. A directory provides the disk space and the keys."""
     with ExitStack() as stack:
         if isinstance(backend := backend_of(db), EmbeddedDatabase):
@@ -265,7 +265,7 @@ def _load_keys(config: Config | None) -> Keyring:
     return Keyring(None if encryption is None else KeySource.from_config(encryption))
 
 
-def _new_report(source: replay.Source) -> RestoreReport:
+def _new_report(source: replay.RestoreSource) -> RestoreReport:
     report = RestoreReport(to_datetime(source.view.index.time))
     with _collect_error(report, SYSTEM):
         source.check_complete()

@@ -21,7 +21,7 @@ from pyesdb.model.events import RecordedEvent, exact_cloudevent, raw_metadata
 from pyesdb.model.traceparents import traceparent_in
 from pyesdb.operations.http_connection import ERRORS, HttpConnection, Response
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.spans import post_span
+from pyesdb.runtime.telemetry.spans import webhook_span
 from pyesdb.runtime.telemetry.tracing import traceparent
 
 SECRET_BYTES_MIN = 24
@@ -116,7 +116,7 @@ class Endpoint:
         """Post an event. Raises EndpointDown or EventRefused unless the status is 2xx."""
         failures = self._failures.pop(message_id, 0)
         try:
-            with post_span(*self._address):
+            with webhook_span(*self._address):
                 self._post(event, message_id)
         except EndpointBusy:
             self._failures[message_id] = failures

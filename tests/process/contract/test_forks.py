@@ -262,13 +262,13 @@ db.close()
 def test_a_fork_comes_between_the_steps_of_a_verification(data_dir: Path) -> None:
     code = """
 from pyesdb.engine.sqlite.forking import in_sqlite
-from pyesdb.engine.store.checking.verify import Progress
+from pyesdb.engine.store.checking.verify import StepReporter
 db = pyesdb.open(base)
 db.store().append("s", NewEvent("T"))
 begun, forked = threading.Event(), threading.Event()
 
 def verify(reader):                      # one that ends behind the fork
-    step = Progress(1, None)
+    step = StepReporter(1, None)
     while not forked.is_set():
         reader.all("last_state")
         step(1)

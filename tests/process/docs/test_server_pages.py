@@ -18,7 +18,7 @@ from pyesdb import operations
 from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
-from pyesdb.engine.node.periods.census import Census
+from pyesdb.engine.node.periods.census import RaftGroupCensus
 from pyesdb.model.results import CertificateState
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
@@ -65,7 +65,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         meter.unreachable = 0  # as on a node of a cluster
         meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(metrics, "take_census", lambda *_: Census({}, 0, 0))
+            patch.setattr(metrics, "take_census", lambda *_: RaftGroupCensus({}, 0, 0))
             _, answer = asyncio.run(get(application, "/metrics"))
         application.close()
     assert named

@@ -23,7 +23,7 @@ from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node.upkeep import poller
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.model import queries
-from pyesdb.runtime.concurrency.signals import Head, Signal, SyncWaiter
+from pyesdb.runtime.concurrency.signals import HeadSignal, Signal, SyncWaiter
 from tests.support.contract.following import taken
 from tests.support.contract.tools import new_events, one, output_of, positions
 from tests.support.scale.tools import let_rest, node_of, store_files, threads
@@ -103,7 +103,7 @@ def test_a_commit_between_the_look_and_the_wait_is_not_missed(
 
     def add(waiter: Any) -> None:
         store.append("a", one())
-        Head.add(head, waiter)
+        HeadSignal.add(head, waiter)
 
     monkeypatch.setattr(head, "add", add)
     waits = []
@@ -138,7 +138,7 @@ def test_a_removal_between_the_look_and_the_wait_is_not_missed(
 
     def add(waiter: Any) -> None:
         database.remove_store("going")
-        Head.add(head, waiter)
+        HeadSignal.add(head, waiter)
 
     monkeypatch.setattr(head, "add", add)
     with pytest.raises(pyesdb.StoreRemoved):
@@ -160,7 +160,7 @@ def test_followers_are_told_behind_the_commit(store: pyesdb.Store) -> None:
 
 
 def test_a_head_never_goes_back() -> None:
-    head = Head()
+    head = HeadSignal()
     head.on_commit(7)
     head.on_read(5)
     head.on_commit(6)
@@ -240,7 +240,7 @@ def test_a_leader_that_is_interrupted_behind_its_commit_leaves_nobody_asleep(
 
 
 def test_a_head_that_was_noted_and_not_told_is_told_by_the_next_who_sees_it() -> None:
-    head, waiter = Head(), SyncWaiter()
+    head, waiter = HeadSignal(), SyncWaiter()
     head.add(Failing(KeyboardInterrupt(), KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         head.on_read(5)
@@ -692,7 +692,7 @@ def test_a_poller_that_gets_no_thread_says_so_and_is_started_by_the_next_one(
 def test_a_poller_stays_when_the_main_thread_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     """No other one may be had for who waits next."""
     monkeypatch.setattr(poller, "LINGER_S", 0.0)
-    looking = poller.Poller(needed=True)
+    looking = poller.StorePoller(needed=True)
     assert not looking._poll_and_wait()
     ended = threading.Thread(target=int)
     ended.start()

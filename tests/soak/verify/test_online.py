@@ -155,7 +155,7 @@ def test_a_store_that_cannot_even_be_opened_is_told(data_dir: Path) -> None:
 
 def test_the_state_is_read_in_one_moment(busy: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """It stands in one of two rows, and a commit between the two looks would hide both."""
-    real = state.ask
+    real = state.query_or_report
     looks: list[bool] = []
 
     def ask(reader: Reader, found: Any, name: str) -> Any:
@@ -163,6 +163,6 @@ def test_the_state_is_read_in_one_moment(busy: Any, monkeypatch: pytest.MonkeyPa
             looks.append(reader.connection.in_transaction)
         return real(reader, found, name)
 
-    monkeypatch.setattr(state, "ask", ask)
+    monkeypatch.setattr(state, "query_or_report", ask)
     assert busy.verify().ok
     assert looks == [True] * 4

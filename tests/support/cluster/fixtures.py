@@ -75,7 +75,7 @@ def make(program: Path, tmp_path: Path) -> Iterator[Make]:
 @pytest.fixture
 def nodes(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     del program  # nats-server, which it skips without
-    made, real = Nodes(data_dir), replica_files.renew
+    made, real = Nodes(data_dir), replica_files.renew_replica
 
     def renew(*args: Any) -> None:
         made.renewals.append(None)
@@ -84,7 +84,7 @@ def nodes(data_dir: Path, program: Path, monkeypatch: pytest.MonkeyPatch) -> Ite
         finally:
             made.renewals.pop()
 
-    monkeypatch.setattr(replica_files, "renew", renew)
+    monkeypatch.setattr(replica_files, "renew_replica", renew)
     made.open()
     yield made
     made.discard()

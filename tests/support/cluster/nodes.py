@@ -110,7 +110,7 @@ class Nodes:
             replication.start()
             self._ends += [replication.close, connection.close]
             replication.create("$system", 0)
-            directory.join(self.base / name, self.identity)
+            directory.create_for_node(self.base / name, self.identity)
             backend = open_directory(
                 self.base / name, create=False, read_only=False, replication=replication, **given
             )

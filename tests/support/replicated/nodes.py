@@ -80,7 +80,7 @@ class Replicated:
     def keeps(self, incarnation: int) -> bool:
         return True
 
-    def is_kept(self, copy: Any) -> bool:
+    def is_redundant(self, copy: Any) -> bool:
         return False
 
     def stale_since(self, incarnation: int) -> int | None:

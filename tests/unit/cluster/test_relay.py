@@ -58,8 +58,8 @@ def test_many_blocked_jobs_are_passed_in_few_steps(
     relay: Relay, gate: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps: list[int] = []
-    check = relay._check
-    monkeypatch.setattr(relay, "_check", lambda step: steps.append(step) or check(step))
+    check = relay._grow_if_stalled
+    monkeypatch.setattr(relay, "_grow_if_stalled", lambda step: steps.append(step) or check(step))
     relay.submit_all([gate.wait] * 100)
     assert relay.call(abs, -1).result(WAIT_S) == 1
     assert len(steps) < 20
@@ -88,7 +88,7 @@ def test_a_thread_that_was_blocked_leaves_the_queue_to_its_successor(
     relay.call(abs, 0).result()
     until(lambda: relay._working == 1)
     with relay._mutex:
-        monkeypatch.setattr(relay, "_check", lambda _: 0)
+        monkeypatch.setattr(relay, "_grow_if_stalled", lambda _: 0)
     relay.submit(lambda: began.set() or resumed.wait())
     last = relay.call(resumed.is_set)
     began.wait()

@@ -169,14 +169,14 @@ def test_an_encrypted_store_where_there_are_no_ciphers(
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("x")
         path = db._backend.node.layout.file("x")
-        cipher.write_check(path, cipher.new_check(Key(RAW)))
+        cipher.write_key_check(path, cipher.new_key_check(Key(RAW)))
         with pytest.raises(pyesdb.AccessDenied, match="apsw-sqlite3mc"):
             db.store("x").read("s", missing_ok=True)
         assert "apsw-sqlite3mc" in db.list_stores()["x"].reason
-        cipher.check_path(path).write_text("{}")
+        cipher.key_check_path(path).write_text("{}")
         with pytest.raises(pyesdb.Corrupt, match=r"key\.json is damaged"):
             db.store("x").read("s", missing_ok=True)
-        cipher.check_path(path).write_text(
+        cipher.key_check_path(path).write_text(
             '{"format": 2, "cipher": "chacha30", "salt": "", "check": ""}'
         )
         with pytest.raises(pyesdb.NewerFormat, match="chacha30"):

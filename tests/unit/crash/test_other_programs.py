@@ -16,7 +16,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.sqlite import files, other_programs, tail
-from pyesdb.engine.sqlite.other_programs import Pages
+from pyesdb.engine.sqlite.other_programs import PageVerdict
 from pyesdb.engine.store.checking import repair
 
 pytestmark = pytest.mark.usefixtures("unrecorded")  # other programs leave tables of their own
@@ -164,7 +164,7 @@ def test_pages_that_a_power_cut_tore_are_taken_from_the_log(
     torn[(number - 1) * PAGE : (number - 1) * PAGE + 512] = b"\x77" * 512
     file.write_bytes(torn)
     assert list(other_programs.find_mismatches(file)) == [number]
-    assert repair.try_repair(file) is other_programs.Pages.FIT
+    assert repair.try_repair(file) is other_programs.PageVerdict.FIT
     assert file.read_bytes() == torn
     with pyesdb.open(left) as db:
         assert numbers(db.store("acme")) == EXPECTED
@@ -267,22 +267,22 @@ def test_any_flipped_bit_is_harmless_or_found(left: Path) -> None:
     assert found
 
 
-@pytest.mark.parametrize("first", [Pages.DAMAGED, Pages.FIT])
+@pytest.mark.parametrize("first", [PageVerdict.DAMAGED, PageVerdict.FIT])
 def test_a_file_that_changed_while_it_was_examined_is_examined_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: Pages
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: PageVerdict
 ) -> None:
     """Pages that a checkpoint was writing looked damaged, or another program wrote new ones."""
     file = tmp_path / "store.db"
     file.write_bytes(b"")
-    results = iter([first, Pages.REPAIRED])
+    results = iter([first, PageVerdict.REPAIRED])
 
-    def examine(path: Path, *, read_only: bool) -> Pages:
+    def examine(path: Path, *, read_only: bool) -> PageVerdict:
         path.write_bytes(path.read_bytes() + b"x")
         return next(results)
 
     monkeypatch.setattr(repair, "_repair", examine)
     found = [repair.try_repair(file) for _ in range(3)]
-    assert found == [first, Pages.REPAIRED, Pages.REPAIRED]
+    assert found == [first, PageVerdict.REPAIRED, PageVerdict.REPAIRED]
 
 
 COUNTER = "CREATE TABLE tool (id TEXT PRIMARY KEY, n)", "INSERT INTO tool VALUES ('a', 5)"
@@ -323,7 +323,7 @@ def test_a_tools_table_excuses_no_damage(with_counter: Path, change: str, damage
     file = file_of(with_counter)
     use(file, change)
     file.write_bytes(content := file.read_bytes().replace(b"adaada", damaged, 1))
-    assert repair.try_repair(file) is Pages.DAMAGED
+    assert repair.try_repair(file) is PageVerdict.DAMAGED
     assert file.read_bytes() == content
 
 
@@ -338,4 +338,4 @@ def test_new_tables_may_displace_pages_of_the_store(left: Path, tables: int) -> 
         with pyesdb.open(left) as db:
             db.store("acme").set_stream_metadata("order-2", max_count=100 + visit)
         use(file_of(left), *(f"CREATE TABLE tool_{visit}_{n} (x)" for n in range(tables)))
-        assert repair.try_repair(file_of(left)) is Pages.REPAIRED, visit
+        assert repair.try_repair(file_of(left)) is PageVerdict.REPAIRED, visit

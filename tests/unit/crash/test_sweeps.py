@@ -247,7 +247,7 @@ def test_busy_leaders_accumulate_no_requests_to_lead(monkeypatch: pytest.MonkeyP
         if len(turns) < 100:
             leaders.submit(turn)
 
-    turn = pool.Turn(lead, lambda: False, lambda _: None)
+    turn = pool.StoreTurn(lead, lambda: False, lambda _: None)
     leaders.submit(turn)
     requests.pop()()
     assert len(turns) == 100

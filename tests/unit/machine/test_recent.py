@@ -157,7 +157,7 @@ def test_a_fork_among_recent_events(new: Lab) -> None:
     for _ in range(3):
         new.append("s", events(1, tags=["a"]))
     new.close()
-    fork.cut(new.path, 4)
+    fork.truncate_events(new.path, 4)
     assert new.rows("SELECT max(position) FROM by_tag") == [(4,)]
     assert told(verify_file(new.path)) == []
 

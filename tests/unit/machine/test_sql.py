@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from pyesdb.engine.sqlite.statements import rows, statement, texts
-from pyesdb.engine.store.reading.plan import StreamWalk, Walk
+from pyesdb.engine.sqlite.statements import repeat_rows, statement, texts
+from pyesdb.engine.store.reading.plan import IndexWalk, StreamWalk
 from pyesdb.model.commands import RaiseMachine, RecordLog
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event
@@ -134,7 +134,7 @@ def test_no_statement_walks_through_a_large_table(planned: Any, name: str) -> No
 
 def test_repeated_rows_are_searched_too(planned: Any) -> None:
     for name in ("streams_by_name", "types_by_name", "tags_by_name", "records", "events_at"):
-        assert not scans(planned(rows(name, 5))), name
+        assert not scans(planned(repeat_rows(name, 5))), name
 
 
 def test_walks_named_here_exist_and_walk() -> None:
@@ -213,7 +213,7 @@ SEVERAL = {
 
 @pytest.mark.parametrize("name", SEVERAL)
 def test_each_of_several_rows_is_looked_up(planned: Any, name: str) -> None:
-    plan = planned(rows(name, 5))
+    plan = planned(repeat_rows(name, 5))
     assert any(SEVERAL[name] in line for line in plan), plan
 
 
@@ -269,7 +269,7 @@ PICKS = {
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
 @pytest.mark.parametrize("name", PICKS)
 def test_walks_of_a_selector_seek_and_come_in_order(planned: Any, name: str, order: str) -> None:
-    walk = StreamWalk if name == "pick_stream" else Walk
+    walk = StreamWalk if name == "pick_stream" else IndexWalk
     filters = " ".join(statement(part) for part in ("and_tag", "and_type"))
     plan = planned(f"{statement(name)} {filters} ORDER BY d.{walk.order} {order} LIMIT 10")
     assert any(PICKS[name] in line for line in plan), plan

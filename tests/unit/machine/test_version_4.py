@@ -102,7 +102,7 @@ def test_a_copy_of_an_earlier_state_knows_only_its_own_events(new: Lab) -> None:
     send(new, "cloudevents", 1)
     send(new, "cloudevents", 2)
     new.close()
-    fork.cut(new.path, 1)
+    fork.truncate_events(new.path, 1)
     assert [is_duplicate(send(new, "cloudevents", id_)) for id_ in (1, 2)] == [True, False]
 
 

@@ -222,8 +222,8 @@ def test_what_is_no_store_of_it_stays_where_it_is(data: Path) -> None:
 
 def test_a_store_whose_key_is_not_there_is_waited_for(data: Path) -> None:
     """Else the catalog would be whole without it, and never be made anew."""
-    check = cipher.check_path(data / "stores" / "acme" / "store.db")
-    cipher.write_check(check.with_name("store.db"), cipher.new_check(Key(bytes(32))))
+    check = cipher.key_check_path(data / "stores" / "acme" / "store.db")
+    cipher.write_key_check(check.with_name("store.db"), cipher.new_key_check(Key(bytes(32))))
     lost(data)
     with pytest.raises(pyesdb.AccessDenied):
         rebuild_catalog(data)

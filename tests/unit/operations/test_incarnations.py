@@ -44,7 +44,7 @@ def test_incarnations_stay_exact_in_json_after_many_rebuilds(
     monkeypatch.setattr(incarnations, "randbelow", lambda limit: limit - 1)
     position = 0
     for _ in range(100):
-        position = incarnations.random_beginning(position)
+        position = incarnations.random_start_position(position)
     assert position + 10**12 < 2**53
 
 

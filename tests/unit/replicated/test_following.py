@@ -105,9 +105,9 @@ def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
         patch.setattr(Periods, "is_on", False)
         with pytest.raises(Unavailable):
             database.remove_store("shop", purge=True)
-        reconcile.sweep(node)
+        reconcile.sweep_trash(node)
     assert logs.has_log(incarnation)
-    reconcile.sweep(node)
+    reconcile.sweep_trash(node)
     assert not logs.has_log(incarnation)
     assert not list(node.layout.trash.iterdir())
 

@@ -13,7 +13,7 @@ from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.periods import End, LogRecord, Period
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.store.reading import progress
-from pyesdb.engine.store.writing.applier import end_in
+from pyesdb.engine.store.writing.applier import last_close_in
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError, Unavailable
 from pyesdb.model.outcomes import Appended, Done
@@ -258,7 +258,10 @@ def test_the_chain_of_most_copies_replaces_that_of_a_diverged_copy(
     cluster.settle()
     log_of(first.store).end_period()
     cluster.settle()
-    record, right = first.periods.records.of(STORE), first.store.peek(progress.last).chain
+    record, right = (
+        first.periods.records.of(STORE),
+        first.store.peek(progress.read_last_state).chain,
+    )
     periods = (*record.periods, Period("next", 2, b"other")) if wakes else record.periods
     wrong = LogRecord(record.version, periods, *((None, b"") if wakes else (2, b"other")))
     third.copies = lambda wanted: [CopyState("shop", STORE, 2, b"other".hex(), marks={2: b"other"})]
@@ -329,5 +332,9 @@ def test_a_copy_under_another_identity_has_no_end(cluster: SimulatedCluster) -> 
     node.post(append(1))
     cluster.fall_asleep()
     meta = node.store.peek(lambda reader: dict(reader.all("meta")))
-    assert end_in(meta) == End(2)
-    assert end_in(meta | {"incarnation": STORE + 1}) == end_in(meta | {"database": "x"}) == End()
+    assert last_close_in(meta) == End(2)
+    assert (
+        last_close_in(meta | {"incarnation": STORE + 1})
+        == last_close_in(meta | {"database": "x"})
+        == End()
+    )

@@ -16,7 +16,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.local_stores import LocalStores
-from pyesdb.engine.shipping.rounds import Options, Rounds
+from pyesdb.engine.shipping.rounds import Options, RoundRunner
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.store.writing import journal
 from tests.support.clock import Clock
@@ -68,7 +68,7 @@ def test_repeated_gaps_get_bases_at_growing_intervals(site: Site) -> None:
     site.write("acme", "a")
     node = node_of(site.db)
     bucket, options = open_bucket(site.url, node.database), Options(10**7, 10**12, "single", bool)
-    rounds = Rounds(node, BucketView(bucket), options, 0)
+    rounds = RoundRunner(node, BucketView(bucket), options, 0)
     with closing(rounds.stores):
         for _ in range(20):
             site.write("acme", "b", ship=False)

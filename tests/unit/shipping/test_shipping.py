@@ -213,7 +213,7 @@ def test_a_wrong_url_is_refused_without_quoting_it(url: str) -> None:
 
 @pytest.mark.parametrize("spare", [0, 2])
 def test_quiet_journals_hold_only_the_spare_descriptors(tmp_path: Path, spare: int) -> None:
-    switch = journal.Switch(is_on=True, spare_descriptors=spare)
+    switch = journal.JournalSwitch(is_on=True, spare_descriptors=spare)
     journals = [journal.Journal(tmp_path / "store.db", None, switch) for _ in range(3)]
     for order in journals, journals[::-1]:
         for seq, writer in product((1, 2), order):

@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb.engine.node.upkeep import detector
 from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
-from pyesdb.engine.node.upkeep.poller import BUSY_POLL_S, LINGER_S, POLL_ALL_S, Poller
+from pyesdb.engine.node.upkeep.poller import BUSY_POLL_S, LINGER_S, POLL_ALL_S, StorePoller
 
 WRITTEN_S = 1_000_000_000
 
@@ -34,7 +34,7 @@ class Lab:
         self.path.write_bytes(b"x")
         os.utime(self.path, (1, 1))
         self.now, self.queries = 0.0, list[float]()
-        self.poller = Poller(needed=True)
+        self.poller = StorePoller(needed=True)
         self.poller._running = True
 
     def watch(self, count: int = 1) -> Any:
@@ -182,6 +182,6 @@ def test_a_store_is_forgotten_when_no_call_waits(lab: Lab) -> None:
 
 def test_a_failed_query_wakes_the_waiting_calls(lab: Lab) -> None:
     store = lab.watch()
-    store.poll, store.check_failed = Mock(side_effect=pyesdb.StoreFailed("broken")), Mock()
+    store.poll, store.on_check_failed = Mock(side_effect=pyesdb.StoreFailed("broken")), Mock()
     lab.poller.query(store)
-    store.check_failed.assert_called_once()
+    store.on_check_failed.assert_called_once()

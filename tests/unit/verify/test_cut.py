@@ -42,7 +42,7 @@ def test_a_fork_at_any_position(tmp_path: Path, first: int) -> None:
     before = rows(source, COLUMNS)
     for position in range(first, head, 5):
         shutil.copyfile(source, copy)
-        fork.cut(copy, position)
+        fork.truncate_events(copy, position)
         adopt(copy, {"store": "fork", "incarnation": 77}, Control(0, {}, frozen=False))
         result = verify_file(copy, {"store": "fork", "incarnation": 77})
         assert not result.problems, position

@@ -20,7 +20,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import Ended
 from pyesdb.model.events import raw_metadata
 from pyesdb.model.subscriptions import DeliveredEvent, Lease
-from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.runtime.telemetry.clock import now_us
 
 BATCH_BYTES = 3 << 20
@@ -54,7 +54,7 @@ async def claim_batch(
     async def start() -> tuple[AsyncStoreBackend, ConsumerSteps]:
         return store, steps
 
-    async with AsyncConsumer(start, Loop()) as consumer:
+    async with AsyncConsumer(start, BoundLoop()) as consumer:
         first = await consumer.get(wait_s)
         if first is None:
             return None

@@ -16,7 +16,7 @@ from pyesdb.api.sync.consumer import Handler, check_run, settle_after_handler, w
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
-from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
 
@@ -61,7 +61,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     def __init__(
         self,
         start: "Callable[[], Awaitable[tuple[AsyncStoreBackend, ConsumerSteps]]]",
-        loop: Loop,
+        loop: BoundLoop,
         share: int | None = None,
     ) -> None:
         self._begin = start

@@ -12,7 +12,7 @@ from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
-from pyesdb.runtime.concurrency.loops import Loop, shield
+from pyesdb.runtime.concurrency.loops import BoundLoop, shield
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 
 Part = tuple[q.Examined, int]
@@ -23,7 +23,10 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
     """See `Follower`. It starts, and resolves `after="end"`, when it is entered or first read."""
 
     def __init__(
-        self, start: Callable[[], Awaitable[Started]], loop: Loop, check_open: Callable[[], None]
+        self,
+        start: Callable[[], Awaitable[Started]],
+        loop: BoundLoop,
+        check_open: Callable[[], None],
     ) -> None:
         self._begin = start
         self._loop = loop

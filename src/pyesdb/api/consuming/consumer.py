@@ -579,7 +579,7 @@ class ConsumerSteps(ClaimSender):
             gone = c.with_digest(c.Gone, uuid7_bytes(), self.number, consumer, well=True)
             yield Submit(gone, _remaining_s(end))
 
-    # -- closing the database; see `concurrency.groups.Member`
+    # -- closing the database; see `concurrency.groups.GroupMember`
 
     @property
     def is_orphaned(self) -> bool:

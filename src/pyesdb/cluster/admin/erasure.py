@@ -199,7 +199,7 @@ class Erasure:
         """Delete the files of the purged stores with this id; see `Catalog.erased_under`."""
         node = self._node
         reconcile.reconcile(node, store_id, time.monotonic() + WAIT_S)
-        reconcile.sweep(node)
+        reconcile.sweep_trash(node)
         return node.catalog.erased_under(store_id)
 
     def _wait_for_logs(self, last: dict[int, int]) -> None:
@@ -246,7 +246,7 @@ class Erasure:
 
     def _wait_for_drafts(self) -> None:
         """Wait until all current staging folders are gone, since any of them may hold the data."""
-        drafts.sweep(self._node)
+        drafts.delete_orphans(self._node)
         with typed_errors(self._node.layout.drafts):
             folders = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
         _wait(lambda: not any(map(os.path.exists, folders)), "A backup or a copy is in progress")
@@ -272,7 +272,7 @@ class Erasure:
 
         A replica that was set aside may have events that no other node has, so an operator decides.
         """
-        reconcile.sweep(self._node)
+        reconcile.sweep_trash(self._node)
         with typed_errors(self._node.layout.trash):
             folders = list(self._node.layout.trash.iterdir())
         prefixes = tuple(f"{name}." for name in names.values())

@@ -19,7 +19,7 @@ from pyesdb.cluster.nats.connection import NO_STREAM, NatsConnection, StreamErro
 from pyesdb.engine.log.catalog_periods import SUCCESSOR
 from pyesdb.engine.log.periods import FIRST, Period
 from pyesdb.engine.machine.state import MACHINE_VERSION
-from pyesdb.engine.node.catalog.incarnations import random_beginning
+from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import logger
@@ -80,7 +80,7 @@ def _make_catalog(replication: Replication, cluster: Cluster, others: list[Prese
             )
         delete_logs(replication, leftovers)
     machine = min([MACHINE_VERSION, *[other.machine for other in others]])
-    facts = {DATABASE: str(uuid4()), BEGINS: str(random_beginning()), MACHINE: str(machine)}
+    facts = {DATABASE: str(uuid4()), BEGINS: str(random_start_position()), MACHINE: str(machine)}
     return replication.create(SYSTEM, 0, 1, facts)[DATABASE]  # each node writes entry 1 itself
 
 

@@ -229,7 +229,7 @@ class Replication:
         """See `node.replication.Replication`."""
         return self.placement.hosts(incarnation) == (self.placement.own,)
 
-    def is_kept(self, copy: CopyState) -> bool:
+    def is_redundant(self, copy: CopyState) -> bool:
         """See `node.replication.Replication`."""
         hosts = self.placement.hosts(copy.incarnation)
         return self.placement.own not in hosts and self._peers.are_caught_up(copy, hosts)

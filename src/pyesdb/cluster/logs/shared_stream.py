@@ -26,7 +26,7 @@ from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamErr
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.part_sender import Flight, Job
-from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey, prefix_in
+from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey, decode_prefix
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -142,7 +142,7 @@ class SharedStream(StreamLink[Flight]):
         """Skip rereading the prefix that the last sender had indexed, if the leader agrees."""
         if not messages:
             return []
-        prefix = prefix_in(messages[-1].body)
+        prefix = decode_prefix(messages[-1].body)
         indexed = [message for message in messages if message.number <= prefix.messages]
         if self.logs.index.leads_to(prefix, [message.time for message in indexed]):
             with suppress(Unavailable):
@@ -167,7 +167,7 @@ class SharedStream(StreamLink[Flight]):
             self._node.on_entry(incarnation)
 
     def _index_message(self, message: StreamMessage) -> list[PeriodKey]:
-        if self.logs.index.contradicts(prefix_in(message.body)):
+        if self.logs.index.contradicts(decode_prefix(message.body)):
             raise msgspec.ValidationError("its sender has read different messages before it")
         return self.logs.add(message.time, message.body)
 

@@ -127,7 +127,7 @@ class TrashScrubber:
         return reconcile.trash_folder(self._node, record) / "store.db"
 
     def _is_in_trash(self, record: Record) -> bool:
-        return purging.find(self._node, record.store_id, record.incarnation) is not None
+        return purging.find_trashed(self._node, record.store_id, record.incarnation) is not None
 
     def _repair_replica(self, record: Record, last: int) -> None:
         """Replace a replica unless it is intact up to entry `last`. Raises PyesdbError."""

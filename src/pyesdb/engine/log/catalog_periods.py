@@ -47,7 +47,7 @@ def period_of(end: End) -> Period:
     return Period(end.successor, end.entry) if end.entry else FIRST
 
 
-def record_of(end: End) -> LogRecord:
+def to_log_record(end: End) -> LogRecord:
     """Build a `LogRecord` for the catalog's own log."""
     return LogRecord(periods=(period_of(end),), last=None)
 
@@ -129,7 +129,7 @@ class _CatalogPeriodSource:
         self._later(delay_s, function)
 
     def record(self) -> LogRecord:
-        return record_of(self._log.end)
+        return to_log_record(self._log.end)
 
     def chain(self, entry: int) -> bytes:
         return b""

@@ -240,7 +240,7 @@ class PartLog:
         logs, delay_s = self._logs, None
         with logs.mutex:
             deliver, starts, first = self._deliver, self._starts, self._applied + 1
-            batches = self._take()
+            batches = self._take_cached()
             must_notify, self._must_notify = self._must_notify, False
             self._deliverer = threading.get_ident()
         entries, error = _decode(first, batches)
@@ -267,7 +267,7 @@ class PartLog:
         elif has_more:
             logs.carrier.apply([self.run])
 
-    def _take(self) -> list[tuple[int, bytes]]:
+    def _take_cached(self) -> list[tuple[int, bytes]]:
         """Return the next cached (time, batch) pairs. If none is cached, start a fetch."""
         index, fetched, self._fetched = self._logs.index, self._fetched, {}
         due = range(self._applied + 1, self._last_due_entry() + 1)[:_DELIVERED_MAX]

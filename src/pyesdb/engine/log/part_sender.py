@@ -32,7 +32,7 @@ _EXPIRY_S = 0.5
 Job = Callable[[], None]
 
 
-class Origin(Protocol):
+class ProposingLog(Protocol):
     """The log that has proposed a batch."""
 
     period: PeriodKey
@@ -81,8 +81,8 @@ class PartSender:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._mutex = threading.Lock()
-        self._unsettled: dict[Origin, dict[Batch, bytes]] = {}
-        self._origins: dict[Batch, Origin] = {}
+        self._unsettled: dict[ProposingLog, dict[Batch, bytes]] = {}
+        self._origins: dict[Batch, ProposingLog] = {}
         self._queue = OrderedDict[Batch, int]()
         """The batches for the next messages, with their sizes."""
         self._queued_bytes = 0
@@ -95,7 +95,7 @@ class PartSender:
 
     # -- from any thread
 
-    def propose(self, origin: Origin, batch: Batch) -> None:
+    def propose(self, origin: ProposingLog, batch: Batch) -> None:
         """Queue a batch."""
         body = encode_entry(Entry(0, 0, batch.commands))
         with self._mutex:
@@ -111,13 +111,13 @@ class PartSender:
         if not will_expire:
             self._transport.call_later(_EXPIRY_S, self._expire)
 
-    def settle(self, origin: Origin, batch: Batch) -> None:
+    def settle(self, origin: ProposingLog, batch: Batch) -> None:
         """Stop resending a batch."""
         with self._mutex:
             if self._origins.get(batch) is origin:
                 self._forget(batch)
 
-    def settle_all(self, origin: Origin) -> None:
+    def settle_all(self, origin: ProposingLog) -> None:
         """Stop resending all batches of a log."""
         with self._mutex:
             for batch in list(self._unsettled.get(origin, ())):
@@ -145,7 +145,7 @@ class PartSender:
 
     # -- on the stream's thread
 
-    def resume(self, origin: Origin) -> None:
+    def resume(self, origin: ProposingLog) -> None:
         """Send all unsettled batches of a log that was held. The stream may have lost any."""
         with self._mutex:
             for batch, body in self._unsettled.get(origin, {}).items():

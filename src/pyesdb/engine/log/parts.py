@@ -51,7 +51,7 @@ def encode_message(mark: int, parts: Sequence[Part], prefix: Prefix = _EMPTY) ->
     return _encode((mark, parts, prefix))
 
 
-def prefix_in(body: bytes) -> Prefix:
+def decode_prefix(body: bytes) -> Prefix:
     """Return what the sender of a message had indexed; an empty prefix if it is malformed."""
     try:
         return _decode_without_parts(body)[2]
@@ -71,7 +71,7 @@ class Location(NamedTuple):
     """The position among the parts of the message, from 0."""
 
 
-class _Cache:
+class _BatchCache:
     """Caches the batches of the most recently added messages, by message number."""
 
     def __init__(self) -> None:
@@ -102,7 +102,7 @@ class PartIndex:
         self._checksums = array("I", [_EMPTY.checksum])
         """The checksum of each prefix, indexed by its length."""
         self._locations: dict[PeriodKey, array[int]] = {}
-        self._newest, self._reread = _Cache(), _Cache()
+        self._newest, self._reread = _BatchCache(), _BatchCache()
 
     @property
     def messages(self) -> int:

@@ -227,7 +227,7 @@ class PeriodLog:
         """See `log.contract.Log`."""
         with self._mutex:
             self._batches.setdefault(batch, batch)
-            if stream := self._open_stream():
+            if stream := self._writable_stream():
                 self._send(stream, batch)
                 return
         self.advance()
@@ -283,7 +283,7 @@ class PeriodLog:
         with self._mutex:
             if after is not None and (period := self._following[0]) and period.after != after:
                 return
-            stream, now = self._open_stream(), max(now_us(), self._clock)
+            stream, now = self._writable_stream(), max(now_us(), self._clock)
             if stream is not None and (self._closing is None or self._closing.expires < now):
                 close = catalog_command(Close, ("", 0), self.end.entry, successor)
                 self._closing = Batch([close], now + EXPIRES_US)
@@ -335,7 +335,7 @@ class PeriodLog:
             for batch in self._batches:
                 self._send(stream, batch)
 
-    def _open_stream(self) -> Log | None:
+    def _writable_stream(self) -> Log | None:
         """The current stream, unless its `Close` has arrived or it is abandoned."""
         period = self._following[0]
         if period is not None and self._source.is_abandoned(period):
@@ -383,7 +383,7 @@ class PeriodLog:
         """Select the new entries of the current period, and count them as delivered."""
         new_entries: list[Entry] = []
         for entry in entries:
-            if entry.seq > self._applied and self._open_stream() is not None:
+            if entry.seq > self._applied and self._writable_stream() is not None:
                 new_entries.append(entry)
                 self._applied, self._clock = entry.seq, max(self._clock, entry.time)
                 self._offered = max(self._offered, entry.seq)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.conditions import find_matching_position
 from pyesdb.engine.machine.deduplication import RecordMap
-from pyesdb.engine.machine.parts import Result, join, split
+from pyesdb.engine.machine.parts import Result, join_by_stream, split_results
 from pyesdb.engine.machine.refusals import (
     over_limit,
     refuse,
@@ -126,7 +126,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     refusals: list[Refused] = []
     has_new_events = has_duplicate = False
     parts, begins = command.appends, set(command.begins or ())
-    joined = join(parts) if command.many else parts
+    joined = join_by_stream(parts) if command.many else parts
     for part in joined:
         check = _check_first_version if part.stream in begins else _check_expected
         outcome = check(tx, part, tx.streams.get(part.stream))
@@ -142,9 +142,9 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         elif part.events:
             has_new_events = True
         else:
-            earlier.append(_write(tx, part))  # no events: it only returns the result
+            earlier.append(_write_events(tx, part))  # no events: it only returns the result
     if has_duplicate and not has_new_events:
-        results = earlier if joined is parts else split(tx, parts, joined, earlier)
+        results = earlier if joined is parts else split_results(tx, parts, joined, earlier)
         return Appended(tuple(results), command.many, duplicate=True)
     if refusals:
         return refusals[0]
@@ -155,7 +155,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     if command.tracking:
         tx.run("set_tracked", *command.tracking)
     command = _add_trace(tx, command, command.trace) if command.trace else command
-    return Appended(tuple([_write(tx, part) for part in command.appends]), command.many)
+    return Appended(tuple([_write_events(tx, part) for part in command.appends]), command.many)
 
 
 def _add_trace(tx: Tx, command: AppendEvents, trace: str) -> AppendEvents:
@@ -364,7 +364,7 @@ def _check_quotas(tx: Tx, command: AppendEvents) -> Refused | None:
     return None
 
 
-def _write(tx: Tx, part: StreamAppend) -> Result:
+def _write_events(tx: Tx, part: StreamAppend) -> Result:
     stream = tx.streams.get(part.stream)
     if not part.events:
         return (-1, 0, -1, -1) if stream is None else _empty_result(stream)

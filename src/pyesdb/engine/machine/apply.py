@@ -50,7 +50,9 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     prefetch(tx, entry.commands)
     newest = tx.newest_record  # ids start with their time, so a new id is usually larger
     old_ids = [command.id for command in entry.commands if command.id <= newest]
-    records = deduplication.load(tx, old_ids, recent=tx.may_carry(old_ids)) if old_ids else {}
+    records = (
+        deduplication.load_outcomes(tx, old_ids, recent=tx.may_carry(old_ids)) if old_ids else {}
+    )
     few_new = not records and len(entry.commands) <= SMALL_ENTRY_MAX
     outcomes: list[Outcome] = []
     parts: list[bytes] = []
@@ -66,7 +68,7 @@ def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     before = tx.state.commands
     tx.state.commands += len(entry.commands)
     if before // deduplication.PRUNE_EVERY != tx.state.commands // deduplication.PRUNE_EVERY:
-        deduplication.prune(tx)
+        deduplication.prune_outcomes(tx)
     if event_keys.CURSOR in tx.meta:
         event_keys.prune_keys(tx, position)
     tx.state.chain = extend_chain(tx.state.chain, entry.seq, tx.now, parts)
@@ -107,14 +109,14 @@ def _decide_and_record(
         and tx.meta["machine"] >= TRANSIENT_LIMITS_SINCE
     ):
         outcome = refuse(outcome.code, **outcome.fields, expires=command.expires)
-    return outcome, deduplication.add(tx, records, command, outcome)
+    return outcome, deduplication.record_outcome(tx, records, command, outcome)
 
 
 def _check_writable(tx: Tx, command: c.Command) -> Outcome | None:
     if tx.sealed and not isinstance(command, _SEALING):
         return refuse("store_removed", expires=command.expires)
     if tx.frozen and not isinstance(command, _CONTROL):
-        repetition = event_keys.as_repetition(tx, command)
+        repetition = event_keys.duplicate_outcome(tx, command)
         return repetition or refuse("store_frozen", expires=command.expires)
     return None
 
@@ -135,7 +137,7 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Expire():
             return streams.expire(tx, command)
         case c.Scavenge():
-            return scavenge.step(tx, command)
+            return scavenge.reclaim_step(tx, command)
         case c.Forget():
             return forgetting.forget(tx, command)
         case c.Redact():
@@ -179,7 +181,7 @@ def decide(tx: Tx, command: c.Command) -> Outcome:  # noqa: C901, PLR0911, PLR09
         case c.Tidy():
             return tidy.tidy(tx)
         case c.Close():
-            return periods.close(tx, command)
+            return periods.close_period(tx, command)
         case c.RecordLog():
             return periods.record_log(tx, command)
         case _:

@@ -34,7 +34,7 @@ def _apply_settings(tx: Tx, command: Configure | Adopt) -> None:
     previous_paths = tx.settings.indexed_payload
     _set_meta_rows(tx, _settings_rows(command.revision, settings, frozen=command.frozen))
     if previous_paths != settings.indexed_payload:
-        tidy.index(tx, previous_paths, settings.indexed_payload)
+        tidy.start_indexing(tx, previous_paths, settings.indexed_payload)
 
 
 def _parse_settings(settings: Mapping[str, Any]) -> Settings:

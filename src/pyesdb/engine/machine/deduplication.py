@@ -17,13 +17,13 @@ RecordMap = dict[bytes, list[tuple[bytes, bytes]]]
 
 _TRANSIENT_CODES = ("store_frozen", "store_removed")
 PRUNE_EVERY = 1000
-"""The number of commands between two runs of `prune`."""
+"""The number of commands between two runs of `prune_outcomes`."""
 _PRUNE_ROWS = 2000
 _END = b"\xff" * 17, b""
 """Sorts after the id and digest of every record."""
 
 
-def load(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> RecordMap:
+def load_outcomes(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> RecordMap:
     """Read the recorded outcomes of commands. `recent`: also scan the recent events for them."""
     records: RecordMap = {}
     for id_, digest, outcome in tx.find("records" if recent else "indexed_records", ids):
@@ -56,7 +56,7 @@ def _applies_to(refusal: Refused, command: Command) -> bool:
     return not is_transient or refusal.fields.get("expires") == command.expires
 
 
-def add(tx: Tx, records: RecordMap, command: Command, outcome: Outcome) -> bytes:
+def record_outcome(tx: Tx, records: RecordMap, command: Command, outcome: Outcome) -> bytes:
     """Record a new command's outcome, and return the encoded outcome."""
     encoded = encode_outcome(outcome)
     id_ = command.id
@@ -70,7 +70,7 @@ def add(tx: Tx, records: RecordMap, command: Command, outcome: Outcome) -> bytes
     return encoded
 
 
-def prune(tx: Tx) -> None:
+def prune_outcomes(tx: Tx) -> None:
     """Delete old records among the next 2000 by id, to avoid a time index and long pauses."""
     cursor = tx.meta.get("prune_after", b"")
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)

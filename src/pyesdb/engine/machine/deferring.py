@@ -34,7 +34,7 @@ def _precedes_revival(tx: Tx, stream: int, position: int) -> bool:
     return is_recorded and bool(tx.all("revived_after", stream, position))
 
 
-def wake(subscription: Subscription) -> None:
+def queue_due_events(subscription: Subscription) -> None:
     """Queue the next deferred events whose delay has elapsed."""
     tx = subscription.tx
     rows = tx.all("deferred_until", subscription.id, tx.now, WAKE_ROWS) if tx.defers else ()

@@ -16,7 +16,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyesdb.engine.machine.deferring import defer, wake
+from pyesdb.engine.machine.deferring import defer, queue_due_events
 from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.subscriptions import (
@@ -347,7 +347,7 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
     if has_pending_task(tx, subscription.id):  # each claim runs a step, so retries advance the work
         run_pending_tasks(tx)
         return Done([epoch, subscription.cursor, handler.settled_count, [], 0, [], False])
-    wake(subscription)
+    queue_due_events(subscription)
     taken, waiting = 0, list[int]()
     cursor = subscription.cursor
     if handler.deliver_due() and command.cursor == cursor:

@@ -57,7 +57,7 @@ def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Re
     return _append_new(tx, command, parts)
 
 
-def as_repetition(tx: Tx, command: Command) -> Appended | None:
+def duplicate_outcome(tx: Tx, command: Command) -> Appended | None:
     """Return the outcome of a keyed append if all its events are already stored, else None."""
     if not isinstance(command, AppendEvents) or not command.keys:
         return None
@@ -67,7 +67,7 @@ def as_repetition(tx: Tx, command: Command) -> Appended | None:
 
 def recall_events(tx: Tx, known: deduplication.RecordMap, command: Command) -> Appended | None:
     """Return the command id's recorded success if the events match, even with other metadata."""
-    repetition = as_repetition(tx, command)
+    repetition = duplicate_outcome(tx, command)
     if repetition and sum(result[1] for result in repetition.results) == weight(command)[0]:
         for _, encoded in known[command.id]:
             outcome = decode_outcome(encoded)
@@ -131,7 +131,7 @@ def _find_by_request(
     tx: Tx, command: AppendEvents, request: bytes, parts: Sequence[Sequence[_Event]]
 ) -> None:
     """Find the events that the same request stored without keys, before machine version 4."""
-    records = deduplication.load(tx, [request], recent=tx.may_carry([request]))
+    records = deduplication.load_outcomes(tx, [request], recent=tx.may_carry([request]))
     for _, encoded in records.get(request, ()):
         if isinstance(outcome := decode_outcome(encoded), Appended):
             for part, events, result in zip(command.appends, parts, outcome.results, strict=False):

@@ -33,7 +33,7 @@ def forget(tx: Tx, command: Forget) -> Done:
     count += sum(_erase_name(tx, _TAG, id_, tx.tags) for id_ in command.tags)
     count += sum(_erase_record(tx, *key) for key in command.records)
     if count:
-        count_removals(tx, count)
+        record_removals(tx, count)
     return Done(count)
 
 
@@ -43,7 +43,7 @@ def record_rewrite(tx: Tx, command: Cleaned) -> Done:
     return Done()
 
 
-def count_removals(tx: Tx, count: int) -> None:
+def record_removals(tx: Tx, count: int) -> None:
     """Record that the file holds erased data, so that the next scavenge rewrites it."""
     tx.set_meta(FORGOTTEN, tx.meta.get(FORGOTTEN, 0) + count)
 

@@ -16,7 +16,7 @@ Result = tuple[int, int, int, int]
 """The stream's id, the number of events, and the version and position of the last event."""
 
 
-def join(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
+def join_by_stream(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
     """Merge each stream's parts, or return `parts` itself if no stream appears twice.
 
     A merged part is only for checks: its digest and size do not match its events.
@@ -33,7 +33,7 @@ def join(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
     return tuple(joined.values())
 
 
-def split(
+def split_results(
     tx: Tx, parts: Sequence[StreamAppend], joined: Sequence[StreamAppend], stored: Sequence[Result]
 ) -> list[Result]:
     """Return the result of each part of a repeated call. `stored` is for the joined parts."""

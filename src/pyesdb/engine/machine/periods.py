@@ -17,7 +17,7 @@ LOG_RECORDS = "log records"
 """The key in `meta` of the newest version in the table `log_record`, if that table exists."""
 
 
-def close(tx: Tx, command: Close) -> Done:
+def close_period(tx: Tx, command: Close) -> Done:
     """Record that this entry is the last one of its period."""
     tx.set_meta(_CLOSED, tx.state.seq)
     tx.set_meta(_SUCCESSOR, command.successor)

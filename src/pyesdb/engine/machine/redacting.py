@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from pyesdb.engine.machine.append import index_payload
 from pyesdb.engine.machine.deferring import REASON
-from pyesdb.engine.machine.forgetting import count_removals
+from pyesdb.engine.machine.forgetting import record_removals
 from pyesdb.engine.machine.refusals import over_limit, refuse
 from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.stored_appends import (
@@ -32,7 +32,7 @@ _APPEND_BYTES_MAX = 4 * limits.APPEND_BYTES_MAX
 """A redacted append may grow to at most this size, because hashing loads all its events."""
 
 
-class _Change(NamedTuple):
+class _RedactedAppend(NamedTuple):
     """An append before and after a redaction."""
 
     stream: int
@@ -63,15 +63,15 @@ def redact_events(tx: Tx, command: RedactEvents) -> Done | Refused:
                 )
     for key in outdated:
         tx.run("drop_snapshot", *key)
-    count = sum(_write(tx, change) for change in changes)
+    count = sum(_write_redacted(tx, change) for change in changes)
     if count:
-        count_removals(tx, count)
+        record_removals(tx, count)
         tx.set_meta(REDACTED_AT, tx.state.position)
     return Done([count, len(outdated), reached])
 
 
-def _plan_step(tx: Tx, command: RedactEvents) -> tuple[list[_Change], int]:
-    changes: list[_Change] = []
+def _plan_step(tx: Tx, command: RedactEvents) -> tuple[list[_RedactedAppend], int]:
+    changes: list[_RedactedAppend] = []
     positions, reached, hashed = set(command.positions), 0, 0
     for position in command.positions:
         if position <= reached or hashed >= _STEP_BYTES:
@@ -85,7 +85,7 @@ def _plan_step(tx: Tx, command: RedactEvents) -> tuple[list[_Change], int]:
                     setting="redacted_append_bytes", limit=_APPEND_BYTES_MAX, value=_size(new)
                 )
             if new != old:
-                changes.append(_Change(stream, old, new))
+                changes.append(_RedactedAppend(stream, old, new))
             reached = min(old[-1][1], command.positions[-1])
             hashed += max(_size(old), _size(new))
     return changes, reached
@@ -100,7 +100,7 @@ def _redact_row(row: Row, command: RedactEvents) -> Row:
     return row if result is None else (*row[:7], result.data, result.metadata, *row[9:])
 
 
-def _write(tx: Tx, change: _Change) -> int:
+def _write_redacted(tx: Tx, change: _RedactedAppend) -> int:
     """Store the changed events of an append, and return their number."""
     if is_intact(tx, change.stream, change.old):
         digest, end = digest_of_rows(change.stream, change.new), change.new[-1][1]
@@ -131,5 +131,5 @@ def redact_catalog(tx: Tx, command: Redact) -> Done:
             if length == len(data):
                 old = append_around(tx, stream, version)
                 new = [(*row[:7], data, *row[8:]) if row[1] == position else row for row in old]
-                count += _write(tx, _Change(stream, old, new))
+                count += _write_redacted(tx, _RedactedAppend(stream, old, new))
     return Done(count)

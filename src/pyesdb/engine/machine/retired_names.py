@@ -44,7 +44,7 @@ def retire(tx: Tx, names: Iterable[str], row_id: int) -> None:
         tx.set_meta(_RETIRED + name, row_id)
 
 
-def release(tx: Tx, row_id: int) -> None:
+def release_names(tx: Tx, row_id: int) -> None:
     """Make the previous names of a removed subscription available again."""
     for key in sorted(tx.meta):
         if key.startswith(_RETIRED) and tx.meta[key] == row_id:

@@ -11,7 +11,7 @@ versions of a stream may have gaps, and `swept` stays at its first remaining eve
 
 from typing import NamedTuple
 
-from pyesdb.engine.machine.forgetting import count_removals
+from pyesdb.engine.machine.forgetting import record_removals
 from pyesdb.engine.machine.state import ERASING_PAST_DEFERRED_SINCE, Stream
 from pyesdb.engine.machine.still_needed import NeededEvents
 from pyesdb.engine.machine.stored_appends import (
@@ -32,7 +32,7 @@ _ROWS = 16
 """At most this many events are loaded at once, because each may be a megabyte."""
 
 
-class _Sweep(NamedTuple):
+class _SweepPlan(NamedTuple):
     """The next consecutive events to remove from a stream, and the deferred events before them."""
 
     rows: list[Row]
@@ -41,7 +41,7 @@ class _Sweep(NamedTuple):
     """The version at which the next step continues. None if the stream is finished."""
 
 
-def step(tx: Tx, command: Scavenge) -> Done:
+def reclaim_step(tx: Tx, command: Scavenge) -> Done:
     """Reclaim up to `limit` events. The outcome: events, bytes, id to continue after or None.
 
     If the step has ended past a deferred event, a fourth value is the next command's `resume`.
@@ -61,7 +61,7 @@ def step(tx: Tx, command: Scavenge) -> Done:
         start = command.resume[1] if command.resume and command.resume[0] == id_ else stream.swept
         sweep = _plan_sweep(tx, name, stream, needed, start, budget)
         if sweep.rows:
-            size += _sweep(tx, name, stream, sweep.rows)
+            size += _remove_events(tx, name, stream, sweep.rows)
         events += len(sweep.rows)
         budget -= len(sweep.rows) + sweep.skipped
         if sweep.resume_at is not None:
@@ -73,7 +73,7 @@ def step(tx: Tx, command: Scavenge) -> Done:
 
 def _plan_sweep(
     tx: Tx, name: str, stream: Stream, needed: NeededEvents, start: int, limit: int
-) -> _Sweep:
+) -> _SweepPlan:
     places = tx.all("places_to_sweep", stream.id, start, limit)
     hidden = [row for row in places if row[0] < stream.first]
     skipped = 0
@@ -83,7 +83,7 @@ def _plan_sweep(
     has_more = len(hidden) == limit or (
         end < len(hidden) and _is_deferred(tx, needed, hidden[end][1])
     )
-    return _Sweep(
+    return _SweepPlan(
         hidden[skipped:end], skipped, hidden[end - 1][0] + 1 if end and has_more else None
     )
 
@@ -110,13 +110,13 @@ def _count_unneeded(
     return count
 
 
-def _sweep(tx: Tx, name: str, stream: Stream, rows: list[Row]) -> int:
+def _remove_events(tx: Tx, name: str, stream: Stream, rows: list[Row]) -> int:
     """Remove events, and return their size in bytes."""
     first, cut = rows[0][0], rows[-1][0] + 1
     leaves_gap = first > stream.swept and tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE
     if leaves_gap:
         _split_append(tx, stream, first)
-        count_removals(tx, len(rows))
+        record_removals(tx, len(rows))
     _keep_digests(tx, stream, rows)
     if tx.has_recent:  # an index run would do, but a full disk may have no room for it
         tx.run("save_recent_records", stream.id, first, cut)
@@ -178,7 +178,7 @@ def _drop_event(tx: Tx, row: Row) -> int:
         tx.run("drop_event_tag", tag, position)
         if tx.has_recent:
             tx.run("drop_recent_tag", tag, position)
-        tx.forget_newest(tag, position)
+        tx.reload_newest_position(tag, position)
     drop_payloads(tx, position, record)
     tx.run("drop_event", position)
     return encoded_bytes(record)

@@ -32,7 +32,7 @@ def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
             return wrong_version(command.stream, command.expected, -1)
         if not (command.tombstone and command.missing_ok) or command.expected == EXISTS:
             return not_found(command.stream)
-        stream = stream or _add_unused(tx, command.stream)
+        stream = stream or _add_empty_stream(tx, command.stream)
         if isinstance(stream, Refused):
             return stream
     if stream.state == TOMBSTONED:
@@ -50,7 +50,7 @@ def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
     return Done()
 
 
-def _add_unused(tx: Tx, name: str) -> Stream | Refused:
+def _add_empty_stream(tx: Tx, name: str) -> Stream | Refused:
     """Add a stream without events. Like a deleted stream, it becomes active with an append.
 
     It has the state DELETED, because older clients and the SQL views would not know a new state.
@@ -122,7 +122,7 @@ def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
         if actual != command.revision:
             revisions = {"expected_revision": command.revision, "actual_revision": actual}
             return refuse("wrong_expected_revision", stream=name, **revisions)
-    return stream or _add_unused(tx, name)
+    return stream or _add_empty_stream(tx, name)
 
 
 def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:

@@ -108,9 +108,9 @@ def _set_rules(subscription: Subscription, rules: Rules, **fields: Any) -> None:
     if rules.ack_timeout != previous.ack_timeout:
         tx.run("shift_leases", rules.ack_timeout - previous.ack_timeout, subscription.id)
     if rules.in_order != previous.in_order:
-        tidy.order(tx, subscription.id, WAITING if rules.in_order else DUE)
+        tidy.start_reordering(tx, subscription.id, WAITING if rules.in_order else DUE)
     elif rules.parks_streams != previous.parks_streams:
-        tidy.order(tx, subscription.id, None)
+        tidy.start_reordering(tx, subscription.id, None)
 
 
 def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
@@ -119,7 +119,7 @@ def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
     if isinstance(subscription, Refused):
         return subscription
     tx.run("drop_subscription", subscription.id)
-    retired_names.release(tx, subscription.id)
+    retired_names.release_names(tx, subscription.id)
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)
 

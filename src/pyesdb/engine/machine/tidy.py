@@ -87,7 +87,7 @@ def _step_function(key: str) -> Callable[[Tx, str, int], int]:
 # -- the index of payload values
 
 
-def index(tx: Tx, before: tuple[str, ...], paths: tuple[str, ...]) -> None:
+def start_indexing(tx: Tx, before: tuple[str, ...], paths: tuple[str, ...]) -> None:
     """Start to build the indexes of added paths, and to drop the indexes of removed paths."""
     for path in sorted({*before} ^ {*paths}):
         has_old_rows = path in before or _INDEX + path in tx.meta
@@ -157,7 +157,7 @@ def drop_deliveries(tx: Tx, number: int) -> None:
     run_pending_tasks(tx)
 
 
-def order(tx: Tx, number: int, state: int | None) -> None:
+def start_reordering(tx: Tx, number: int, state: int | None) -> None:
     """Start to reorder a subscription. Queued deliveries get `state`, unless it is None."""
     pending = tx.meta.get(f"{_ORDER}{number}")
     if is_dropping(tx, number):

@@ -26,7 +26,7 @@ from pyesdb.engine.machine.state import (
     newest_state,
 )
 from pyesdb.engine.sqlite import formats
-from pyesdb.engine.sqlite.statements import ROWS, rows, statement
+from pyesdb.engine.sqlite.statements import ROWS, repeat_rows, statement
 from pyesdb.model.errors import NewerFormat
 
 CACHE_MAX = 100_000
@@ -45,12 +45,7 @@ _RECENT_BYTES = 1024
 """Larger events are indexed at once, because an index run writes each event again."""
 _RECENT_TAGS = 8
 """Events with more tags are indexed at once, so that an index run stays short."""
-_BUFFERED = (
-    ("add_streams", 7),
-    ("add_types", 2),
-    ("add_tags", 2),
-    ("add_event_payloads", 3),
-)
+_BUFFERED = (("add_streams", 7), ("add_types", 2), ("add_tags", 2), ("add_event_payloads", 3))
 """The statements for the other buffered rows, with their numbers of columns."""
 
 
@@ -74,7 +69,7 @@ class Tx:
         self.newest: dict[int, int] = {}
         """For each cached tag, the position of its newest event, buffered ones included; 0: none.
 
-        Outcomes depend on it, so it must be exact (`forget_newest`).
+        Outcomes depend on it, so it must be exact (`reload_newest_position`).
         """
         self.parameters_max = PARAMETERS_MAX
         """A statement that binds more bytes is not cached, because it would retain a copy."""
@@ -99,7 +94,7 @@ class Tx:
         results: list[tuple[Any, ...]] = []
         for start in range(0, len(keys), ROWS):
             part = keys[start : start + ROWS]
-            results += self._execute(rows(name, len(part)), (*first, *part)).fetchall()
+            results += self._execute(repeat_rows(name, len(part)), (*first, *part)).fetchall()
         return results
 
     def insert(self, name: str, columns: int, values: list[Any]) -> None:
@@ -108,11 +103,11 @@ class Tx:
         statements = len(values) // step or 1
         is_small = self.state.bytes - self._flushed_bytes <= self.parameters_max * statements
         if len(values) <= step and is_small:
-            self._execute(rows(name, len(values) // columns), values)
+            self._execute(repeat_rows(name, len(values) // columns), values)
         else:
             for start in range(0, len(values), step):
                 part = values[start : start + step]
-                self._execute(rows(name, len(part) // columns), part, can_cache=is_small)
+                self._execute(repeat_rows(name, len(part) // columns), part, can_cache=is_small)
         values.clear()
 
     # -- lifecycle
@@ -130,7 +125,7 @@ class Tx:
         self.state = newest_state(self.all)
         had_recent, self.has_recent = self.has_recent, self._format != formats.FIRST_FORMAT
         if not (had_recent and self.has_recent):
-            formats.adapt(self._connection)
+            formats.adapt_views(self._connection)
         self._carried: set[bytes] | None = None if self.has_recent else set()
         """The ids of the records that recent events carry. None: unknown until the next run."""
         self._flushed_bytes = self.state.bytes
@@ -270,7 +265,7 @@ class Tx:
             self.tags[name] = id_
             self.newest[id_] = newest or 0
 
-    def forget_newest(self, tag: str, position: int) -> None:
+    def reload_newest_position(self, tag: str, position: int) -> None:
         """Reload a tag's newest position if the event at that position was removed."""
         id_ = self.tags.get(tag)
         if id_ is not None and self.newest[id_] == position:

@@ -149,7 +149,7 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     return marker
 
 
-def join(base: Path, database: str) -> None:
+def create_for_node(base: Path, database: str) -> None:
     """Create a cluster node's directory. Raises InvalidTarget if it holds another database."""
     marker = read_marker(base) or _create_database(base, Marker(CLUSTERED, database))
     if marker != Marker(CLUSTERED, database):

@@ -44,7 +44,7 @@ class FileSystem(NamedTuple):
     shared: bool
 
 
-def check(base: Path, *, exists: bool, allowed: bool) -> None:
+def check_local(base: Path, *, exists: bool, allowed: bool) -> None:
     """Refuse a directory on a shared file system, or warn about it; raises UnsafeFileSystem.
 
     `exists`: the directory already has a database. `allowed`: the user accepts the risk.

@@ -15,7 +15,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.log import sharing
-from pyesdb.engine.log.catalog_periods import period_of, record_of
+from pyesdb.engine.log.catalog_periods import period_of, to_log_record
 from pyesdb.engine.log.periods import FIRST, LogRecord, OnDone, Period
 from pyesdb.engine.log.sharing import SharedList, is_shared
 from pyesdb.engine.machine.periods import LOG_RECORDS
@@ -82,7 +82,7 @@ class LogRecords:
     def of(self, incarnation: int) -> LogRecord:
         """The record of a store's log. It does not block."""
         if incarnation == 0:
-            return record_of(self._system.applier.end)
+            return to_log_record(self._system.applier.end)
         record = self._records.get(incarnation)
         return record or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
 

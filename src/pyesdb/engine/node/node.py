@@ -17,26 +17,20 @@ from pyesdb.engine.machine.transaction import newer_machine_error
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.catalog import Catalog, Record, not_found_error
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.directory import (
-    FORMAT,
-    MARKER,
-    lock_database,
-    make_folders,
-    prepare,
-)
+from pyesdb.engine.node.directory import FORMAT, MARKER, lock_database, make_folders, prepare
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.periods.periods import Periods
 from pyesdb.engine.node.periods.source import call_later
 from pyesdb.engine.node.recovery import purging, upgrade
-from pyesdb.engine.node.recovery.startup import settle
-from pyesdb.engine.node.recovery.system_store import catalog_lost_error, make_system
+from pyesdb.engine.node.recovery.startup import reconcile_stores
+from pyesdb.engine.node.recovery.system_store import catalog_lost_error, ensure_system_file
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.catalog import renew_catalog
 from pyesdb.engine.node.replicas.progress import read_progress
 from pyesdb.engine.node.replicas.reconciler import Reconciler
 from pyesdb.engine.node.replication import ConfirmElsewhere, Erasure, Replication
 from pyesdb.engine.node.upkeep.file_states import SAVE_EVERY_S
-from pyesdb.engine.node.upkeep.poller import Poller
+from pyesdb.engine.node.upkeep.poller import StorePoller
 from pyesdb.engine.node.watching.store_watch import StoreWatch
 from pyesdb.engine.sqlite import replace_directory
 from pyesdb.engine.sqlite.advice import advice_for
@@ -103,7 +97,7 @@ class Node(Context):
         self.ended: PyesdbError | None = None
         self.periodic_tasks = PeriodicTasks(may_overlap=replication is not None)
         """On a cluster node, any of these tasks may wait for the network."""
-        self.poller = Poller(needed=not exclusive, visit=self.open_stores.visit)
+        self.poller = StorePoller(needed=not exclusive, visit=self.open_stores.visit)
         self.watch = StoreWatch(self)
         self.reconciler: Reconciler | None = None
         self.is_stopped_node = of_stopped_node
@@ -142,7 +136,7 @@ class Node(Context):
             if catalog_lost:  # this node's stores are newer than the catalog's first entries
                 self.system.catch_up(_COPY_S)
             if not read_only:
-                settle(self)
+                reconcile_stores(self)
             if replication:
                 self.reconciler = Reconciler(self)
                 self.reconciler.start()
@@ -193,7 +187,7 @@ class Node(Context):
                 continue
             record = self._existing_record(runtime)
             if record is None:
-                self._on_moved(runtime)
+                self._moved_error(runtime)
                 continue
             try:
                 self.apply_record(runtime, record)
@@ -217,7 +211,7 @@ class Node(Context):
 
     def expire_trash(self) -> None:
         """Erase the expired stores in the trash, unless they are recovered first."""
-        purging.expire(self)
+        purging.erase_expired(self)
 
     # -- runtimes
 
@@ -226,11 +220,11 @@ class Node(Context):
         if not path.exists():
             if self.read_only:
                 raise catalog_lost_error(path)
-            make_system(self, path)
+            ensure_system_file(self, path)
         config = table.effective(self.base, SYSTEM, {}, {}, {})
-        return self._runtime(SYSTEM, 0, config, None)
+        return self._create_runtime(SYSTEM, 0, config, None)
 
-    def _runtime(
+    def _create_runtime(
         self, store_id: str, incarnation: int, config: StoreConfig, control: Control | None
     ) -> StoreRuntime:
         shared = not self.exclusive
@@ -252,7 +246,7 @@ class Node(Context):
             shared=shared,
             read_only=self.strictly_read_only,
             pool=self.leaders,
-            on_moved=self._on_moved,
+            on_moved=self._moved_error,
             on_open=self._on_open,
             on_wait=self.poller.watch,
             on_commit=self.watch.on_commit if log is None else [self._on_catalog_commit],
@@ -329,7 +323,7 @@ class Node(Context):
             if record is not None and record.ready and record.incarnation == runtime.incarnation:
                 replica_files.unseal(self, runtime, record)
                 return runtime
-            self._on_moved(runtime)  # another process removed it
+            self._moved_error(runtime)  # another process removed it
         if record is not None and record.exists and not reconcile.matches(self, record):
             record = self._wait_until_ready(record, wait_s)
         if record is None or not record.ready:
@@ -356,12 +350,14 @@ class Node(Context):
             self.check()
             runtime = self._runtimes.get(store_id)
             if runtime is None or runtime.end_error is not None:
-                runtime = self._runtime(store_id, record.incarnation, *self.desired_state(record))
+                runtime = self._create_runtime(
+                    store_id, record.incarnation, *self.desired_state(record)
+                )
                 self._runtimes[store_id] = runtime
         runtime.follow()
         replica_files.unseal(self, runtime, record)  # first: a sealed store refuses a barrier
         # Without a catch-up, the first reads of a new replica would find no events.
-        if is_new_replica and not replica_files.is_empty(self, record):
+        if is_new_replica and not replica_files.has_empty_log(self, record):
             runtime.catch_up(runtime.config.timeout if wait_s is None else wait_s)
         return runtime
 
@@ -374,7 +370,7 @@ class Node(Context):
             if runtime is not None and runtime.incarnation != record.incarnation:
                 return  # a newer store has its id
             if runtime is None:
-                runtime = self._runtime(
+                runtime = self._create_runtime(
                     record.store_id, record.incarnation, *self.desired_state(record)
                 )
                 self._runtimes[record.store_id] = runtime
@@ -427,7 +423,7 @@ class Node(Context):
         """Whether this thread is the leader of a commit in one of the stores."""
         return any(r.queue.leads_on_this_thread() for r in [*self.runtimes(), self.system])
 
-    def _on_moved(self, runtime: StoreRuntime) -> PyesdbError:
+    def _moved_error(self, runtime: StoreRuntime) -> PyesdbError:
         """The error for a runtime whose file is not in its place, according to the catalog."""
         record = None if runtime is self.system else self._existing_record(runtime)
         if self.replication and (record or runtime is self.system) and self._is_in_place(runtime):

@@ -81,7 +81,7 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
                 if node.catalog.get(store_id) != record:  # recovered meanwhile, and in use
                     continue
             node.close_removed(record)
-        event = run_locked(node, store_id, deadline, lambda: _step(node, store_id))
+        event = run_locked(node, store_id, deadline, lambda: _reconcile_step(node, store_id))
         if event is not None:
             try:
                 with first_event.outside_request():
@@ -126,7 +126,7 @@ def trash_folder(node: Context, record: c.Record) -> Path:
     return folder if folder.exists() else next(layout.trash.glob(f"*.{incarnation}"), folder)
 
 
-def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
+def _reconcile_step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
     """Under the lock: do what the catalog requires; returns the event to append to it."""
     record = node.catalog.get(store_id)
     if record is None:
@@ -138,14 +138,14 @@ def _step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
             case c.CREATED:
                 return record, c.READY if _create_store_file(node, record) else c.CREATE_FAILED
             case c.REMOVED:
-                to_trash(node, record)
+                move_to_trash(node, record)
                 return (record, c.ERASED) if record.purge else None
             case c.LEFT if node.replication:
-                to_trash(node, record)
+                move_to_trash(node, record)
             case c.RECOVERED:
-                _from_trash(node, record)
+                _move_from_trash(node, record)
             case c.ERASED:
-                _wipe(node, record)
+                _delete_erased(node, record)
             case _:
                 pass
     return None
@@ -173,11 +173,11 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
             node.replication.create(store_id, record.incarnation)
         if not node.replication.keeps(record.incarnation):  # other nodes build it from its log
             return True
-    make_empty(node, record, key)
+    create_empty_file(node, record, key)
     return True
 
 
-def make_empty(node: Context, record: c.Record, key: Key | None = None) -> None:
+def create_empty_file(node: Context, record: c.Record, key: Key | None = None) -> None:
     """Create the file of a store as it was before its first entry. Under the store's lock."""
     rows = initial_meta_rows(*record.begins) if record.begins else {}
     if record.machine is not None:
@@ -234,13 +234,13 @@ def install_replica(node: Context, store_id: str, draft: Path) -> None:
         if commit.has_other_history(file, draft / file.name, keys):
             set_aside(node.layout, store_id)
         else:
-            discard(node, store_id)
+            delete_replica(node, store_id)
     os.rename(draft, folder)
     files.sync(node.layout.stores)
     files.sync(node.layout.drafts)
 
 
-def discard(node: Context, store_id: str) -> None:
+def delete_replica(node: Context, store_id: str) -> None:
     """Delete the local replica of a store that other nodes host."""
     old = node.layout.trash / f"{store_id}.replaced.{uuid7_bytes().hex()}"
     os.rename(node.layout.folder(store_id), old)
@@ -305,7 +305,7 @@ def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
         raise
 
 
-def to_trash(node: Context, record: c.Record) -> None:
+def move_to_trash(node: Context, record: c.Record) -> None:
     """Under the lock: seal the file against writes of other processes, then move its directory."""
     layout, store_id = node.layout, record.store_id
     folder, target = layout.folder(store_id), layout.trash_dir(store_id, record.incarnation)
@@ -343,7 +343,7 @@ def _seal(
     commit.commit_into(path, [command], keys, durability=durability, journals=journals)
 
 
-def _from_trash(node: Context, record: c.Record) -> None:
+def _move_from_trash(node: Context, record: c.Record) -> None:
     """Unseal the file, then move its directory back: in its place it must be writable."""
     layout, folder = node.layout, node.layout.folder(record.store_id)
     source = trash_folder(node, record)
@@ -373,15 +373,15 @@ def erase(node: Context, record: c.Record, deadline: float) -> None:
     """Erase a store in the trash: first record it in the catalog, then delete the files."""
     append_event(node, record, c.ERASED, _event_data(node, record, c.ERASED))
     hook("noted StoreErased")
-    run_locked(node, record.store_id, deadline, lambda: _wipe(node, record))
+    run_locked(node, record.store_id, deadline, lambda: _delete_erased(node, record))
 
 
-def _wipe(node: Context, erased: c.Record) -> None:
+def _delete_erased(node: Context, erased: c.Record) -> None:
     """Under the lock: delete an erased store, even if its move to the trash was interrupted."""
     latest = node.catalog.get(erased.store_id)
     with typed_errors(node.layout.trash):
         if latest is not None and latest.incarnation == erased.incarnation:
-            to_trash(node, erased)
+            move_to_trash(node, erased)
         # The log goes first, because the erasure is retried only while the directory exists.
         if node.replication:
             try:
@@ -389,10 +389,10 @@ def _wipe(node: Context, erased: c.Record) -> None:
             except Unavailable:  # with periods, the cluster's upkeep deletes the streams later
                 if not (node.periods and node.periods.is_on):
                     raise
-        delete(node.layout, trash_folder(node, erased))
+        delete_folder(node.layout, trash_folder(node, erased))
 
 
-def sweep(node: Context) -> None:
+def sweep_trash(node: Context) -> None:
     """Delete directories in the trash that the catalog records as erased, and their logs."""
     with typed_errors(node.layout.trash):
         for name in os.listdir(node.layout.trash):
@@ -406,7 +406,7 @@ def sweep(node: Context) -> None:
             except PyesdbError as error:
                 logger.warning("The log of an erased store cannot be deleted yet: %s", error)
                 continue
-            delete(node.layout, node.layout.trash / name)
+            delete_folder(node.layout, node.layout.trash / name)
 
 
 def _set_aside_incarnation(node: Context, name: str) -> int | None:
@@ -417,7 +417,7 @@ def _set_aside_incarnation(node: Context, name: str) -> int | None:
     return commit.incarnation_of(path, node.keys.of(name.rsplit(".", 2)[0]), node.database)
 
 
-def delete(layout: Layout, place: Path) -> None:
+def delete_folder(layout: Layout, place: Path) -> None:
     """Durably delete a directory from the trash."""
     try:
         shutil.rmtree(place)
@@ -426,7 +426,7 @@ def delete(layout: Layout, place: Path) -> None:
     files.sync(layout.trash)
 
 
-def make_room(node: Context, store_id: str) -> None:
+def move_other_store(node: Context, store_id: str) -> None:
     """Under the lock: move away the directory of an id, because it belongs to another store."""
     _vacate_folder(
         node, store_id, commit.incarnation_of(node.layout.file(store_id), node.keys.of(store_id))
@@ -437,14 +437,14 @@ def _vacate_folder(node: Context, store_id: str, incarnation: int | None) -> Non
     """Make room for a store. The old directory may belong to a store that it has replaced."""
     for removed in node.catalog.trash(store_id):
         if removed.incarnation == incarnation:
-            return to_trash(node, removed)
+            return move_to_trash(node, removed)
     if incarnation is not None and node.catalog.is_erased(incarnation):  # while this node was down
         path, keys = node.layout.file(store_id), node.keys.of(store_id)
         if commit.incarnation_of(path, keys, node.database) == incarnation:
             trashed = node.layout.trash_dir(store_id, incarnation)
-            delete(node.layout, trashed)
+            delete_folder(node.layout, trashed)
             os.rename(path.parent, trashed)
-            return delete(node.layout, trashed)
+            return delete_folder(node.layout, trashed)
     _check_unknown(node, store_id, incarnation)
     return set_aside(node.layout, store_id)
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replication import Replication
-from pyesdb.engine.sqlite.forking import detect_fork, in_child
+from pyesdb.engine.sqlite.forking import detect_fork, register_child_hook
 from pyesdb.engine.sqlite.locks import command_of
 from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
 from pyesdb.model.mutexes import new_rlock
@@ -165,10 +165,10 @@ def _after_fork(error: Forked) -> None:
     _registry.clear()
 
 
-in_child(_after_fork)
+register_child_hook(_after_fork)
 
 
-def end() -> None:
+def flush_acks_at_exit() -> None:
     """At exit: send the pending acknowledgements of all consumers.
 
     Databases stay open, because other exit handlers may use them. The directories of ":memory:"
@@ -182,4 +182,4 @@ def end() -> None:
             shutil.rmtree(node.base, ignore_errors=True)
 
 
-atexit.register(end)
+atexit.register(flush_acks_at_exit)

@@ -134,7 +134,7 @@ class Replication(Protocol):
         """Whether placement assigns the only replica of a store to this node."""
         ...
 
-    def is_kept(self, copy: CopyState) -> bool:
+    def is_redundant(self, copy: CopyState) -> bool:
         """Whether this replica is redundant: all of the store's assigned nodes have its entries."""
         ...
 

@@ -26,7 +26,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store import leftovers
-from pyesdb.engine.store.leftovers import cleaned_mark, local_cleaned_count
+from pyesdb.engine.store.leftovers import cleaned_count_path, local_cleaned_count
 from pyesdb.engine.store.reading.answers import hidden_events
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.commands import Cleaned, Command, with_digest
@@ -96,7 +96,7 @@ def _erase_names(
     """Erase unused names, and texts in the recorded outcomes of commands."""
     names: leftovers.Ids = 0, 0, 0
     while True:
-        command, names = runtime.ask(partial(leftovers.unused_names, after=names))
+        command, names = runtime.ask(partial(leftovers.next_name_erasure, after=names))
         if command is None:
             break
         check_cancelled()
@@ -191,7 +191,7 @@ class _FileCleaner:
                 command = with_digest(Cleaned, uuid7_bytes(), cleaned)
                 runtime.submit(command, runtime.config.timeout)
             if self._node.replication:  # not what is recorded now: more may have been removed since
-                cleaned_mark(runtime.path).write_bytes(b"%d" % cleaned)
+                cleaned_count_path(runtime.path).write_bytes(b"%d" % cleaned)
         return emptied and (is_clean or rewritten)
 
     def _run_exclusively(self, step: Callable[[], bool]) -> bool:

@@ -97,7 +97,7 @@ class StoreSampler:
                 if is_periodic and _can_reuse_sample(node, cached, may_read=may_read):
                     samples.append(cached.sample)
                     continue
-                samples.append(self._sample(node, cached, may_read=may_read))
+                samples.append(self._refresh_sample(node, cached, may_read=may_read))
                 if not cached.read:
                     first_reads_left_s -= time.monotonic() - started
             return sorted(samples, key=lambda sample: sample.figures.store_id)
@@ -107,7 +107,7 @@ class StoreSampler:
         cached = self._cached_sample(node, record)
         if node.replication is not None and not os.path.exists(cached.path):
             return None
-        return self._sample(node, cached, may_read=True)
+        return self._refresh_sample(node, cached, may_read=True)
 
     def _cached_sample(self, node: Node, record: Record) -> _CachedSample:
         cached = self._cache.get(record.incarnation)
@@ -119,7 +119,7 @@ class StoreSampler:
         figures = StoreFigures(record.store_id, StoreStatus.STARTING)
         return _CachedSample(StoreSample(record.incarnation, figures), record, path)
 
-    def _sample(self, node: Node, cached: _CachedSample, *, may_read: bool) -> StoreSample:
+    def _refresh_sample(self, node: Node, cached: _CachedSample, *, may_read: bool) -> StoreSample:
         """Check the status of a store, and read the store again if it has changed."""
         record = cached.record
         stamp, applied = content_stamp(cached.path), _last_applied(node, record)

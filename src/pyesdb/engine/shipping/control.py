@@ -33,15 +33,15 @@ class Report(msgspec.Struct, frozen=True):
     error: str = ""
 
 
-def url_of(node: Node) -> str:
+def bucket_url(node: Node) -> str:
     """The URL of the database's bucket; "" if continuous backup is off."""
     node.catalog.count()
     return node.catalog.shipping.url
 
 
 def required_url(node: Node) -> str:
-    """Like `url_of`, but raises InvalidConfig if continuous backup is off."""
-    if url := url_of(node):
+    """Like `bucket_url`, but raises InvalidConfig if continuous backup is off."""
+    if url := bucket_url(node):
         return url
     raise InvalidConfig(
         "This database has no continuous backup. Start it with `pyesdb serve --backup-to URL`, or "
@@ -49,7 +49,7 @@ def required_url(node: Node) -> str:
     )
 
 
-def record(node: Node, kind: str, data: dict[str, Any]) -> int:
+def append_event(node: Node, kind: str, data: dict[str, Any]) -> int:
     """Append an event to the catalog's stream `$backup`, and return its position."""
     while True:
         node.catalog.count()
@@ -64,8 +64,8 @@ def switch_on(node: Node, url: str) -> None:
     """Switch on all journals. Raises NewerFormat in a cluster before its upgrade."""
     if node.replication and node.machine() < SINCE_MACHINE:
         raise NewerFormat("Continuous backup begins after `pyesdb cluster upgrade`.")
-    if url_of(node) != url:
-        record(node, shipping.STARTED, {"url": url})
+    if bucket_url(node) != url:
+        append_event(node, shipping.STARTED, {"url": url})
 
 
 def switch_off(node: Node) -> None:
@@ -75,8 +75,8 @@ def switch_off(node: Node) -> None:
             "A shipper is running. Nothing was changed. Stop `pyesdb backup ship`, or restart the "
             "server without backup_to."
         )
-    if url_of(node):
-        record(node, shipping.STOPPED, {})
+    if bucket_url(node):
+        append_event(node, shipping.STOPPED, {})
     with typed_errors(node.base):
         for store_id in node.catalog.records():
             with suppress(FileNotFoundError):  # no lock is needed, because no record matters now
@@ -104,7 +104,7 @@ def read_report(node: Node) -> Report | None:
 def status(node: Node) -> BackupStatus:
     """Return the backup status without contacting the bucket."""
     shipper, now = node.shipper, now_us()
-    url = shipper.url if shipper else url_of(node)
+    url = shipper.url if shipper else bucket_url(node)
     if not url:
         return BackupStatus()
     report = read_report(node) or Report(node.catalog.shipping.started or now)

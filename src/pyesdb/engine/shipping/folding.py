@@ -12,7 +12,7 @@ from tempfile import TemporaryFile
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import Bucket
 from pyesdb.engine.shipping.objects import Index, StoreObject
-from pyesdb.engine.shipping.view import BucketView, Spool
+from pyesdb.engine.shipping.view import BucketView, EntrySpool
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -26,7 +26,7 @@ def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[
     """Fold all packs, and expire what is older than the window."""
     began = now_us()
     with TemporaryFile(dir=scratch) as file:
-        spool = Spool(file)
+        spool = EntrySpool(file)
         view = BucketView(bucket, spool).refresh()
         index = view.index
         for (incarnation, span_id), after in spool.after.items():
@@ -73,7 +73,7 @@ def _sweep(bucket: Bucket, index: Index, incarnations: Iterable[int] | None, now
     """Delete the unneeded objects of some stores, or of all stores."""
     folders = [f"{objects.STORES}/{incarnation}" for incarnation in incarnations or ()]
     for folder in [objects.STORES] if incarnations is None else folders:
-        stored = objects.store_objects(bucket.names(folder))
+        stored = objects.parse_names(bucket.names(folder))
         if names := [item.name for item in stored if _is_unneeded(item, index, now)]:
             bucket.delete(names)
 
@@ -100,7 +100,7 @@ def has_erased(view: BucketView, erasures: dict[int, int]) -> bool:
     for incarnation, erasure in erasures.items():
         if view.erasure_of(incarnation) < erasure:
             return False
-        stored = objects.store_objects(bucket.names(f"{objects.STORES}/{incarnation}"))
+        stored = objects.parse_names(bucket.names(f"{objects.STORES}/{incarnation}"))
         if late := [item.name for item in stored if item.erasure < erasure]:
             bucket.delete(late)  # a shipper has crashed after an upload that overlapped the fold
     return True

@@ -31,6 +31,6 @@ HANDLERS = (
     Handler(
         a.FinishBackupErasure,
         _run,
-        skips_barrier=lambda context, _: not control.url_of(context.node),
+        skips_barrier=lambda context, _: not control.bucket_url(context.node),
     ),
 )

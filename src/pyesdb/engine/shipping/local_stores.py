@@ -69,7 +69,7 @@ class LocalStore:
 
     def read_stamp(self) -> tuple[int, ...]:
         """Return a change stamp. It includes the journal size: commits may share an mtime."""
-        return *content_stamp(f"{self.folder}/store.db"), journal.open_size(self.folder)
+        return *content_stamp(f"{self.folder}/store.db"), journal.active_file_size(self.folder)
 
     def read_key(self) -> str:
         """See `Span.key`."""
@@ -86,16 +86,18 @@ class LocalStore:
         offset = self.cursor[1] if self.cursor[0] == end.seq else 0
         if offset and self.trimmed_to == end.seq:
             in_open_file = _records_of(f"{self.folder}/{journal.NAME}", offset)
-            if records := self._follow(end, state, size, in_open_file):
+            if records := self._committed_records(end, state, size, in_open_file):
                 self.trimmed_to = records[-1].seq
                 return records
         for start in (offset, 0, 0):  # a writer may close a file during a read
-            if records := self._follow(end, state, size, self._read_records(end.seq, start)):
+            if records := self._committed_records(
+                end, state, size, self._read_records(end.seq, start)
+            ):
                 return records
         self.missing_link = end.chain
         return []
 
-    def _follow(
+    def _committed_records(
         self, end: Point, state: Point, size: int, source: _Records
     ) -> list[journal.Record]:
         """Return the committed records: those whose chain `state` or a later record continues."""

@@ -111,7 +111,7 @@ def entries_name(incarnation: int, span: str, after: int, last: int) -> str:
     return f"{STORES}/{incarnation}/{span}.entries.{after}.{last}"
 
 
-def store_objects(names: Iterable[str]) -> Iterator[StoreObject]:
+def parse_names(names: Iterable[str]) -> Iterator[StoreObject]:
     """Parse names, and skip the objects of other programs."""
     for match in filter(None, map(_STORE_OBJECT.fullmatch, names)):
         is_base, first, second = match[5] == "base", int(match[6]), int(match[7])

@@ -29,7 +29,7 @@ REPEATED_TOKENS_MAX = 100
 """With at most this many tokens, every pack repeats the catalog, in case a pack is lost."""
 
 
-class Packer:
+class PackWriter:
     """Builds and uploads one node's packs."""
 
     def __init__(self, node: Node, view: BucketView, name: str) -> None:

@@ -19,7 +19,7 @@ from pyesdb.engine.machine.state import newest_state
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError, open_bucket
 from pyesdb.engine.shipping.history import Base, History, Span
-from pyesdb.engine.shipping.view import BucketView, Spool
+from pyesdb.engine.shipping.view import BucketView, EntrySpool
 from pyesdb.engine.sqlite import archive, backup, cipher, other_programs
 from pyesdb.engine.sqlite.archive import Manifest
 from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
@@ -40,7 +40,7 @@ _BATCH_BYTES = 4 << 20
 _CLOCK_SKEW_US = 60_000_000
 
 
-class Rebuilt(NamedTuple):
+class RebuiltBackup(NamedTuple):
     """A temporary backup file, and the key that opens it."""
 
     path: Path
@@ -87,21 +87,21 @@ def second_half(on_progress: Progress | None) -> Progress | None:
 @contextmanager
 def open_source(
     url: str, database: str, scratch: Path | None, at: int | None
-) -> Generator["Source"]:
+) -> Generator["RestoreSource"]:
     """Read a database's index and packs, to restore to the time `at`; None is the latest time."""
     if at is not None and at > now_us() + _CLOCK_SKEW_US:
         raise RequestError(f"The time {format_time(at)} is in the future. Check its time zone.")
     with TemporaryDirectory(dir=scratch) as folder, TemporaryFile(dir=folder) as file:
-        spool = Spool(file)
+        spool = EntrySpool(file)
         with typed_errors(Path(folder)):
             view = BucketView(open_bucket(url, database), spool).refresh()
-        yield Source(view, spool, Path(folder), at)
+        yield RestoreSource(view, spool, Path(folder), at)
 
 
-class Source:
+class RestoreSource:
     """Reads a database's backups for a restore to one point in time."""
 
-    def __init__(self, view: BucketView, spool: Spool, scratch: Path, at: int | None) -> None:
+    def __init__(self, view: BucketView, spool: EntrySpool, scratch: Path, at: int | None) -> None:
         self.view, self._spool, self._scratch, self._at = view, spool, scratch, at
         stores = sorted(view.index.stores.items())
         self._stores = {key: history for key, history in stores if history.descriptions}
@@ -148,7 +148,7 @@ class Source:
         keys_of: Callable[..., cipher.Keys],
         on_progress: Progress | None,
         live_chain: bytes | None = None,
-    ) -> Generator[Rebuilt]:
+    ) -> Generator[RebuiltBackup]:
         """Write a backup for the duration of a block. `keys_of(*ids)` provides the store's keys.
 
         `live_chain` is the original store's chain. It can prove that the bucket lacks nothing.
@@ -181,7 +181,7 @@ class Source:
                     for _, name in failures
                 )
                 store = RestoredStore(record.store_id, to_datetime(replay.reached), warnings)
-                yield Rebuilt(path, replay.key, store)
+                yield RebuiltBackup(path, replay.key, store)
                 return
         reached, name = max(failures)
         earlier = [other.until for other in history.spans if other.id < span.id]
@@ -194,7 +194,7 @@ class Source:
         names = bucket.names(f"{objects.STORES}/{incarnation}") if seq < folded else []
         stored = [
             item
-            for item in objects.store_objects(names)
+            for item in objects.parse_names(names)
             if item.span == span.id and item.is_complete and not item.is_base
         ]
         while (start := seq) < span.end.seq:
@@ -306,7 +306,7 @@ class _Replay:
         os.truncate(path, manifest.bytes)
         if manifest.key is not None:
             self.key = cipher.key_for(manifest.key, keys, Path(manifest.store_id))
-            cipher.write_check(path, manifest.key)
+            cipher.write_key_check(path, manifest.key)
         backup.enable_wal(path, self._keys)
         with self._open_snapshot() as snapshot:
             if not other_programs.has_no_executable_schema(snapshot.connection):
@@ -360,15 +360,15 @@ class _Replay:
             backup.run_steps(snapshot.copy(target), None)
             state, frozen = newest_state(snapshot.all), bool(snapshot.identity.get("frozen"))
             has_traces = self._has_redaction or _count_removed(snapshot) != self._removed
-        backup.discard(self._file)
+        backup.delete_copy(self._file)
         if has_traces:
-            backup.clean(target, self.key)
-        digest = archive.Digest(target)
+            backup.erase_removed_data(target, self.key)
+        digest = archive.FileDigest(target)
         manifest = replace(
             manifest, position=state.position, seq=state.seq, chain=state.chain.hex()
         )
         manifest = replace(manifest, frozen=frozen, bytes=digest.bytes, sha256=digest.sha256)
-        archive.seal(target, manifest, digest, sync=False)
+        archive.append_manifest(target, manifest, digest, sync=False)
         return target
 
 

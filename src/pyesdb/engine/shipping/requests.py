@@ -11,7 +11,7 @@ from pyesdb.engine.node.backups.journals import SHIPPER_LOCK, WAIT_S
 from pyesdb.engine.node.backups.restore import restore_backup
 from pyesdb.engine.node.catalog import shipping
 from pyesdb.engine.node.lifecycle.handlers import RequestContext
-from pyesdb.engine.node.lifecycle.stores import check_free
+from pyesdb.engine.node.lifecycle.stores import check_id_free
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.shipping import control, folding, replay
@@ -48,7 +48,7 @@ def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> Restor
     """Create a store from the database's bucket."""
     node, target = context.node, request.as_ or request.store_id
     url, at = control.required_url(node), request.at and to_us(request.at, "at")
-    check_free(node, target, context.default)
+    check_id_free(node, target, context.default)
     if (shipper := node.shipper) and (record := node.catalog.get(request.store_id)):
         shipper.flush(record.incarnation, WAIT_S)
     with (
@@ -99,7 +99,7 @@ def _erase_unknown(node: Node, store_id: str) -> bool:
 
 def _record_erasure(node: Node, store_id: str, incarnations: list[int]) -> None:
     data = {"store": store_id, "incarnations": incarnations}
-    control.record(node, shipping.ERASURE_REQUESTED, data)
+    control.append_event(node, shipping.ERASURE_REQUESTED, data)
 
 
 def _erasures(node: Node, store_id: str) -> dict[int, int]:
@@ -113,7 +113,7 @@ def _erasures(node: Node, store_id: str) -> dict[int, int]:
 
 def finish_erasure(context: RequestContext, store_id: str) -> bool:
     """Wait briefly for the erasures of an id. Returns whether the bucket has completed them."""
-    url = control.url_of(context.node)
+    url = control.bucket_url(context.node)
     if not (url and (erasures := _erasures(context.node, store_id))):
         return True
     try:

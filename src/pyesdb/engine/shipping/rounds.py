@@ -18,7 +18,7 @@ from pyesdb.engine.shipping import bases, folding
 from pyesdb.engine.shipping.bases import BaseOrder
 from pyesdb.engine.shipping.history import PURGED, Base, Change, Description, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
-from pyesdb.engine.shipping.packing import Packer
+from pyesdb.engine.shipping.packing import PackWriter
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.model.durations import to_us
@@ -44,13 +44,13 @@ class Options(NamedTuple):
     """Whether this node ships an incarnation first. The catalog's home (incarnation 0) folds."""
 
 
-class Rounds:
+class RoundRunner:
     """Runs one node's shipping rounds. Not thread-safe."""
 
     def __init__(self, node: Node, view: BucketView, options: Options, complete_until: int) -> None:
         self._node, self._view, self._options = node, view, options
         self.stores = LocalStores(node)
-        self.packer = Packer(node, view, options.name)
+        self.packer = PackWriter(node, view, options.name)
         self.orders: dict[int, BaseOrder] = {}
         """The bases that are being written, by incarnation. The writer removes a failed order."""
         self.on_order: Callable[[BaseOrder], None] = lambda _: None

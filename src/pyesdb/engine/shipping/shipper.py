@@ -11,17 +11,11 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import bases, control, folding, objects
 from pyesdb.engine.shipping.bases import BaseOrder
 from pyesdb.engine.shipping.bucket import open_bucket
-from pyesdb.engine.shipping.rounds import TAKE_OVER_BASE_ROUNDS, Options, Rounds
+from pyesdb.engine.shipping.rounds import TAKE_OVER_BASE_ROUNDS, Options, RoundRunner
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.continuous_backup import ROUND_S, WINDOW_S, BackupWindow
-from pyesdb.model.errors import (
-    Ended,
-    InvalidConfig,
-    PyesdbError,
-    StoreNotFound,
-    Unavailable,
-)
+from pyesdb.model.errors import Ended, InvalidConfig, PyesdbError, StoreNotFound, Unavailable
 from pyesdb.runtime.concurrency.background import in_background
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -65,7 +59,7 @@ class Shipper:
         self._view = BucketView(open_bucket(url, node.database))
         self._lock = node.lock_file(SHIPPER_LOCK)
         report = control.read_report(node)
-        self._rounds = Rounds(
+        self._rounds = RoundRunner(
             node, self._view, self._options, report.complete_until if report else now_us()
         )
         self._orders = SimpleQueue[BaseOrder]()
@@ -136,7 +130,7 @@ class Shipper:
         with self._mutex:
             try:
                 with self._record_errors("round"), typed_errors(self._node.base):
-                    if not (self._is_on and control.url_of(self._node)):
+                    if not (self._is_on and control.bucket_url(self._node)):
                         control.switch_on(self._node, self.url)
                         self._is_on = True
                     self._rounds.run(urgent)

@@ -28,7 +28,7 @@ class _FoldedError(Exception):
     """A fold has deleted an object while the view was reading."""
 
 
-class Spool:
+class EntrySpool:
     """The entries of all packs in a temporary file, grouped by span."""
 
     def __init__(self, file: IO[bytes]) -> None:
@@ -61,7 +61,7 @@ class Spool:
 class BucketView:
     """The state of a database's folder in the bucket. Without `spool`, it reads no entries."""
 
-    def __init__(self, bucket: Bucket, spool: Spool | None = None) -> None:
+    def __init__(self, bucket: Bucket, spool: EntrySpool | None = None) -> None:
         self.bucket = bucket
         self._spool = spool
         self.generation = 0
@@ -104,14 +104,14 @@ class BucketView:
         return self
 
     def _refresh(self) -> None:
-        number = self._list()
+        number = self._list_objects()
         if number != self.index.number or not self._applied <= self.names:
             self._reset(self._read_index(number))
         packs = filter(None, map(objects.PACK_NAME.fullmatch, self.names))
         for last, node in sorted((int(match[2]), match[1]) for match in packs):
             self._apply_up_to(node, last)
 
-    def _list(self) -> int:
+    def _list_objects(self) -> int:
         """List the packs and indexes. Returns the number of the newest index, or 0."""
         self.names = set(self.bucket.names(objects.LOG))
         matches = filter(None, map(objects.INDEX_NAME.fullmatch, self.names))
@@ -123,7 +123,7 @@ class BucketView:
         for name in (objects.index_name(number), objects.index_name(number) + objects.COPY):
             with suppress(DamagedObjectError):
                 return objects.decode(name, b"".join(self.bucket.read(name)), Index)
-        raise _FoldedError if self._list() != number else _lost_index_error(number)
+        raise _FoldedError if self._list_objects() != number else _lost_index_error(number)
 
     def _apply_up_to(self, node: str, last: int) -> None:
         while (number := self.index.packs.get(node, 0) + 1) <= last:
@@ -134,7 +134,7 @@ class BucketView:
                     raise DamagedObjectError(name)
             except DamagedObjectError:
                 self._check_not_folded()
-                self._skip(node, number)
+                self._skip_lost_pack(node, number)
                 continue
             if pack.index > self.index.number:
                 self._check_not_folded()
@@ -144,7 +144,7 @@ class BucketView:
             self.apply(node, pack, frames)
 
     def _check_not_folded(self) -> None:
-        if self._list() != self.index.number:
+        if self._list_objects() != self.index.number:
             raise _FoldedError
 
     def _read_pack(self, name: str) -> tuple[Pack, bytes]:
@@ -153,7 +153,7 @@ class BucketView:
             data = b"".join(self.bucket.read(name, size))
         return objects.decode(name, data, Pack), data[size:]
 
-    def _skip(self, node: str, number: int) -> None:
+    def _skip_lost_pack(self, node: str, number: int) -> None:
         """Skip a lost pack, marking every existing store's newest span as possibly incomplete."""
         name = objects.pack_name(node, number)
         self.index.packs[node] = number

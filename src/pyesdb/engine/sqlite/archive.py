@@ -76,7 +76,7 @@ class Manifest(msgspec.Struct, frozen=True):
     """Like `replicas`. Each cluster-only setting has such a field."""
 
 
-class Digest:
+class FileDigest:
     """Size and SHA-256 of a file that is still being written."""
 
     def __init__(self, path: Path) -> None:
@@ -103,7 +103,9 @@ def is_encrypted(path: Path) -> bool:
         return file.read(len(_SQLITE)) != _SQLITE
 
 
-def seal(path: Path, manifest: Manifest, digest: Digest, *, sync: bool = True) -> None:
+def append_manifest(
+    path: Path, manifest: Manifest, digest: FileDigest, *, sync: bool = True
+) -> None:
     """Append manifest and trailer to a store's file, which makes it a backup.
 
     `digest` covers the store's file before the call, and the whole backup after it.
@@ -205,10 +207,7 @@ def _check_hash(path: Path, manifest: Manifest, actual_hash: str) -> None:
 
 
 def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
-    """Extract the store file from a backup into `target`, step by step; raises Corrupt, DiskFull.
-
-    The last step verifies its hash.
-    """
+    """Extract a backup's store file in steps, then verify its hash. Raises Corrupt, DiskFull."""
     hasher, done = sha256(), 0
     with typed_errors(path):
         source = path.open("rb")

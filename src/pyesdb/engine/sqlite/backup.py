@@ -134,7 +134,7 @@ def enable_wal(path: Path, keys: cipher.Keys | None = None) -> None:
         connection.execute("PRAGMA journal_mode=WAL").fetchall()
 
 
-def clean(path: Path, key: Key | None) -> None:
+def erase_removed_data(path: Path, key: Key | None) -> None:
     """Rewrite a copy, so that it holds no traces of removed data."""
     with typed_errors(path), closing(files.reader_with(path, key, read_only=False)) as connection:
         connection.execute("PRAGMA query_only=0").fetchall()
@@ -162,10 +162,10 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
         closing(target.backup("main", source, "main")) as backup,
     ):
         backup.step()
-    discard(dense)
+    delete_copy(dense)
 
 
-def discard(path: Path) -> None:
+def delete_copy(path: Path) -> None:
     """Delete an incomplete copy and the files that SQLite creates beside it."""
     for suffix in _SUFFIXES:
         Path(f"{path}{suffix}").unlink(missing_ok=True)

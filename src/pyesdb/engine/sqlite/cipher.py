@@ -51,30 +51,30 @@ class KeyCheck(msgspec.Struct, frozen=True):
 
     def matches(self, key: Key) -> bool:
         """Whether this is the key of the file."""
-        return secrets.compare_digest(_hash(key, self.salt), self.check)
+        return secrets.compare_digest(_hash_salt(key, self.salt), self.check)
 
 
-def _hash(key: Key, salt: str) -> str:
+def _hash_salt(key: Key, salt: str) -> str:
     """Hash the salt under the key. One round is enough, because a key has 256 random bits."""
     return hashlib.blake2b(
         bytes.fromhex(salt), digest_size=32, key=key.material, person=b"pyesdb-key-check"
     ).hexdigest()
 
 
-def new_check(key: Key) -> KeyCheck:
+def new_key_check(key: Key) -> KeyCheck:
     """Create the key check for a new file."""
     salt = secrets.token_hex(16)
-    return KeyCheck(CHECK_FORMAT, CIPHER, salt, _hash(key, salt))
+    return KeyCheck(CHECK_FORMAT, CIPHER, salt, _hash_salt(key, salt))
 
 
-def check_path(path: Path) -> Path:
+def key_check_path(path: Path) -> Path:
     """The path of a store file's key check."""
     return path.with_name(CHECK)
 
 
 def read_check(path: Path) -> KeyCheck | None:
     """The key check of a store file; None if the file is not encrypted."""
-    check_file = check_path(path)
+    check_file = key_check_path(path)
     try:
         content = check_file.read_bytes()
     except (FileNotFoundError, NotADirectoryError):
@@ -97,9 +97,9 @@ def read_check(path: Path) -> KeyCheck | None:
     return check
 
 
-def write_check(path: Path, check: KeyCheck) -> None:
+def write_key_check(path: Path, check: KeyCheck) -> None:
     """Write the key check beside a new store file. Durable."""
-    write_synced(check_path(path), msgspec.json.encode(check), os.O_TRUNC)
+    write_synced(key_check_path(path), msgspec.json.encode(check), os.O_TRUNC)
 
 
 def available() -> bool:
@@ -193,7 +193,7 @@ def open_new(path: Path, key: Key) -> Connection:
     return connection
 
 
-def parameters(key: Key) -> str:
+def uri_parameters(key: Key) -> str:
     """Return the URI parameters that make SQLite encrypt a file with this key."""
     return f"vfs={VFS}&cipher={CIPHER}&key=raw:{key.material.hex()}"
 

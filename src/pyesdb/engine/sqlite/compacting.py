@@ -99,7 +99,7 @@ class Compactor:
     def _vacuum_target(self, copy_path: Path) -> str:
         if self._key is None:
             return str(copy_path)
-        return f"file:{quote(str(copy_path))}?{cipher.parameters(self._key)}"
+        return f"file:{quote(str(copy_path))}?{cipher.uri_parameters(self._key)}"
 
     def _open_copy(self, copy_path: Path) -> files.Connection:
         if self._key is None:

@@ -48,7 +48,7 @@ class AdaptingCursor(apsw.Cursor):
         try:
             return super().execute(*args, **named)
         except apsw.SQLError:
-            if not formats.adapt(self.connection):
+            if not formats.adapt_views(self.connection):
                 raise
         return super().execute(*args, **named)
 
@@ -152,7 +152,7 @@ class Connection(apsw.Connection):
     def use_caller_lock(self, *, adapting: bool = False) -> None:
         """Require the caller to hold `in_sqlite`, so that cursors need not take the lock.
 
-        Without `adapting`, the caller also calls `formats.adapt` when the format may have changed.
+        Without `adapting`, the caller calls `formats.adapt_views` if the format may have changed.
         """
         self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
         self.set_progress_handler(forking.pause_for_fork, _RARE_FORK_CHECK_STEPS)
@@ -172,7 +172,7 @@ class Connection(apsw.Connection):
 
         Returns False if the system has no such locks, or the file has no WAL.
         """
-        return descriptor_locks.hold(self.file, self.filename)
+        return descriptor_locks.lock_files(self.file, self.filename)
 
     def vacuum_into(self, target: Path, name: str = "") -> None:
         """Write the database into the empty file `target`. `name` is its URI, if it needs one.
@@ -260,10 +260,7 @@ class Connection(apsw.Connection):
         return self
 
     def __exit__(
-        self,
-        t: type[BaseException] | None,
-        e: BaseException | None,
-        tb: TracebackType | None,
+        self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> bool:
         with in_sqlite():
             return super().__exit__(t, e, tb)

@@ -17,7 +17,7 @@ import struct
 import sys
 from contextlib import suppress
 
-from pyesdb.engine.sqlite.forking import InheritedConnection, in_child
+from pyesdb.engine.sqlite.forking import InheritedConnection, register_child_hook
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.mutexes import new_rlock
 
@@ -31,7 +31,7 @@ _IS_MACOS = sys.platform == "darwin"
 """In `struct flock`, the range precedes the type on macOS, and follows it on Linux."""
 
 
-class _File:
+class _OpenFile:
     """A database file that this process has open."""
 
     def __init__(self) -> None:
@@ -39,19 +39,19 @@ class _File:
         self.descriptors: dict[str, int] = {}
         """Descriptors by file name. They may be unlocked: see `unregister`."""
         self.held = False
-        """Whether `hold` was called since the last `unregister` that released the locks."""
+        """Whether `lock_files` was called since the last `unregister` that released the locks."""
         self.locked = False
         """Whether both locks are held."""
 
 
-_files: dict[Key, _File] = {}
+_files: dict[Key, _OpenFile] = {}
 _mutex = new_rlock()
 
 
 def register(connection: InheritedConnection, key: Key) -> None:
     """Register a connection that was just opened and has no locks yet."""
     with _mutex:
-        _files.setdefault(key, _File()).connections.add(connection)
+        _files.setdefault(key, _OpenFile()).connections.add(connection)
 
 
 def in_use(key: Key) -> bool:
@@ -61,7 +61,7 @@ def in_use(key: Key) -> bool:
         return file is not None and bool(file.connections)
 
 
-def hold(key: Key, path: str) -> bool:
+def lock_files(key: Key, path: str) -> bool:
     """Lock the files until their last connection is closed; returns whether both are locked."""
     if _OFD_SETLK is None:
         return False
@@ -85,7 +85,7 @@ def hold(key: Key, path: str) -> bool:
         return file.locked
 
 
-def _get_descriptor(file: _File, name: str) -> int:
+def _get_descriptor(file: _OpenFile, name: str) -> int:
     if name not in file.descriptors:
         file.descriptors[name] = os.open(name, os.O_RDONLY | os.O_CLOEXEC)
     return file.descriptors[name]
@@ -94,7 +94,7 @@ def _get_descriptor(file: _File, name: str) -> int:
 def unregister(connection: InheritedConnection, key: Key) -> None:
     """Release the locks before the last connection closes, as it may need exclusive access.
 
-    If another connection is opened before `close_descriptors`, its `hold` locks them again.
+    If another connection is opened before `close_descriptors`, its `lock_files` locks them again.
     """
     with _mutex:
         file = _files.get(key)
@@ -147,4 +147,4 @@ def _close_in_child(_: object) -> None:
             os.close(descriptor)
 
 
-in_child(_close_in_child)
+register_child_hook(_close_in_child)

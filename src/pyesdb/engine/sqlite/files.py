@@ -29,12 +29,7 @@ from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.formats import FIRST_FORMAT, FORMAT
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model.error_text import UPGRADE
-from pyesdb.model.errors import (
-    AccessDenied,
-    Corrupt,
-    NewerFormat,
-    Unavailable,
-)
+from pyesdb.model.errors import AccessDenied, Corrupt, NewerFormat, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.model.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
@@ -241,10 +236,7 @@ def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = T
     with typed_errors(path):
         if key is None:
             connection = Connection(
-                f"file:{name}?{mode}",
-                flags=flags,
-                vfs=VFS,
-                statementcachesize=100,
+                f"file:{name}?{mode}", flags=flags, vfs=VFS, statementcachesize=100
             )
         else:
             connection = cipher.connect(path, key, flags=flags, uri=mode)
@@ -262,7 +254,7 @@ def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = T
             if key is None and checked:
                 _require_checksums(connection, path)
             if connection.may_migrate:
-                formats.adapt(connection)
+                formats.adapt_views(connection)
         return connection
 
 
@@ -423,7 +415,7 @@ def _make_encrypted(path: Path, key: Key) -> None:
     _make_tables(connection)
     connection.close()
     cipher.check_encrypted(path)
-    cipher.write_check(path, cipher.new_check(key))
+    cipher.write_key_check(path, cipher.new_key_check(key))
 
 
 def identity_of(connection: Connection) -> dict[str, int | str]:

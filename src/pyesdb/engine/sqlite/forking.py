@@ -130,7 +130,7 @@ def _register_thread() -> threading.RLock:
     return lock
 
 
-def in_child(function: Callable[[Forked], None]) -> None:
+def register_child_hook(function: Callable[[Forked], None]) -> None:
     """Call `function` in every child, before its inherited connections are closed.
 
     Its argument is the error that inherited handles raise from then on.

@@ -35,37 +35,37 @@ def format_for(machine: int) -> int:
 def migrate(connection: apsw.Connection, target: int) -> None:
     """Migrate a file to format `target` in the open transaction, without reading events."""
     try:
-        _run(connection, statement("format_1_views_dropped"))
+        _execute_plain(connection, statement("format_1_views_dropped"))
         for number, name in _MIGRATIONS.items():
             if format_of(connection) < number <= target:
-                _run(connection, statement(name))
+                _execute_plain(connection, statement(name))
     except BaseException:
-        _run(connection, "PRAGMA writable_schema=RESET")
+        _execute_plain(connection, "PRAGMA writable_schema=RESET")
         raise
 
 
-def adapt(connection: apsw.Connection) -> bool:
+def adapt_views(connection: apsw.Connection) -> bool:
     """Create or drop the temporary views of format 1, as the file needs; returns whether it did."""
     needed = format_of(connection) == FIRST_FORMAT
     if needed == bool(_query_int(connection, statement("format_1_views_exist"))):
         return False
     query_only = _query_int(connection, "PRAGMA query_only")
-    _run(connection, "PRAGMA query_only=0")
+    _execute_plain(connection, "PRAGMA query_only=0")
     try:
-        _run(connection, statement("format_1_views_dropped"))
+        _execute_plain(connection, statement("format_1_views_dropped"))
         if needed:
-            _run(connection, statement("format_1_views"))
+            _execute_plain(connection, statement("format_1_views"))
     finally:
-        _run(connection, f"PRAGMA query_only={query_only}")
+        _execute_plain(connection, f"PRAGMA query_only={query_only}")
     return True
 
 
-def _run(connection: apsw.Connection, text: str) -> list[tuple[Any, ...]]:
-    """Execute statements with a plain cursor, because the connection's cursors call `adapt`."""
+def _execute_plain(connection: apsw.Connection, text: str) -> list[tuple[Any, ...]]:
+    """Use a plain cursor, because the connection's cursors call `adapt_views`."""
     with in_sqlite():
         return apsw.Cursor(connection).execute(text, can_cache=False).fetchall()
 
 
 def _query_int(connection: apsw.Connection, text: str) -> int:
-    value = _run(connection, text)[0][0]
+    value = _execute_plain(connection, text)[0][0]
     return value if isinstance(value, int) else 0

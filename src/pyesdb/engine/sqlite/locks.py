@@ -18,7 +18,7 @@ from pathlib import Path
 from weakref import WeakSet
 
 from pyesdb.engine.sqlite.errors import translate, typed_errors
-from pyesdb.engine.sqlite.forking import in_child
+from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.mutexes import new_lock
 
@@ -29,10 +29,7 @@ _POLL_S = 0.05
 
 
 class LockFile:
-    """One lock file: opened at first use, closed when its store is idle.
-
-    Calls raise PyesdbError if the file cannot be opened.
-    """
+    """A lock file, opened on use (which may raise PyesdbError), closed when its store is idle."""
 
     def __init__(self, path: Path, *, writable: bool = True) -> None:
         self.path = path
@@ -279,7 +276,7 @@ def _close_in_child(_: object) -> None:
         lock.close()
 
 
-in_child(_close_in_child)
+register_child_hook(_close_in_child)
 
 
 def command_of(pid: int) -> str:

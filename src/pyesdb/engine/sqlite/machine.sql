@@ -1,5 +1,5 @@
 -- Statements of the machine, run inside the transaction of an entry. A row of question marks at the
--- end of a statement is repeated for several rows (sqlite.statements.rows).
+-- end of a statement is repeated for several rows (sqlite.statements.repeat_rows).
 -- Any error rolls back the whole entry. With OR FAIL, SQLite does not also copy each page that a
 -- statement changes, in order to undo that statement alone.
 

@@ -36,7 +36,7 @@ def check_new(target: Path) -> None:
         raise RequestError(f"{target.parent} is not a directory. Create it, or use another path.")
 
 
-def put(part: Path, target: Path) -> None:
+def rename_into_place(part: Path, target: Path) -> None:
     """Rename a complete file to its final name, unless that is taken."""
     with typed_errors(target):
         try:

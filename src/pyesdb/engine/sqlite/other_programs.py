@@ -40,7 +40,7 @@ _CREATED_NAME = re.compile(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS
 _WORDS = (4096 - CHECKSUM_BYTES) // 4
 
 
-class Pages(IntEnum):
+class PageVerdict(IntEnum):
     """Result of examining a file that was reported as damaged."""
 
     DAMAGED = 0
@@ -68,7 +68,7 @@ class Mismatch(NamedTuple):
 
 def find_mismatches(path: Path) -> dict[int, Mismatch]:
     """All pages of a file (from 1) with a wrong checksum; empty for an encrypted file."""
-    if cipher.check_path(path).exists():
+    if cipher.key_check_path(path).exists():
         return {}
     load_vfs()
     with (

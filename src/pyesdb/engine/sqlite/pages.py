@@ -37,7 +37,7 @@ def find_damaged(
     pages are read again after `settle` has run a checkpoint. Raises Unavailable, Corrupt. An
     encrypted file has no checksums: the cipher authenticates each page that a query reads.
     """
-    if cipher.check_path(path).exists():
+    if cipher.key_check_path(path).exists():
         return []
     load_vfs()
     with typed_errors(path):

@@ -26,11 +26,11 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
     """
     with closing(files.open_reader(source, keys=keys)) as connection, typed_errors(target):
         os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-        name = f"file:{quote(str(target))}?{cipher.parameters(key)}"
+        name = f"file:{quote(str(target))}?{cipher.uri_parameters(key)}"
         connection.execute("PRAGMA query_only=0").fetchall()
         connection.vacuum_into(target, name)
     cipher.check_encrypted(target)
-    cipher.write_check(target, cipher.new_check(key))
+    cipher.write_key_check(target, cipher.new_key_check(key))
     with typed_errors(target):
         with closing(files.open_writer(target, durability="fsync", keys=lambda: [key])) as writer:
             writer.execute("PRAGMA journal_mode=WAL").fetchall()

@@ -195,7 +195,7 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
             raise _file_changed_error(path)
         head = connection.execute(statement("head")).get
         _restrict_to_select(connection)
-        rows, truncated = _fetch(connection.execute(request.sql, request.parameters), columns)
+        rows, truncated = _fetch_rows(connection.execute(request.sql, request.parameters), columns)
     finally:
         connection.close()
     if unlocked and not files.never_written(path):
@@ -216,7 +216,9 @@ def _file_changed_error(path: Path) -> Unavailable:
     return Unavailable(f"{path} was replaced or opened for writing meanwhile. Try again.")
 
 
-def _fetch(cursor: apsw.Cursor, columns: tuple[str, ...]) -> tuple[list[tuple[Any, ...]], bool]:
+def _fetch_rows(
+    cursor: apsw.Cursor, columns: tuple[str, ...]
+) -> tuple[list[tuple[Any, ...]], bool]:
     """Return the rows that fit in a result, and whether there are more."""
     rows: list[tuple[Any, ...]] = []
     size = len(msgspec.msgpack.encode(columns))

@@ -41,7 +41,7 @@ def statement(name: str) -> str:
 
 
 @lru_cache(maxsize=1024)
-def rows(name: str, count: int) -> str:
+def repeat_rows(name: str, count: int) -> str:
     """Return a statement with its last row of values, or `IN (?)` item, repeated `count` times."""
     text = statement(name)
     start, end = text.rindex("("), text.rindex(")") + 1

@@ -136,7 +136,7 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
 def _copy_in_place(path: Path, frames: int) -> None:
     descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:
-        log = _open(descriptor)
+        log = _open_wal(descriptor)
         end, offset = 0 if log is None else _HEADER + frames * log.size, 0
         while content := os.pread(descriptor, min(_CHUNK, end - offset), offset):
             offset += os.pwrite(descriptor, content, offset)
@@ -179,7 +179,7 @@ def _recovered_end(path: Path) -> int:
     except FileNotFoundError:
         return -1
     try:
-        log = _open(descriptor)
+        log = _open_wal(descriptor)
         if log is None:
             return -1
         end = number = 0
@@ -202,7 +202,7 @@ def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
             return set()
         descriptor = os.open(f"{path}-wal", os.O_RDONLY | os.O_CLOEXEC)
         try:
-            log = _open(descriptor)
+            log = _open_wal(descriptor)
             if log is None:
                 return set()
             offsets = (_HEADER + number * log.size for number in range(copied, frames))
@@ -217,7 +217,7 @@ def _is_damaged(path: Path, end: int) -> bool:
     except FileNotFoundError:
         return False
     try:
-        log = _open(descriptor)
+        log = _open_wal(descriptor)
         if log is None or os.fstat(descriptor).st_size <= _HEADER + end * log.size:
             return False
         return _commit_follows(log, end)
@@ -243,7 +243,7 @@ def _commit_follows(log: _Wal, end: int) -> bool:
     return False
 
 
-def _open(descriptor: int) -> _Wal | None:
+def _open_wal(descriptor: int) -> _Wal | None:
     header = _correct_header(os.pread(descriptor, _HEADER, 0))
     if header is None:
         return None

@@ -61,7 +61,7 @@ class CopyCheck:
         """Return an error if the file is an inconsistent copy. Safe to run concurrently."""
         recorded, current = lock.read(), self._encode_inodes(inode, lock)
         if recorded == _COPIED or (recorded not in (b"", current) and self._has_wal()):
-            self._write(lock, _COPIED)
+            self._write_lock_file(lock, _COPIED)
             if problem := self._find_problem():
                 lock.close_if_unused()
                 return Corrupt(
@@ -71,11 +71,11 @@ class CopyCheck:
                     "of this copy, open it with read_only=True."
                 )
         if recorded != current:
-            self._write(lock, current)
+            self._write_lock_file(lock, current)
         lock.close_if_unused()
         return None
 
-    def _write(self, lock: LockFile, content: bytes) -> None:
+    def _write_lock_file(self, lock: LockFile, content: bytes) -> None:
         """Write into the lock file. If that fails, the next process examines the file itself."""
         with suppress(OSError):
             lock.write(content)

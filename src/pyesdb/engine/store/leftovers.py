@@ -23,7 +23,7 @@ Ids = tuple[int, int, int]
 """The ids of a stream, a type and a tag."""
 
 
-def unused_names(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
+def next_name_erasure(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
     """The command that erases the next unused names (None at the end), and where to continue."""
     streams, types, tags = (
         tuple(row[0] for row in reader.all(name, id_, _NAMES))
@@ -59,7 +59,7 @@ def cleaned_count(reader: Reader) -> int:
     return int(dict(reader.all("meta")).get(CLEAN, 0))
 
 
-def cleaned_mark(path: Path) -> Path:
+def cleaned_count_path(path: Path) -> Path:
     """The file in which a cluster node records `local_cleaned_count` for the store file `path`."""
     return path.with_name("cleaned")
 
@@ -67,7 +67,7 @@ def cleaned_mark(path: Path) -> Path:
 def local_cleaned_count(path: Path) -> int:
     """Return the store's removal count as of this node's last rewrite of its replica."""
     try:
-        return int(cleaned_mark(path).read_bytes() or 0)
+        return int(cleaned_count_path(path).read_bytes() or 0)
     except (FileNotFoundError, ValueError):
         return 0
 

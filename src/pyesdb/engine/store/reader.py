@@ -9,7 +9,7 @@ from pyesdb.engine.machine.erased import MARK, erased_name
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, ClosedError
-from pyesdb.engine.sqlite.statements import ROWS, rows, texts
+from pyesdb.engine.sqlite.statements import ROWS, repeat_rows, texts
 from pyesdb.engine.store.cache_sizes import LARGE
 
 T = TypeVar("T")
@@ -73,7 +73,7 @@ class Reader:
         result: list[tuple[Any, ...]] = []
         for start in range(0, len(keys), ROWS):
             chunk = keys[start : start + ROWS]
-            result += self.execute(rows(name, len(chunk)), chunk).fetchall()
+            result += self.execute(repeat_rows(name, len(chunk)), chunk).fetchall()
         return result
 
     def erased_rows(self, name: str, stream: str) -> list[tuple[Any, ...]]:

@@ -45,7 +45,7 @@ from pyesdb.model.events import Origin
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Done, Outcome
-from pyesdb.runtime.concurrency.changes import Changes, notify_consumers
+from pyesdb.runtime.concurrency.changes import StoreSignals, notify_consumers
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -137,7 +137,7 @@ class StoreRuntime:
         self._copy_check = copy_check
         self._mutex = new_lock()
         self._config_mutex = new_lock()
-        self.changes = Changes(lambda: on_wait(self))
+        self.changes = StoreSignals(lambda: on_wait(self))
         self._shares_log = log is not None
         self.barrier_run = BarrierRun()
         self.applier = Applier(

@@ -8,19 +8,19 @@ from collections.abc import Callable, Iterable
 
 from pyesdb.model import commands as c
 from pyesdb.model.subscriptions import GENERATION
-from pyesdb.runtime.concurrency.groups import Groups
-from pyesdb.runtime.concurrency.signals import Head, Signal
+from pyesdb.runtime.concurrency.groups import ConsumerGroups
+from pyesdb.runtime.concurrency.signals import HeadSignal, Signal
 
 
-class Changes:
+class StoreSignals:
     """The signals of one store in this process. `on_wait()` is called when a waiter is added."""
 
     def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
-        self.head = Head(on_wait)
+        self.head = HeadSignal(on_wait)
         """Notified of new events."""
         self.external = Signal(on_wait)
         """Notified of entries that other processes or nodes have written."""
-        self.groups = Groups()
+        self.groups = ConsumerGroups()
         """The subscriptions that have consumers in this process."""
         self.failures = 0
         """How many checks for changes failed. After each, all waiters read the store again."""
@@ -36,13 +36,13 @@ class Changes:
         self.external.notify()
         self.groups.notify_all()
 
-    def check_failed(self) -> None:
+    def on_check_failed(self) -> None:
         """Count a failed check, and wake all waiters. If the error persists, their reads fail."""
         self.failures += 1
         self.notify_all()
 
 
-def notify_consumers(groups: Groups, commands: Iterable[c.Command]) -> None:
+def notify_consumers(groups: ConsumerGroups, commands: Iterable[c.Command]) -> None:
     """Notify the consumers that these committed commands may concern."""
     for command in commands:
         match command:

@@ -26,7 +26,7 @@ CLOSING_S = 2.0
 """How long a closing database waits for consumers that are still open."""
 
 
-class Member(Protocol):
+class GroupMember(Protocol):
     """The interface that a group needs from a consumer."""
 
     @property
@@ -55,25 +55,25 @@ class _Turn:
         self.queue: dict[Waiter, None] = {}
 
 
-class Group:
+class ConsumerGroup:
     """The consumers of one subscription in this process."""
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.changed = Signal()
         """Notified when events are returned or settled, or the subscription changes."""
-        self._members: WeakValueDictionary[int, Member] = WeakValueDictionary()
+        self._members: WeakValueDictionary[int, GroupMember] = WeakValueDictionary()
         # reentrant, because garbage collection may call `leave` while this thread holds the mutex
         self._mutex = new_rlock()
         self._turns: dict[object, _Turn] = {}
 
-    def join(self, member: Member) -> None:
+    def join(self, member: GroupMember) -> None:
         """Add a consumer."""
         with self._mutex:
             self._members[id(member)] = member
 
     @property
-    def members(self) -> list[Member]:
+    def members(self) -> list[GroupMember]:
         """The consumers of this process."""
         with self._mutex:
             return live_values(self._members)
@@ -116,32 +116,32 @@ def _loop_of(waiter: Waiter) -> object:
     return waiter.loop if isinstance(waiter, AsyncWaiter) else None
 
 
-class Groups:
+class ConsumerGroups:
     """The groups of one store, by the number of the subscription."""
 
     def __init__(self) -> None:
         self._mutex = new_rlock()
-        self._groups: WeakValueDictionary[int, Group] = WeakValueDictionary()
+        self._groups: WeakValueDictionary[int, ConsumerGroup] = WeakValueDictionary()
         self.used = False
         """Whether a group has ever existed. Commits read this flag: `bool(self)` is slower."""
 
     def __bool__(self) -> bool:
         return bool(self._groups)
 
-    def of(self, number: int) -> Group:
+    def of(self, number: int) -> ConsumerGroup:
         """Return the group of a subscription, and create it if necessary."""
         with self._mutex:
             group = self._groups.get(number)
             if group is None:
                 self.used = True
-                group = self._groups[number] = Group(number)
+                group = self._groups[number] = ConsumerGroup(number)
             return group
 
-    def all(self) -> list[Group]:
+    def all(self) -> list[ConsumerGroup]:
         """Return the existing groups."""
         return live_values(self._groups)
 
-    def numbers(self) -> list[int]:
+    def subscription_numbers(self) -> list[int]:
         """The subscriptions that have a group."""
         return sorted(group.number for group in self.all())
 
@@ -163,7 +163,7 @@ class Groups:
                 member.release_undelivered()
             group.notify_all()
 
-    def leave(self, *, of_all: bool = False) -> list[Member]:
+    def leave(self, *, of_all: bool = False) -> list[GroupMember]:
         """Make orphaned consumers (all consumers, if `of_all`) release their events.
 
         Returns the consumers that have events to release.
@@ -172,7 +172,7 @@ class Groups:
         return [member for member in members if (of_all or member.is_orphaned) and member.leave()]
 
 
-def close_members(groups: Iterable[Groups], *, of_all: bool = False) -> None:
+def close_members(groups: Iterable[ConsumerGroups], *, of_all: bool = False) -> None:
     """Make consumers release their events before their database closes, and wait briefly.
 
     `of_all` includes the consumers of open databases. It is used when the process exits.

@@ -58,7 +58,7 @@ class Cancellable:
             raise Unavailable("The call was cancelled: try again.")
 
 
-class Loop:
+class BoundLoop:
     """The event loop of a database: the one that first uses it."""
 
     def __init__(self) -> None:

@@ -75,10 +75,7 @@ class PeriodicTasks:
         pause_s: float,
         level: int = logging.WARNING,
     ) -> None:
-        """Call a function after each pause, and log its PyesdbError at `level`.
-
-        An existing task of that name is kept.
-        """
+        """Add a periodic task unless its name is taken. Its PyesdbError is logged at `level`."""
         with self._mutex:
             is_new = name not in self._tasks
             if is_new:
@@ -151,7 +148,7 @@ class PeriodicTasks:
             if self._threads and not self._may_overlap:
                 return
             self._threads += 1
-        while task := self._take():
+        while task := self._wait_for_due_task():
             with self._mutex:
                 lacks_thread = self._is_unattended()
             if lacks_thread:
@@ -161,7 +158,7 @@ class PeriodicTasks:
                 task.thread, task.due = 0, time.monotonic() + task.pause_s
                 self._finished.notify_all()
 
-    def _take(self) -> _Task | None:
+    def _wait_for_due_task(self) -> _Task | None:
         """Wait for a task that is due. Returns None if this thread is not needed."""
         with self._mutex:
             while len(self._awaited) < _WAITING_MAX and (task := self._next_unclaimed_task()):

@@ -137,14 +137,14 @@ class Relay:
 
     def _ensure_watched(self) -> None:
         if not self._has_watcher:
-            _start(self._watch, f"{self._name}-watch")
+            _start_thread(self._watch, f"{self._name}-watch")
         elif not self._is_watched:
             self._changed.notify_all()
         self._has_watcher = self._is_watched = True
 
     def _add_thread(self) -> None:
         """Pass the turn to the spare thread, or to a new thread."""
-        self._turn, self._spare = self._spare or _start(self._work, self._name), None
+        self._turn, self._spare = self._spare or _start_thread(self._work, self._name), None
         self._spare_needed.notify()
         self._working += 1
         self._last_progress = time.monotonic()
@@ -210,7 +210,7 @@ class Relay:
         added = 0
         while self._wait_for_check():
             with self._mutex:
-                added = self._check(2 * added or 1)
+                added = self._grow_if_stalled(2 * added or 1)
             self._flush_gathered()
 
     def _wait_for_check(self) -> bool:
@@ -231,7 +231,7 @@ class Relay:
         ended, self._finished_jobs, self._last_check = self._finished_jobs, 0, (now, cpu)
         return ended < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (now - began)
 
-    def _check(self, step: int) -> int:
+    def _grow_if_stalled(self, step: int) -> int:
         """Add up to `step` threads if jobs are held up, and return their number."""
         now = time.monotonic()
         is_slow = self._measure_slowness(now)
@@ -250,7 +250,7 @@ class Relay:
         return count
 
 
-def _start(function: Job, name: str) -> int | None:
+def _start_thread(function: Job, name: str) -> int | None:
     """Start a thread, and return its ident. Raises RuntimeError."""
     if sys.is_finalizing():  # the start could block forever
         raise RuntimeError("The interpreter is shutting down.")

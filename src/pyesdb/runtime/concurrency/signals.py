@@ -145,7 +145,7 @@ def _wake(waiters: Iterable[Waiter]) -> None:
         _wake_on(loop, loop_waiters)
 
 
-class Head(Signal):
+class HeadSignal(Signal):
     """The last position of a store known to this process. Notifies waiters when it advances."""
 
     def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:

@@ -128,7 +128,7 @@ def _operation_name(class_name: str) -> str:
     return re.sub("(?<=.)(?=[A-Z])", "_", class_name).lower()
 
 
-def post_span(host: str, port: int) -> SpanBlock:
+def webhook_span(host: str, port: int) -> SpanBlock:
     """Return the span of a webhook's request. It omits the URL's path, which may be secret."""
     if (tracer := _tracer()) is None:
         return NO_SPAN

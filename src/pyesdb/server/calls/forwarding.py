@@ -40,7 +40,7 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.names import SYSTEM
-from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.calls.call import (
     ERRORS_OF_ONE_NODE,
@@ -334,7 +334,7 @@ class Forwarder:
 
     async def _connect(self, address: Address) -> RemoteConnection:
         """Connect to a node. Raises if it is unreachable or too old to accept forwarded calls."""
-        loop = Loop()
+        loop = BoundLoop()
         connection = RemoteConnection(address, loop, loop.check(), self._caller)
         try:
             await asyncio.wait_for(connection.link.start(), CONNECT_S)

@@ -76,7 +76,7 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
 
 def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
     hidden = hidden_templates(node, identity)
-    templates = listing.templates(node)
+    templates = listing.list_templates(node)
     return {name: dict(settings) for name, settings in templates.items() if name not in hidden}
 
 
@@ -90,7 +90,7 @@ def _summarize_catalog(node: Node, identity: Identity) -> CatalogSummary:
 
 def _read_audit_page(node: Node, identity: Identity, request: a.Audit) -> Page:
     """Return the next audit events of the stores that the client may see."""
-    page = listing.audit(node, request)
+    page = listing.list_audit_events(node, request)
     events = [
         _without_hidden_ids(event, identity)
         for event in page.events

@@ -238,7 +238,7 @@ class Watcher:
         if not pending and not self._stopped:
             self._send(self)
 
-    # -- the interface `concurrency.groups.Member`, on behalf of the client's consumers
+    # -- the interface `concurrency.groups.GroupMember`, on behalf of the client's consumers
 
     @property
     def is_orphaned(self) -> bool:

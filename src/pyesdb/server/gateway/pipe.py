@@ -16,7 +16,7 @@ from pyesdb.client.link import OutgoingCall
 from pyesdb.client.reconnecting import Calls, Reconnector
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import PyesdbError, RateLimited, Unavailable
-from pyesdb.runtime.concurrency.loops import Loop
+from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.server.asgi import Message
 from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.gateway.exchange import EXCHANGE
@@ -30,7 +30,7 @@ _ADDRESS = Address((("this-server", 0),), Secret(""), None, tls=False, tls_ca=No
 
 def connect(session: Session, traffic: Traffic, *, linearizable: bool) -> AsyncRemoteDatabase:
     """Return a database backend whose calls go to `session`. Closing it ends the session."""
-    loop = Loop()
+    loop = BoundLoop()
     address = _ADDRESS._replace(linearizable=linearizable)
     pipe = partial(_Pipe, session, traffic)
     connection = _MeteredConnection(address, loop, loop.check(), reconnector=pipe)

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol
 
-from pyesdb.engine.node.periods.census import Census, take_census
+from pyesdb.engine.node.periods.census import RaftGroupCensus, take_census
 from pyesdb.engine.shipping import control
 from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.monitoring import OperationFigures
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from prometheus_client import Metric
 
     from pyesdb.embedded.database import EmbeddedDatabase
-    from pyesdb.engine.node.upkeep.budget import Budget
+    from pyesdb.engine.node.upkeep.budget import ResourceBudget
     from pyesdb.server.access.rights import Identity
 
 STORES_MAX = 1000
@@ -178,8 +178,8 @@ class MetricsCollector:
         base: str,
         *,
         clients: int | None,
-        census: Census | None = None,
-        budget: Budget | None = None,
+        census: RaftGroupCensus | None = None,
+        budget: ResourceBudget | None = None,
         backup: BackupStatus | None = None,
     ) -> None:
         """If `clients` is None, server metrics are omitted. `census` is None outside a cluster."""
@@ -209,7 +209,7 @@ class MetricsCollector:
             yield from _raft_group_metrics(stores, self._census)
 
 
-def _raft_group_metrics(stores: list[StoreFigures], census: Census) -> Iterator[Metric]:
+def _raft_group_metrics(stores: list[StoreFigures], census: RaftGroupCensus) -> Iterator[Metric]:
     from prometheus_client.core import GaugeMetricFamily
 
     help_text = "Stores of the cluster that are awake, and so have a Raft group."
@@ -325,7 +325,7 @@ def _subscription_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
     yield gauge
 
 
-def _open_store_metrics(budget: Budget) -> Iterator[Metric]:
+def _open_store_metrics(budget: ResourceBudget) -> Iterator[Metric]:
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
     used = budget.used

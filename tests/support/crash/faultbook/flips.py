@@ -203,8 +203,8 @@ def marker(scene: Scene) -> None:
 def key_check(scene: Scene) -> None:
     """Made for a plain file here: nothing of it is served while the check says otherwise."""
     scene.close()
-    path = cipher.check_path(scene.file())
-    cipher.write_check(scene.file(), cipher.new_check(Key(bytes(32))))
+    path = cipher.key_check_path(scene.file())
+    cipher.write_key_check(scene.file(), cipher.new_key_check(Key(bytes(32))))
     for place in range(0, path.stat().st_size, 9):
         with one_flip(scene, path, place):
             scene.open()

@@ -145,7 +145,7 @@ def _kind(part: StreamAppend) -> str:
 
 
 def _watch_calls(passed: Passed) -> None:
-    store, put, run_steps = engine.BatchWriter.store, new_file.put, pages.run_steps
+    store, put, run_steps = engine.BatchWriter.store, new_file.rename_into_place, pages.run_steps
     scavenge = runtime.StoreRuntime.scavenge
 
     def stored(self: engine.BatchWriter, batch: engine.ImportBatch) -> None:
@@ -171,7 +171,7 @@ def _watch_calls(passed: Passed) -> None:
     runtime.StoreRuntime.scavenge = swept  # type: ignore[method-assign]
     engine.BatchWriter.store = stored  # type: ignore[method-assign]
     backup.backup.run_steps = copying
-    new_file.put = in_place
+    new_file.rename_into_place = in_place
 
 
 _kept: list[object] = []

@@ -24,8 +24,8 @@ def create(directory: Path) -> None:
 
 
 def session(directory: str, journal: Journal, _number: int, _job: Call) -> list[BaseException]:
-    sweeps, run = [], pool._Sweep.run
-    pool._Sweep.run = lambda sweep, turns: (sweeps.append(sweep), run(sweep, turns))[1]
+    sweeps, run = [], pool._CommitSweep.run
+    pool._CommitSweep.run = lambda sweep, turns: (sweeps.append(sweep), run(sweep, turns))[1]
     pool.PATIENCE_S = 60
     asyncio.run(_write(directory, journal))
     return [] if len(sweeps) >= ROUNDS - 1 else [AssertionError(f"only {len(sweeps)} sweeps")]

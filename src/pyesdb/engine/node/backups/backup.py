@@ -70,11 +70,11 @@ def backup_store(context: RequestContext, request: BackUpStore) -> BackupInfo:
         except StoreElsewhere as error:
             info = _fetch_backup(node, store_id, error.incarnation, part)
         reconcile.hook("backup written")
-        new_file.put(part, target)
+        new_file.rename_into_place(part, target)
     finally:
         if not isinstance(node.ended, Forked):  # a child must not delete its parent's file
             with typed_errors(target):
-                backup.discard(part)
+                backup.delete_copy(part)
     if info.stale and not node.is_stopped_node:
         logger.warning("The backup of store %s may lack the last events.", store_id)
     return replace(info, path=str(target))
@@ -125,7 +125,7 @@ def is_current(context: RequestContext, request: CompareBackup) -> bool:
         replica = node.runtime(store_id)
         if not _catch_up(node, replica):
             return False
-        snapshot = snapshot_of(node, store_id)
+        snapshot = open_snapshot(node, store_id)
     except StoreElsewhere:
         return False
     with closing(snapshot):
@@ -147,7 +147,7 @@ def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> Ba
     confirmed = confirm(store_id, incarnation, CATCH_UP_S) if confirm else None
     node.replication.fetch(store_id, incarnation, part)
     manifest = archive.read_manifest(part)
-    digest = archive.Digest(part)
+    digest = archive.FileDigest(part)
     identity = str(part), store_id, manifest.incarnation, manifest.position
     is_stale = confirmed is None or manifest.seq < confirmed
     return BackupInfo(*identity, digest.bytes, digest.sha256, is_stale)
@@ -173,10 +173,10 @@ def write_backup(
     node: Node, store_id: str, file: Path, on_progress: Progress | None, *, sync: bool = True
 ) -> BackupInfo:
     """Write a backup to `file`, which the caller deletes on error. Raises StoreElsewhere."""
-    with closing(snapshot_of(node, store_id)) as snapshot:
+    with closing(open_snapshot(node, store_id)) as snapshot:
         replica = node.running(store_id) if node.replication and store_id != SYSTEM else None
         try:
-            info = _write(node, store_id, snapshot, file, on_progress, sync=sync)
+            info = _write_temporary(node, store_id, snapshot, file, on_progress, sync=sync)
         except Corrupt:
             # If the replica's checksums are valid, the damage is in the backup.
             if replica is not None and other_programs.find_mismatches(replica.path):
@@ -188,7 +188,7 @@ def write_backup(
 
 def find_in_trash(node: Node, store_id: str, incarnation: int) -> tuple[Record, Path]:
     """Return the record and the file of a store in the trash; raises StoreNotFound."""
-    record = purging.find(node, store_id, incarnation)
+    record = purging.find_trashed(node, store_id, incarnation)
     if record is None or not (path := reconcile.trash_folder(node, record) / "store.db").exists():
         raise StoreNotFound(f"The trash has no store {store_id!r} with incarnation {incarnation}.")
     return record, path
@@ -200,12 +200,12 @@ def write_trash_backup(
     """Like `write_backup`, for a removed store returned by `find_in_trash`."""
     keys = node.keys.of(record.store_id)
     with closing(FileSnapshot(source, read_only=node.strictly_read_only, keys=keys)) as snapshot:
-        info = _write(node, record.store_id, snapshot, file, on_progress, record)
+        info = _write_temporary(node, record.store_id, snapshot, file, on_progress, record)
         snapshot.check()
     return info
 
 
-def snapshot_of(node: Node, store_id: str) -> FileSnapshot:
+def open_snapshot(node: Node, store_id: str) -> FileSnapshot:
     """A consistent snapshot of a store's file; raises StoreNotFound, StoreFailed."""
     runtime = node.system if store_id == SYSTEM else node.runtime(store_id)
     runtime.ask(last_applied)  # checks the WAL too: a copy of a damaged WAL would hide the damage
@@ -230,7 +230,7 @@ def copy_snapshot(
     # in a cluster, CLEAN describes the file of the node that ran the scavenge
     cleaned = local_cleaned_count(snapshot.path) if node.replication else meta.get(CLEAN, 0)
     if reclaimed + meta.get(FORGOTTEN, 0) != cleaned:
-        backup.clean(target, snapshot.key)
+        backup.erase_removed_data(target, snapshot.key)
 
 
 def check_identity(identity: Mapping[str, object], runtime: StoreRuntime) -> None:
@@ -252,7 +252,7 @@ def _check_target(node: Node, path: object) -> Path:
     return target
 
 
-def _write(
+def _write_temporary(
     node: Node,
     store_id: str,
     snapshot: FileSnapshot,
@@ -264,11 +264,11 @@ def _write(
 ) -> BackupInfo:
     """Write a complete backup under a temporary name."""
     copy_snapshot(node, snapshot, part, on_progress)
-    digest, encrypted = archive.Digest(part), archive.is_encrypted(part)
+    digest, encrypted = archive.FileDigest(part), archive.is_encrypted(part)
     manifest = _build_manifest(
         node, store_id, snapshot, digest.bytes, digest.sha256, encrypted=encrypted, removed=removed
     )
-    archive.seal(part, manifest, digest, sync=sync)
+    archive.append_manifest(part, manifest, digest, sync=sync)
     identity = str(part), store_id, manifest.incarnation, manifest.position
     return BackupInfo(*identity, digest.bytes, digest.sha256)
 
@@ -303,7 +303,7 @@ def _build_manifest(
         pyesdb=_package_version(),
         encrypted=encrypted,
         frozen=bool(snapshot.identity.get("frozen", 0)),
-        key=cipher.new_check(snapshot.key) if snapshot.key else None,
+        key=cipher.new_key_check(snapshot.key) if snapshot.key else None,
         lives=previous_incarnations(snapshot.identity),
         **settings_of(record, template),
     )

@@ -8,10 +8,10 @@ from datetime import datetime
 from typing import Any
 
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.backups.backup import check_identity, copy_snapshot, snapshot_of
+from pyesdb.engine.node.backups.backup import check_identity, copy_snapshot, open_snapshot
 from pyesdb.engine.node.catalog.catalog import not_found_error
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, preserve_default
+from pyesdb.engine.node.lifecycle.stores import check_id_free, create_from_draft, preserve_default
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.node.recovery.drafts import Draft
@@ -46,7 +46,7 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
         to_us(as_of, "as_of")
     elif as_of is not None:
         check_int(as_of, "as_of")
-    check_free(node, target, context.default)
+    check_id_free(node, target, context.default)
     with preserve_default(context), drafts.new_draft(node) as draft:
         reconcile.hook("draft made")
         if select is None:
@@ -71,14 +71,14 @@ def _creation_data(node: Node, source: str, draft: Draft) -> dict[str, Any]:
 
 def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
     """Copy the file under the same key, and remove the events after `as_of`."""
-    with closing(snapshot_of(node, source)) as snapshot:
+    with closing(open_snapshot(node, source)) as snapshot:
         key = snapshot.key
         copy_snapshot(node, snapshot, draft.file, None)
     if key is not None:
-        cipher.write_check(draft.file, cipher.new_check(key))
+        cipher.write_key_check(draft.file, cipher.new_key_check(key))
     keys: Keys = lambda: [key] if key else []  # noqa: E731
     if as_of is not None:
-        fork.cut(draft.file, _position_at(draft, as_of, keys), keys)
+        fork.truncate_events(draft.file, _position_at(draft, as_of, keys), keys)
     backup.enable_wal(draft.file, keys)
     return key
 

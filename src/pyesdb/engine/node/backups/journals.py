@@ -24,7 +24,7 @@ def erase_journal(node: Context, runtime: StoreRuntime) -> bool:
     folder, deadline = runtime.path.parent, time.monotonic() + WAIT_S
 
     def close_file() -> list[journal.ClosedFile]:
-        journal.close_file(folder, runtime.peek(last_applied))
+        journal.rotate_file(folder, runtime.peek(last_applied))
         return journal.closed_files(folder)
 
     with typed_errors(folder):

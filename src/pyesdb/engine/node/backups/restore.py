@@ -11,7 +11,7 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import incarnations
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.settings import unsupported_settings
-from pyesdb.engine.node.lifecycle.stores import check_free, create_from_draft, preserve_default
+from pyesdb.engine.node.lifecycle.stores import check_id_free, create_from_draft, preserve_default
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts, unpacking
 from pyesdb.engine.sqlite import archive, backup, cipher
@@ -38,7 +38,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     source = check_path(request.path)
     manifest = archive.read_manifest(source)
     store_id = check_store_id(manifest.store_id if as_ is None else as_)
-    check_free(node, store_id, context.default)
+    check_id_free(node, store_id, context.default)
     data = _creation_data(node, manifest)
     key = _backup_key(node, manifest, store_id, source)
     keys: Keys = lambda: [key] if key else []  # noqa: E731
@@ -47,7 +47,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
         reconcile.hook("draft made")
         backup.run_steps(archive.extract(source, manifest, draft.file), progress)
         if key is not None:
-            cipher.write_check(draft.file, cipher.new_check(key))
+            cipher.write_key_check(draft.file, cipher.new_key_check(key))
         backup.enable_wal(draft.file, keys)
         reconcile.hook("draft filled")
         cluster_version = node.machine() if node.replication else None

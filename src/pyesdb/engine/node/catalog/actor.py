@@ -48,7 +48,7 @@ def actor() -> dict[str, Any]:
 
 
 @contextmanager
-def set_to(variable: ContextVar[T], value: T) -> Generator[None]:
+def using_value(variable: ContextVar[T], value: T) -> Generator[None]:
     """Set a context variable for the duration of a block."""
     token = variable.set(value)
     try:
@@ -64,15 +64,15 @@ def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Gener
     `request` is the id of the client's request, which it repeats if the response is lost.
     """
     client = {"user": user, "host": host, "pid": None, "program": program}
-    with set_to(_client, client), set_to(_request, request):
+    with using_value(_client, client), using_value(_request, request):
         yield
 
 
 def without_request() -> AbstractContextManager[None]:
     """Omit the client's request id from the catalog events appended in this block."""
-    return set_to(_request, "")
+    return using_value(_request, "")
 
 
 def with_reason(reason: str) -> AbstractContextManager[None]:
     """Add a reason, such as the name of a policy, to the catalog events of this block."""
-    return set_to(_reason, reason)
+    return using_value(_reason, reason)

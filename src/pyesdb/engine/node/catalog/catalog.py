@@ -169,7 +169,7 @@ def settings_with_texts(data: dict[str, Any]) -> list[dict[str, Any]]:
     return [settings for settings in layers if any(settings.get(name) for name in TEXT_SETTINGS)]
 
 
-class Fold:
+class CatalogFold:
     """The records that result from a sequence of events."""
 
     def __init__(self) -> None:
@@ -185,7 +185,7 @@ class Fold:
         self.templates: dict[str, Template] = {}
         self.tokens: dict[str, TokenRecord] = {}
         self.logouts = Logouts()
-        self.shipping = shipping.Shipping()
+        self.shipping = shipping.ShippingState()
         self.guarded = False
         """True if the database has ever had an access token."""
         self.nodes: dict[str, NodeRecord] = {}
@@ -489,10 +489,10 @@ class Catalog:
         self._system = system
         self._place_by = place_by
         self._mutex = new_lock()
-        self._fold = Fold()
+        self._fold = CatalogFold()
         self._seen = 0
         self.streamless: Collection[int] = self._fold.streamless
-        """See `Fold`. It is complete for every record that was returned."""
+        """See `CatalogFold`. It is complete for every record that was returned."""
         self.shipping = self._fold.shipping
         self.logouts = self._fold.logouts
         """The console's ended sessions, as far as the catalog was read."""
@@ -642,7 +642,7 @@ class Catalog:
         """The number of stores, and the position in `$system` that it is valid for."""
         return self._read(lambda fold: (fold.existing, self._seen))
 
-    def _read(self, query: Callable[[Fold], T]) -> T:
+    def _read(self, query: Callable[[CatalogFold], T]) -> T:
         """Run a query on the newest state."""
         with self._mutex:
             self._update()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from pyesdb.engine.node.catalog.actor import set_to, without_request
+from pyesdb.engine.node.catalog.actor import using_value, without_request
 from pyesdb.model.errors import ConflictError, NotFound, RequestError
 
 _check: ContextVar[Callable[[], None] | None] = ContextVar("pyesdb_first_event", default=None)
@@ -21,7 +21,7 @@ def checked_by(check: Callable[[], None]) -> Generator[None]:
 
     Until then it is also called for a refusal, whose reason may be the other node's event.
     """
-    with set_to(_check, check):
+    with using_value(_check, check):
         try:
             yield
         except (ConflictError, NotFound, RequestError):
@@ -41,7 +41,7 @@ def outside_request() -> Generator[None]:
 
     These events do not carry the request's id, because they do not prove that it was executed.
     """
-    with set_to(_check, None), without_request():
+    with using_value(_check, None), without_request():
         yield
 
 

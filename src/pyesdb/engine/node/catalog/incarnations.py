@@ -22,7 +22,7 @@ _NEAR = 4
 _SKIPPED_STREAM, _SKIPPED = "$catalog-positions", "PositionSkipped"
 
 
-def random_beginning(after: int = 0) -> int:
+def random_start_position(after: int = 0) -> int:
     """The position after which a new catalog begins. `after`: the highest one used before."""
     return after + _GAP + randbelow((LIMIT - after) // _SHARE)
 

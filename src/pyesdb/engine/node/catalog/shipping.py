@@ -4,7 +4,7 @@ BackupStarted -> BackupStopped, and started again
 BackupErasureRequested    the bucket must drop the past of some incarnations
 """
 
-from pyesdb.engine.store.writing.journal import Switch
+from pyesdb.engine.store.writing.journal import JournalSwitch
 from pyesdb.model.durations import to_us
 from pyesdb.model.events import RecordedEvent
 
@@ -12,7 +12,7 @@ STREAM = "$backup"
 STARTED, STOPPED, ERASURE_REQUESTED = "BackupStarted", "BackupStopped", "BackupErasureRequested"
 
 
-class Shipping:
+class ShippingState:
     """The state of the stream, as far as the catalog was read."""
 
     def __init__(self) -> None:
@@ -21,7 +21,7 @@ class Shipping:
         """The address of the bucket; "" while continuous backup is off."""
         self.started = 0
         """When continuous backup was last turned on or off (us)."""
-        self.journals = Switch()
+        self.journals = JournalSwitch()
         self.erasures: dict[int, int] = {}
         """The position of the newest request for an erasure, by incarnation."""
         self.erased_by_id: dict[str, set[int]] = {}

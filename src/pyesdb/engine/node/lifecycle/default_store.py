@@ -148,7 +148,7 @@ def _replace_unused(
     reconcile.hook("noted its replacement")
     try:
         with typed_errors(folder):
-            reconcile.to_trash(node, msgspec.structs.replace(record, removal=position))
+            reconcile.move_to_trash(node, msgspec.structs.replace(record, removal=position))
     except PyesdbError as error:  # reconcile moves it before it creates the new store
         logger.warning("Store %s is not in the trash yet: %s", record.store_id, error)
     return position

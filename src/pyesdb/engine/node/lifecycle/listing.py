@@ -46,7 +46,7 @@ def get_record(node: Node, store_id: str) -> c.Record:
     return record
 
 
-def info(node: Node, store_id: str) -> StoreInfo:
+def describe_store(node: Node, store_id: str) -> StoreInfo:
     """Id, status and settings of a store; raises StoreNotFound."""
     node.check()
     if store_id == SYSTEM:
@@ -65,7 +65,7 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
                 return StoreStatus.STARTING, "being recovered"
             elsewhere = node.replication and not node.replication.keeps(record.incarnation)
             # Any call would create the file of an empty store.
-            is_due = node.replication and replica_files.is_empty(node, record)
+            is_due = node.replication and replica_files.has_empty_log(node, record)
             if not path.exists() and not elsewhere and not is_due:
                 remedy = _REPLICA_REMEDY if node.replication else "restore it from a backup"
                 return StoreStatus.FAILED, f"{path} is missing: {remedy}"
@@ -140,7 +140,7 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
     return stores
 
 
-def audit(node: Node, request: a.Audit) -> q.Page:
+def list_audit_events(node: Node, request: a.Audit) -> q.Page:
     """The next lifecycle events: what was done, when, by which user and from which host."""
     node.check()
     store_id = request.store_id
@@ -154,7 +154,7 @@ def audit(node: Node, request: a.Audit) -> q.Page:
     return q.Page(events, read.version, read.head, read.next_state())
 
 
-def trash(node: Node, visible: Visible) -> list[TrashedStore]:
+def list_trash(node: Node, visible: Visible) -> list[TrashedStore]:
     """The stores in the trash, the oldest removal first; `bytes` is their size on disk."""
     node.check()
     return [
@@ -178,7 +178,7 @@ def _directory_size(folder: Path) -> int:
         return 0
 
 
-def templates(node: Node) -> dict[str, StoreSettings]:
+def list_templates(node: Node) -> dict[str, StoreSettings]:
     """The templates by name, with their settings."""
     node.check()
     by_name = sorted(node.catalog.templates(), key=lambda template: template.name)
@@ -193,8 +193,10 @@ def _report_changed_stores(context: RequestContext, request: a.ChangedStores) ->
 HANDLERS = (
     Handler(a.ListStores, list_stores),
     Handler(a.ChangedStores, _report_changed_stores),
-    Handler(a.DescribeStore, lambda context, request: info(context.node, request.store_id)),
-    Handler(a.ListTrash, lambda context, _: trash(context.node, context.visible)),
-    Handler(a.ListTemplates, lambda context, _: templates(context.node)),
-    Handler(a.Audit, lambda context, request: audit(context.node, request)),
+    Handler(
+        a.DescribeStore, lambda context, request: describe_store(context.node, request.store_id)
+    ),
+    Handler(a.ListTrash, lambda context, _: list_trash(context.node, context.visible)),
+    Handler(a.ListTemplates, lambda context, _: list_templates(context.node)),
+    Handler(a.Audit, lambda context, request: list_audit_events(context.node, request)),
 )

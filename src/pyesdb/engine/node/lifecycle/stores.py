@@ -126,7 +126,7 @@ def preserve_default(context: RequestContext) -> Generator[None]:
         raise
 
 
-def check_free(node: Node, store_id: str, default: str) -> None:
+def check_id_free(node: Node, store_id: str, default: str) -> None:
     """Raise StoreAlreadyExists before long work starts, if the id is taken."""
     record = node.catalog.get(store_id)
     if record is not None and record.exists and not _is_replaceable(node, record, default):
@@ -357,7 +357,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
         occupant = target_record if target_record is not None and target_record.exists else None
         if occupant is not None and not _is_replaceable(node, occupant, default):
             raise _target_taken_error(target, default)
-        trashed = purging.find(node, store_id)
+        trashed = purging.find_trashed(node, store_id)
         if trashed is not None and (record is None or trashed.version != record.version):
             continue  # the two reads differ: a store of this id may exist now
         if trashed is None:

@@ -23,7 +23,7 @@ from pyesdb.model.names import check_template_name
 
 def summarize(node: Node) -> CatalogSummary:
     """Summarize the catalog for an administrator."""
-    templates = {name: dict(settings) for name, settings in listing.templates(node).items()}
+    templates = {name: dict(settings) for name, settings in listing.list_templates(node).items()}
     tokens = tuple(
         TokenDigest(token.name, token.digest, token.stores, token.may, token.calls_per_second)
         for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
@@ -31,7 +31,7 @@ def summarize(node: Node) -> CatalogSummary:
     return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.purged_by_id())
 
 
-def restore(node: Node, request: RestoreCatalog) -> None:
+def restore_missing(node: Node, request: RestoreCatalog) -> None:
     """Add the missing templates and tokens, all or none. Raises RequestError, InvalidConfig."""
     while changes := list(_missing_events(node, request)):
         try:
@@ -67,5 +67,5 @@ def _supported_settings(node: Node, settings: Mapping[str, Any]) -> dict[str, An
 
 HANDLERS = (
     Handler(SummarizeCatalog, lambda context, _: summarize(context.node)),
-    Handler(RestoreCatalog, lambda context, request: restore(context.node, request)),
+    Handler(RestoreCatalog, lambda context, request: restore_missing(context.node, request)),
 )

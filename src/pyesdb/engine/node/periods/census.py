@@ -9,7 +9,7 @@ from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.engine.node.periods.periods import Periods
 
 
-class Census(NamedTuple):
+class RaftGroupCensus(NamedTuple):
     """The awake stores and the shared streams, as one node's catalog records them."""
 
     kinds: dict[str, str]
@@ -24,7 +24,7 @@ class Census(NamedTuple):
         return sum(kind == "shared" for kind in self.kinds.values())
 
 
-def take_census(periods: Periods | None, catalog: Catalog) -> Census | None:
+def take_census(periods: Periods | None, catalog: Catalog) -> RaftGroupCensus | None:
     """Count the Raft groups without visiting streamless stores; None outside a cluster."""
     if periods is None:
         return None
@@ -35,4 +35,4 @@ def take_census(periods: Periods | None, catalog: Catalog) -> Census | None:
     }
     listed = periods.records.listed.streams
     retired = periods.records.shared_streams().difference(listed)
-    return Census(kinds, len(listed), len(retired))
+    return RaftGroupCensus(kinds, len(listed), len(retired))

@@ -16,8 +16,8 @@ from pyesdb.engine.log.periods import LogRecord, Period, PeriodLog
 from pyesdb.engine.machine.periods import PERIODS_SINCE
 from pyesdb.engine.node.catalog.catalog import Catalog
 from pyesdb.engine.node.log_records import ONLY_FIRST, LogRecords, OnWritten
-from pyesdb.engine.node.periods.source import StoreSource
-from pyesdb.engine.node.periods.waking import SharedWaker
+from pyesdb.engine.node.periods.source import StorePeriodSource
+from pyesdb.engine.node.periods.waking import SharedStreamWaker
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -49,7 +49,7 @@ class Periods:
         """The default for stores without a `raft_group` setting."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
         self.records.listeners.append(self._advance_logs)
-        self._shared_waking = SharedWaker(self.records, replication)
+        self._shared_waking = SharedStreamWaker(self.records, replication)
         self._mutex = new_lock()
         self._has_caught_up = False
         self._position = 0
@@ -62,11 +62,11 @@ class Periods:
         """Whether periods may end. Nodes of an earlier machine version do not support that."""
         return self._system.applier.machine >= PERIODS_SINCE
 
-    def source(self) -> StoreSource:
+    def source(self) -> StorePeriodSource:
         """Return the source for the log of a new runtime."""
         catalog = self._system.queue
         assert isinstance(catalog, Proposer)
-        return StoreSource(
+        return StorePeriodSource(
             self.records,
             self._replication,
             catalog.log,
@@ -126,7 +126,7 @@ class Periods:
             incarnations = self._unrecorded | stored
         return {incarnation: self.records.of(incarnation) for incarnation in incarnations}
 
-    def attach(self, source: StoreSource, runtime: StoreRuntime) -> None:
+    def attach(self, source: StorePeriodSource, runtime: StoreRuntime) -> None:
         """Connect a new runtime to its source and its record. Calls must not overlap."""
         source.runtime = runtime
         runtimes = [*self._live_runtimes(runtime.incarnation), runtime]
@@ -176,7 +176,7 @@ class Periods:
         record, closed = self.records.of(runtime.incarnation), log_of(runtime).end.entry
         if record.last is not None or not record.ends_with(closed, closed):
             return False
-        state = runtime.peek(progress.last, is_brief=True)
+        state = runtime.peek(progress.read_last_state, is_brief=True)
         if state.seq != closed:
             return False
         asleep = replace(record, last=closed, chain=state.chain)

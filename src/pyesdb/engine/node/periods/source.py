@@ -11,7 +11,7 @@ from functools import cache, partial
 from pyesdb.engine.log.contract import Log, LogStatus
 from pyesdb.engine.log.periods import End, LogRecord, OnDone, Period
 from pyesdb.engine.node.log_records import LogRecords
-from pyesdb.engine.node.periods.waking import OwnWaker, SharedWaker
+from pyesdb.engine.node.periods.waking import OwnStreamWaker, SharedStreamWaker
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.commands import Command
@@ -20,7 +20,7 @@ from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.concurrency.timer import timer
 
 
-class StoreSource:
+class StorePeriodSource:
     """See `log.periods.PeriodSource`. `configure` gives a store the catalog's settings."""
 
     runtime: StoreRuntime
@@ -33,13 +33,13 @@ class StoreSource:
         catalog_log: Log,
         configure: Callable[[StoreRuntime], None],
         shares: Callable[[int], bool],
-        shared_waking: SharedWaker,
+        shared_waking: SharedStreamWaker,
     ) -> None:
         self._records = records
         self._replication = replication
         self._catalog_log = catalog_log
         self._configure = configure
-        self._own_waking = OwnWaker(records, replication)
+        self._own_waking = OwnStreamWaker(records, replication)
         self._shares = shares
         self._shared_waking = shared_waking
 
@@ -110,10 +110,10 @@ def call_later(delay_s: float, function: Callable[[], None]) -> None:
         timer().at(time.monotonic() + delay_s, partial(call_later, 0.0, function))
         return
     with suppress(RuntimeError):  # the interpreter is shutting down
-        _relay_of(os.getpid()).submit(function)
+        _process_relay(os.getpid()).submit(function)
 
 
 @cache
-def _relay_of(_pid: int) -> Relay:
+def _process_relay(_pid: int) -> Relay:
     """Return one relay per process, because a forked child lacks its parent's threads."""
     return Relay("pyesdb-period")

@@ -59,7 +59,7 @@ class StreamOffer:
         self._replication.new_stream(replicas, previous, on_created, is_shared=self._is_shared)
 
 
-class OwnWaker:
+class OwnStreamWaker:
     """Begins the periods of one store in new streams."""
 
     def __init__(self, records: LogRecords, replication: Replication) -> None:
@@ -88,7 +88,7 @@ class OwnWaker:
         self._offer.make(after, replicas, partial(write, record), on_done)
 
 
-class SharedWaker:
+class SharedStreamWaker:
     """Begins the periods of a node's stores in listed streams, and adds streams to the list."""
 
     def __init__(self, records: LogRecords, replication: Replication) -> None:
@@ -102,7 +102,7 @@ class SharedWaker:
     def wake(
         self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone
     ) -> None:
-        """See `OwnWaker.wake`."""
+        """See `OwnStreamWaker.wake`."""
         records, replicas = self._records, self._replication.log_replicas(incarnation)
         listed = records.listed
         for key in listed.streams:

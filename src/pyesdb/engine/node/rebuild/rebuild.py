@@ -23,7 +23,7 @@ from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import tokens
 from pyesdb.engine.node.catalog.actor import actor
-from pyesdb.engine.node.catalog.incarnations import random_beginning
+from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.directory import (
     MARKER,
     Layout,
@@ -35,7 +35,7 @@ from pyesdb.engine.node.directory import (
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.rebuild import salvage
 from pyesdb.engine.node.rebuild.salvage import OldCatalog
-from pyesdb.engine.node.rebuild.survey import StoreFile, Survey, survey
+from pyesdb.engine.node.rebuild.survey import StoreFile, Survey, survey_stores
 from pyesdb.engine.node.registry import keep_closed
 from pyesdb.engine.sqlite import files, replace_directory
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -129,8 +129,8 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
         for store_id in replace_directory.unfinished_ids(layout.base):
             replace_directory.finish(layout.folder(store_id))
     identity: Identity = {"database": marker.database, "store": SYSTEM, "incarnation": 0}
-    scan = survey(layout, marker.database, keyring)
-    old = salvage.read(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
+    scan = survey_stores(layout, marker.database, keyring)
+    old = salvage.salvage_catalog(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
     _refuse_intact_catalog(layout, identity, keyring, scan, old)
     _refuse_empty_rebuild(layout, marker, scan, old)
     stores = [_mark_if_erased(store, old) for store in scan.stores]
@@ -145,7 +145,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
             draft / "store.db",
             identity,
             keyring,
-            random_beginning(highest),
+            random_start_position(highest),
             _events_by_stream(stores, old),
         )
         report = verify_file(draft / "store.db", identity, keys=keyring.of(SYSTEM))

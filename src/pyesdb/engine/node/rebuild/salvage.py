@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from pyesdb.engine.node.catalog.catalog import Fold, Record, Template
+from pyesdb.engine.node.catalog.catalog import CatalogFold, Record, Template
 from pyesdb.engine.node.rebuild.survey import TEMPORARY, add_advice
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES
@@ -39,14 +39,14 @@ class OldCatalog(msgspec.Struct, frozen=True):
     """True if a readable event shows that the database has had an access token."""
 
 
-def read(path: Path, keys: Keys, database: str) -> OldCatalog:
+def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
     """The readable content of a catalog; empty if there is no file.
 
     Raises AccessDenied, NewerFormat, Unavailable, when it is unknown whether the file is damaged.
     Of another database's catalog only the highest position is used, so that new positions come
     after it.
     """
-    fold = Fold()
+    fold = CatalogFold()
     meta, events = _read_catalog(path, keys) if path.exists() else ({}, [])
     position = max((event.position for event in events), default=0)
     database_id = meta.get("database")

@@ -102,7 +102,7 @@ def add_advice(error: PyesdbError, path: Path) -> None:
     error.args = (f"{what}: correct the cause, or move {path} to another place, then try again.",)
 
 
-def survey(layout: Layout, database: str, ring: Keyring) -> Survey:
+def survey_stores(layout: Layout, database: str, ring: Keyring) -> Survey:
     """Find the stores whose files belong to this database. Duplicates are skipped."""
     result = Survey(database)
     folders = [(path, path.name, False) for path in _list_directory(layout.stores)]

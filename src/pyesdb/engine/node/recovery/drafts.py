@@ -29,7 +29,7 @@ from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.sqlite import files, rekeying
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.forking import in_child
+from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
@@ -89,7 +89,7 @@ def missing_key_error(store_id: str) -> AccessDenied:
 @contextmanager
 def new_draft(node: Context) -> Generator[Draft]:
     """A draft for the duration of a block; at its end the draft is deleted unless it is in use."""
-    sweep(node)
+    delete_orphans(node)
     draft = _create_draft(node.layout)
     try:
         yield draft
@@ -145,14 +145,14 @@ def _reset_after_fork(_: object) -> None:
     _own_locks.clear()
 
 
-in_child(_reset_after_fork)
+register_child_hook(_reset_after_fork)
 
 
 def _referenced_drafts(node: Context) -> set[str]:
     return {record.draft for record in node.catalog.records().values() if record.last == CREATED}
 
 
-def sweep(node: Context) -> None:
+def delete_orphans(node: Context) -> None:
     """Delete drafts left behind by processes that have exited."""
     with typed_errors(node.layout.drafts):
         names = {name.removesuffix(_LOCK) for name in os.listdir(node.layout.drafts)}

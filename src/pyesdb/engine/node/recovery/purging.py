@@ -27,7 +27,7 @@ _PERIODIC_TIMEOUT_S = 1.0
 """How long a periodic task waits for a store's lock; the next open deletes what is left."""
 
 
-def find(node: Context, store_id: str, incarnation: int | None = None) -> c.Record | None:
+def find_trashed(node: Context, store_id: str, incarnation: int | None = None) -> c.Record | None:
     """Find a store in the trash by id: the given incarnation, or else the last one removed."""
     records = node.catalog.trash(store_id)
     if incarnation is not None:
@@ -45,7 +45,7 @@ def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
     for record in records:
         _erase(node, record, None, _TIMEOUT_S)
     _delete_set_aside(node, store_id)
-    drafts.sweep(node)
+    drafts.delete_orphans(node)
     redacting.redact(node)
     return bool(records)
 
@@ -56,15 +56,17 @@ def erase_from_trash(
     """Erase the removed stores of an id, or one incarnation. Return False if none was erased.
 
     Unlike `purge`, it keeps the directories that were set aside under this id, because they may
-    be copies of a live store. `sweep` deletes those that belong to an erased store.
+    be copies of a live store. `delete_orphans` deletes those that belong to an erased store.
     """
     erased = [
         _erase(node, record, None, _TIMEOUT_S)
         for record in node.catalog.trash(store_id)
         if incarnation in (None, record.incarnation) and record.removal <= up_to
     ]
-    reconcile.sweep(node)  # an interrupted attempt may have recorded an erasure, and left the files
-    drafts.sweep(node)
+    reconcile.sweep_trash(
+        node
+    )  # an interrupted attempt may have recorded an erasure, and left the files
+    drafts.delete_orphans(node)
     redacting.redact(node)
     return any(erased)
 
@@ -75,10 +77,10 @@ def _delete_set_aside(node: Context, store_id: str) -> None:
         for name in os.listdir(node.layout.trash):
             match = reconcile.ASIDE.fullmatch(name)
             if match is not None and match[1] == store_id:
-                reconcile.delete(node.layout, node.layout.trash / name)
+                reconcile.delete_folder(node.layout, node.layout.trash / name)
 
 
-def expire(node: Context) -> None:
+def erase_expired(node: Context) -> None:
     """Erase the expired stores in the trash, unless they are recovered first."""
     now = now_us()
     with full_disk.using_reserve(node.layout), first_event.outside_request():
@@ -97,7 +99,7 @@ def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -
         try:
             reconcile.erase(node, replace(current, purge=now is None), time.monotonic() + timeout_s)
         except WrongExpectedVersion:  # the id's stream changed: read the catalog again
-            current = find(node, record.store_id, record.incarnation)
+            current = find_trashed(node, record.store_id, record.incarnation)
         else:
             return True
     return False

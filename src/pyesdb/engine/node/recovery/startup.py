@@ -13,17 +13,17 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import logger
 
 
-def settle(node: Context) -> None:
+def reconcile_stores(node: Context) -> None:
     """Reconcile every store id, and delete drafts that are no longer needed."""
     if not node.replication:  # else the reconciler does it: it may have to wait for the other nodes
-        reconcile.sweep(node)
-    purging.expire(node)
+        reconcile.sweep_trash(node)
+    purging.erase_expired(node)
     for store_id in _unreconciled_ids(node):
         try:
             reconcile.reconcile(node, store_id, time.monotonic() + 1.0)
         except PyesdbError as error:  # only this store; the next open or call tries again
             logger.warning("Store %s could not be reconciled yet: %s", store_id, error)
-    drafts.sweep(node)
+    drafts.delete_orphans(node)
     drafts.sweep_empty(node)
 
 

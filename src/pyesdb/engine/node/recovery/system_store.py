@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.catalog.incarnations import random_beginning
+from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import MARKER, REBUILD
 from pyesdb.engine.node.locking import run_locked
@@ -24,7 +24,7 @@ from pyesdb.model.results import VerifyResult
 _TIMEOUT_S = 15.0
 
 
-def make_system(node: Context, path: Path, begins: int = 0) -> None:
+def ensure_system_file(node: Context, path: Path, begins: int = 0) -> None:
     """Create the file unless another process does; raises StoreFailed if it was lost.
 
     `begins`: in a cluster, the position after which the catalog begins on all nodes.
@@ -37,7 +37,7 @@ def make_system(node: Context, path: Path, begins: int = 0) -> None:
         if has_stores and node.replication is None:  # a cluster node can replay the catalog's log
             raise catalog_lost_error(path)
         identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
-        after = random_beginning() if node.replication is None else begins
+        after = random_start_position() if node.replication is None else begins
         reconcile.make_file(node.layout, identity, node.keys.for_new(SYSTEM), after)
 
     run_locked(node, SYSTEM, time.monotonic() + _TIMEOUT_S, make)

@@ -17,11 +17,11 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from pyesdb.engine.log.catalog_periods import has_missed_close, record_of
+from pyesdb.engine.log.catalog_periods import has_missed_close, to_log_record
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.recovery import unpacking
-from pyesdb.engine.node.recovery.system_store import make_system
+from pyesdb.engine.node.recovery.system_store import ensure_system_file
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.checking.repair import try_repair
@@ -66,7 +66,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
             return False
         logger.error("%s is %s, and is being rebuilt.", path, "too old" if is_intact else "damaged")
         if first == 1:
-            reconcile.discard(node, SYSTEM)
+            reconcile.delete_replica(node, SYSTEM)
     has_stores = not all(is_system_entry(path.name) for path in node.layout.stores.iterdir())
     has_log = _fetch_unless_replayable(node, replication, time.monotonic() + timeout_s)
     return has_stores and has_log
@@ -76,19 +76,19 @@ def _copy_if_outdated(node: Context, replication: Replication, path: Path) -> bo
     """Copy the catalog if it is marked, or its period has ended elsewhere. Raises Unavailable."""
     if path.with_name(_OUTDATED).exists():
         with suppress(Unavailable):  # another replica of the log may have the entry
-            _fetch(node, replication)
+            _fetch_catalog(node, replication)
             return True
         path.with_name(_OUTDATED).unlink()
-    closes = replication.catalog_closes(commit.last_end(path).entry)
+    closes = replication.catalog_closes(commit.read_last_close(path).entry)
     is_missed = has_missed_close(commit.last_entry(path, None), closes)
     if is_missed:
-        _fetch(node, replication)
+        _fetch_catalog(node, replication)
     return is_missed
 
 
 def _first_entry(replication: Replication, path: Path) -> int:
     """Return the first entry number in the catalog file's NATS stream. Raises Unavailable."""
-    return replication.first_entry(0, record_of(commit.last_end(path)))
+    return replication.first_entry(0, to_log_record(commit.read_last_close(path)))
 
 
 def _first_to_replay(replication: Replication) -> int:
@@ -110,11 +110,11 @@ def _fetch_unless_replayable(node: Context, replication: Replication, deadline: 
         if begins:
             _reset_to_first_entry(node, begins)
         elif first == 1 and _has_only_leftovers(node):
-            reconcile.discard(node, SYSTEM)
+            reconcile.delete_replica(node, SYSTEM)
         if begins or first == 1:
             return True
         try:
-            _fetch(node, replication)
+            _fetch_catalog(node, replication)
         except Unavailable as error:
             if time.monotonic() >= deadline:
                 raise
@@ -134,11 +134,11 @@ def _has_only_leftovers(node: Context) -> bool:
 def _reset_to_first_entry(node: Context, begins: int) -> None:
     """Replace the catalog's file with a new file that contains only entry 1."""
     if node.layout.folder(SYSTEM).exists():
-        reconcile.discard(node, SYSTEM)
-    make_system(node, node.layout.file(SYSTEM), begins)
+        reconcile.delete_replica(node, SYSTEM)
+    ensure_system_file(node, node.layout.file(SYSTEM), begins)
 
 
-def _fetch(node: Context, replication: Replication) -> None:
+def _fetch_catalog(node: Context, replication: Replication) -> None:
     draft = node.layout.stores / f".{SYSTEM}.0.new"
     shutil.rmtree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)

@@ -83,21 +83,21 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
         if is_here(node, record):
             return
     # Catch up first: while the catalog is replaying, a store may wrongly appear empty.
-    if node.periods and is_empty(node, record):
+    if node.periods and has_empty_log(node, record):
         node.periods.catch_up_once(STEP_S)
     can_replay = record.begins is not None and not record.draft
     if can_replay and node.replication.first_entry(record.incarnation) == 1:
 
         def make() -> None:
-            if _is_missing(node, record):
-                reconcile.make_empty(node, record)
+            if _vacate_if_missing(node, record):
+                reconcile.create_empty_file(node, record)
 
         run_locked(node, record.store_id, deadline, make)
         return
-    _fetch(node, record, deadline, again=False)
+    _fetch_replica(node, record, deadline, again=False)
 
 
-def is_empty(node: Context, record: c.Record) -> bool:
+def has_empty_log(node: Context, record: c.Record) -> bool:
     """Whether a store's log has never had a period, as far as this node knows."""
     return node.periods is not None and node.periods.records.of(record.incarnation).last == 0
 
@@ -144,20 +144,20 @@ def is_here(node: Context, record: c.Record) -> bool:
     return path.exists() and commit.incarnation_of(path, keys) in (record.incarnation, None)
 
 
-def make_room(node: Context, record: c.Record) -> None:
+def move_predecessor(node: Context, record: c.Record) -> None:
     """Under the store's lock: move away the files of a previous store with the same id."""
     if _is_live_incarnation(node, record) and not is_here(node, record):
-        reconcile.make_room(node, record.store_id)
+        reconcile.move_other_store(node, record.store_id)
 
 
-def _is_missing(node: Context, record: c.Record) -> bool:
+def _vacate_if_missing(node: Context, record: c.Record) -> bool:
     """Under the lock: whether a store needs a replica here. Moves away any predecessor's files."""
     if not _is_live_incarnation(node, record):
         return False
     if node.layout.folder(record.store_id).exists():
         if is_here(node, record):
             return False
-        reconcile.make_room(node, record.store_id)
+        reconcile.move_other_store(node, record.store_id)
     return True
 
 
@@ -167,7 +167,7 @@ def _is_live_incarnation(node: Context, record: c.Record) -> bool:
     return latest is not None and latest.ready and latest.incarnation == record.incarnation
 
 
-def release(node: Context, record: c.Record, deadline: float) -> bool:
+def release_replica(node: Context, record: c.Record, deadline: float) -> bool:
     """Delete a replica that this node should not host, once the other nodes have all its entries.
 
     Returns whether it was deleted. Meanwhile the replica is marked as leaving. Otherwise, after a
@@ -184,14 +184,14 @@ def release(node: Context, record: c.Record, deadline: float) -> bool:
 
 def _release(node: Context, replication: Replication, record: c.Record, deadline: float) -> bool:
     replicas = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
-    if not replicas or not replication.is_kept(replicas[0]):
+    if not replicas or not replication.is_redundant(replicas[0]):
         return False
     error = StoreStarting(f"Store {record.store_id!r} has moved to other nodes: try again.")
     node.close_removed(record, error)
 
     def delete() -> None:
         if _is_live_incarnation(node, record) and is_here(node, record):
-            reconcile.discard(node, record.store_id)
+            reconcile.delete_replica(node, record.store_id)
 
     run_locked(node, record.store_id, deadline, delete)
     node.close_removed(record, error)  # a call may have opened it meanwhile
@@ -200,13 +200,13 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
     return True
 
 
-def renew(node: Context, record: c.Record, deadline: float) -> None:
+def renew_replica(node: Context, record: c.Record, deadline: float) -> None:
     """Replace this node's damaged or outdated replica with a copy from another node."""
     logger.warning("Store %s is being copied from another node.", record.store_id)
-    _fetch(node, record, deadline, again=True)
+    _fetch_replica(node, record, deadline, again=True)
 
 
-def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> None:
+def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: bool) -> None:
     if node.replication is None:
         return
     store_id = record.store_id
@@ -222,7 +222,7 @@ def _fetch(node: Context, record: c.Record, deadline: float, *, again: bool) -> 
             node.close_removed(record, error)
 
         def place() -> None:
-            if _is_live_incarnation(node, record) if again else _is_missing(node, record):
+            if _is_live_incarnation(node, record) if again else _vacate_if_missing(node, record):
                 reconcile.install_replica(node, store_id, draft.folder)
 
         run_locked(node, store_id, deadline, place)
@@ -354,7 +354,7 @@ def _cached_state(
     stamp = content_stamp(path)
     if not durable and (cached := node.file_states.get(record.incarnation, stamp)):
         return cached.of(record.store_id, record.incarnation)
-    replica = _file_state(record, path, durable=durable) if path.exists() else None
+    replica = _read_file_state(record, path, durable=durable) if path.exists() else None
     if replica is not None and content_stamp(path) == stamp:
         state = FileState(stamp, replica.entry, replica.marks[replica.entry], replica.is_clean)
         node.file_states.put(record.incarnation, state)
@@ -379,7 +379,7 @@ def open_file(path: Path) -> Generator[Reader]:
         yield reader
 
 
-def _file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
+def _read_file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
     """Read the state of a replica from its file; None if the file belongs to another store."""
     with open_file(path) as reader:
         meta = files.identity_of(reader.connection)
@@ -448,7 +448,7 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
 def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> CopyState:
     """The state of a replica with a runtime. It has no chain if the file cannot be read."""
     try:
-        state = runtime.peek(progress.last, is_brief=True)
+        state = runtime.peek(progress.read_last_state, is_brief=True)
         marks = runtime.peek(progress.read_marks, is_brief=True) if request.marks else {}
         if request.durable:
             runtime.sync()

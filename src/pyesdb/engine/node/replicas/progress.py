@@ -12,7 +12,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import progress
-from pyesdb.engine.store.writing.applier import end_in
+from pyesdb.engine.store.writing.applier import last_close_in
 from pyesdb.model.names import SYSTEM, check_store_id
 
 
@@ -25,7 +25,7 @@ def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
             with closing(Reader(path, read_only=False, keys=None)) as reader, reader.transaction():
                 meta, state = files.identity_of(reader.connection), progress.state(reader)
         if meta.get("incarnation") == incarnation:
-            return Progress(state.seq, state.clock, end_in(meta).entry)
+            return Progress(state.seq, state.clock, last_close_in(meta).entry)
     return Progress()
 
 

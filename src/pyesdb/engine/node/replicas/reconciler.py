@@ -155,7 +155,7 @@ class Reconciler:
             self._queued |= dict.fromkeys(self._unfinished)
             self._unfinished.clear()
             self._compare_with_streams()
-            reconcile.sweep(self._node)
+            reconcile.sweep_trash(self._node)
         while not self._stopped and (store_id := self._pop_next_store_id()) is not None:
             self._try_reconcile(store_id)
         if not only_changed:
@@ -217,7 +217,9 @@ class Reconciler:
                 self._on_missing(record)
             elif runtime.needs_copy and record and record.ready and not self._stopped:
                 try:
-                    replica_files.renew(self._node, record, time.monotonic() + replica_files.STEP_S)
+                    replica_files.renew_replica(
+                        self._node, record, time.monotonic() + replica_files.STEP_S
+                    )
                     self._unsettled[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
                 except Exception as error:  # noqa: BLE001  (as above)
                     logger.warning("Store %s cannot be copied yet: %r", store_id, error)
@@ -229,7 +231,7 @@ class Reconciler:
             if record is None or self._stopped or self._hosts(record):
                 continue
             try:
-                if replica_files.release(
+                if replica_files.release_replica(
                     self._node, record, time.monotonic() + replica_files.STEP_S
                 ):
                     del self._unsettled[store_id]
@@ -302,20 +304,20 @@ class Reconciler:
                         node,
                         record.store_id,
                         deadline,
-                        lambda: replica_files.make_room(node, record),
+                        lambda: replica_files.move_predecessor(node, record),
                     )
                 return
             if is_in_place and self._has_lost_file(record):
-                replica_files.renew(node, record, time.monotonic() + replica_files.STEP_S)
+                replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
             if is_in_place and not record.recovered:  # a recovered store may still be sealed
-                is_new = replica_files.is_empty(node, record) and not replica_files.is_here(
+                is_new = replica_files.has_empty_log(node, record) and not replica_files.is_here(
                     node, record
                 )
                 if is_new:
                     replica_files.create_replica(
                         node, record, time.monotonic() + replica_files.STEP_S
                     )
-                if (is_new and replica_files.is_empty(node, record)) or self._settle(record):
+                if (is_new and replica_files.has_empty_log(node, record)) or self._settle(record):
                     self._drop_runtime(record.store_id)
                     return
             try:
@@ -324,7 +326,7 @@ class Reconciler:
                 running = node.running(record.store_id)
                 if not isinstance(error, Corrupt) and not (running and running.needs_copy):
                     raise
-                replica_files.renew(node, record, time.monotonic() + replica_files.STEP_S)
+                replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
                 runtime = node.runtime(record.store_id, replica_files.STEP_S)
             self._unsettled[record.store_id] = runtime
             # Block here, or thousands of files would queue in the pool ahead of client calls.

@@ -28,7 +28,7 @@ class Usage(NamedTuple):
     memory: int = 0
 
 
-class Budget:
+class ResourceBudget:
     """Resource limits and current usage. `OpenStores` updates them under its mutex."""
 
     def __init__(self) -> None:

@@ -67,7 +67,7 @@ class _PollState:
         return is_due
 
 
-class Detector(Generic[K]):
+class CommitDetector(Generic[K]):
     """Watches store files for commits by other processes. Not thread-safe."""
 
     def __init__(self, linger_s: float = 0.0, notices_above: int = 0) -> None:

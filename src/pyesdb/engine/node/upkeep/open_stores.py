@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
-from pyesdb.engine.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, Budget, Usage
+from pyesdb.engine.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, ResourceBudget, Usage
 from pyesdb.engine.node.upkeep.resources import return_free_memory
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -59,7 +59,7 @@ class _Visit:
     """The store's runtime, if this visit opened the store."""
 
 
-def _take(stores: set[StoreRuntime], limit: int) -> list[StoreRuntime]:
+def _pop_stores(stores: set[StoreRuntime], limit: int) -> list[StoreRuntime]:
     """Pop up to `limit` stores. Other threads may add to the set concurrently."""
     return [stores.pop() for _ in range(min(limit, len(stores)))]
 
@@ -68,7 +68,7 @@ class OpenStores:
     """The set of stores that have files open; a store that just closed may still be in it."""
 
     def __init__(self, *, read_only: bool) -> None:
-        self.budget = Budget()
+        self.budget = ResourceBudget()
         self._read_only = read_only
         self._mutex = new_lock()
         self._open: dict[StoreRuntime, _Account] = {}
@@ -268,7 +268,7 @@ class OpenStores:
         with self._mutex:
             if self.budget.used.stores > self.budget.large_stores:
                 self._crowded_until = time.monotonic() + CROWDED_S
-            due = _take(self._due, len(self._due))
+            due = _pop_stores(self._due, len(self._due))
             return [
                 (runtime, self._open[runtime])
                 for runtime in (dict.fromkeys(due) if self._is_crowded() else self._open)
@@ -307,7 +307,7 @@ class OpenStores:
         while closed := self._close_idle_batch(now):
             self._freed += closed
         with self._mutex:
-            unmeasured = _take(self._unmeasured, len(self._unmeasured))
+            unmeasured = _pop_stores(self._unmeasured, len(self._unmeasured))
         for runtime in unmeasured:
             self._measure(runtime)
         self.trim()
@@ -318,7 +318,7 @@ class OpenStores:
     def _close_idle_batch(self, now: float) -> int:
         """Close the idle stores in the next batch, and return their count."""
         with self._mutex:
-            runtimes = _take(self._unchecked, IDLE_CHECKS_MAX)
+            runtimes = _pop_stores(self._unchecked, IDLE_CHECKS_MAX)
         closed = 0
         for runtime in runtimes:
             if runtime.is_idle_at(now):

@@ -1,6 +1,6 @@
 """Wakes the calls that wait for new events, after a commit of another process.
 
-One thread per node runs a `Detector`, and queries the position of each store that it reports.
+One thread per node runs a `CommitDetector`, and queries the position of each store that it reports.
 Stores that no call waits for are not polled, nor are those of a node that has its directory
 exclusively.
 
@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 
-from pyesdb.engine.node.upkeep.detector import BUSY_S, ROTATION_MAX, ROTATION_S, Detector
+from pyesdb.engine.node.upkeep.detector import BUSY_S, ROTATION_MAX, ROTATION_S, CommitDetector
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
@@ -30,7 +30,7 @@ Visit = Callable[[str], AbstractContextManager[object]]
 """See `OpenStores.visit`."""
 
 
-class Poller:
+class StorePoller:
     """The watched stores of a node, and the thread that polls them."""
 
     def __init__(self, *, needed: bool, visit: Visit = nullcontext) -> None:
@@ -41,7 +41,7 @@ class Poller:
         """The stores that the next poll passes to the detector."""
         self._without_waiters: set[StoreRuntime] = set()
         """The stores that no call waited for at the last sweep."""
-        self._detector = Detector[StoreRuntime](BUSY_S, notices_above=ROTATION_MAX)
+        self._detector = CommitDetector[StoreRuntime](BUSY_S, notices_above=ROTATION_MAX)
         self._polled_at = self._polled_all_at = self._swept_at = -math.inf
         self._mutex = new_lock()
         self._changed = threading.Condition(self._mutex)
@@ -93,7 +93,7 @@ class Poller:
         idle_s = POLL_ALL_S if len(self._watched) > ROTATION_MAX else LINGER_S
         if now >= self._swept_at + (BUSY_S if detector.busy else idle_s):
             self._swept_at = now
-            self._sweep()
+            self._drop_unwatched()
         return self._next_poll_at() - now if self._watched else LINGER_S
 
     def _next_poll_at(self) -> float:
@@ -107,12 +107,12 @@ class Poller:
             with self._visit(runtime.store_id):
                 runtime.poll()
         except PyesdbError:
-            runtime.changes.check_failed()  # the waiting call raises the error itself
+            runtime.changes.on_check_failed()  # the waiting call raises the error itself
         except Exception:  # noqa: BLE001  (the other stores must be polled)
             logger.exception("Polling store %s for new events failed.", runtime.store_id)
-            runtime.changes.check_failed()
+            runtime.changes.on_check_failed()
 
-    def _sweep(self) -> None:
+    def _drop_unwatched(self) -> None:
         """Forget the stores that no call has waited for at two consecutive sweeps."""
         unwatched = {s for s in list(self._watched) if s.end_error or not s.changes.is_watched}
         for runtime in unwatched & self._without_waiters:

@@ -17,7 +17,7 @@ from itertools import takewhile
 
 from pyesdb.engine.node.catalog.catalog import Record, Template
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.upkeep.detector import Detector
+from pyesdb.engine.node.upkeep.detector import CommitDetector
 from pyesdb.model.administration import ChangedStores
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
@@ -57,7 +57,7 @@ class StoreWatch:
         """The ids of the existing stores, by incarnation."""
         self._templates: list[Template] = []
         self._position = -1
-        self._detector = Detector[str]()
+        self._detector = CommitDetector[str]()
         self._thread: threading.Thread | None = None
         self._stopped = threading.Event()
 

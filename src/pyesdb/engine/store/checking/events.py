@@ -30,7 +30,7 @@ POSITION, STREAM, VERSION, TYPE, ID, CREATED, TIME = range(7)
 CONTENT, DATA, METADATA, TAGS, DIGEST, ENTRY = range(7, 13)
 
 
-class Tally:
+class EventTotals:
     """The totals and hash chains that the event check collects."""
 
     def __init__(self) -> None:
@@ -52,14 +52,14 @@ class EventCheck:
         self.findings = findings
         self.until = until
         self.clock = clock
-        self.tally = Tally()
+        self.tally = EventTotals()
         self.paths: tuple[str, ...] = ()
         self._last_created = 0
         self._state = State()
         self._after = begins  # the store's first position is the next one
         self._follows_damage = False  # whether the events before the next page were unreadable
 
-    def run(self, on_step: OnStep) -> Tally:
+    def run(self, on_step: OnStep) -> EventTotals:
         """Check all events; `on_step` gets the number of positions after each page."""
         while self._after < self.until:
             before = self._after

@@ -27,7 +27,7 @@ from typing import TypeVar
 
 from pyesdb.engine.sqlite import files, other_programs, tail
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.other_programs import Mismatch, Pages
+from pyesdb.engine.sqlite.other_programs import Mismatch, PageVerdict
 from pyesdb.engine.store.checking.events import EventCheck
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.checking.state import check_head, last_state
@@ -48,7 +48,7 @@ _NEVER_UPDATED = ("command", "snapshot", "mark")
 
 _locks: dict[Path, threading.Lock] = {}
 """One lock per file, so that one thread examines it while the others wait for the result."""
-_outcomes: dict[Path, tuple[Stamp, Pages]] = {}
+_outcomes: dict[Path, tuple[Stamp, PageVerdict]] = {}
 """The last result for each file, valid while its stamp is the same."""
 os.register_at_fork(after_in_child=_locks.clear)
 
@@ -63,7 +63,7 @@ def run_with_repair(path: Path, action: Callable[[], T]) -> T:
     return action()
 
 
-def try_repair(path: Path, *, read_only: bool = False) -> Pages:
+def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
     """Repair a file if possible. A result other than 0 means that all checksums are valid now.
 
     Raises Unavailable if the file could be repaired, but may not be changed here.
@@ -76,15 +76,15 @@ def try_repair(path: Path, *, read_only: bool = False) -> Pages:
                 return cached[1]
             result = _repair(path, read_only=read_only)
             after = _file_stamp(path)
-            if result is Pages.REPAIRED or after == before:  # else it was written meanwhile
+            if result is PageVerdict.REPAIRED or after == before:  # else it was written meanwhile
                 _outcomes[path] = after, result
         except FileNotFoundError:
-            return Pages.DAMAGED
+            return PageVerdict.DAMAGED
         except Unavailable:
             raise
         except (PyesdbError, OSError) as error:
             logger.warning("%s cannot be repaired: %s", path, error)
-            return Pages.DAMAGED
+            return PageVerdict.DAMAGED
         return result
 
 
@@ -114,15 +114,15 @@ def _are_foreign_pages(path: Path, mismatches: dict[int, Mismatch], *, read_only
     return False
 
 
-def _repair(path: Path, *, read_only: bool) -> Pages:
+def _repair(path: Path, *, read_only: bool) -> PageVerdict:
     mismatches = other_programs.find_mismatches(path)
     if not mismatches:
-        return Pages.FIT
+        return PageVerdict.FIT
     is_bit_rot = all(page.is_single_byte_error() for page in mismatches.values())
     if is_bit_rot and not _are_foreign_pages(path, mismatches, read_only=read_only):
-        return Pages.DAMAGED
+        return PageVerdict.DAMAGED
     if not other_programs.has_checksums(path):
-        return Pages.DAMAGED
+        return PageVerdict.DAMAGED
     if read_only:
         raise Unavailable(
             f"{path} has pages without valid checksums, which another SQLite program or a power "
@@ -130,11 +130,11 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
         )
     mismatches = _exclude_pages_in_wal(path, mismatches)
     if not mismatches:
-        return Pages.FIT
+        return PageVerdict.FIT
     problem, evidence = _verify_mismatches(path, mismatches)
     if problem:
         logger.error("%s has pages that do not match their checksums: %s", path, problem)
-        return Pages.DAMAGED
+        return PageVerdict.DAMAGED
     # Repair the evidence page last, so that an interrupted repair can be completed.
     last = {evidence: mismatches.pop(evidence)}
     other_programs.write_checksums(path, mismatches)
@@ -147,9 +147,9 @@ def _repair(path: Path, *, read_only: bool) -> Pages:
         len(mismatches) + len(last),
     )
     return (
-        Pages.DAMAGED
+        PageVerdict.DAMAGED
         if _exclude_pages_in_wal(path, other_programs.find_mismatches(path))
-        else Pages.REPAIRED
+        else PageVerdict.REPAIRED
     )
 
 

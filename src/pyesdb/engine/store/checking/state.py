@@ -10,7 +10,7 @@ from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.reader import Reader
 
 
-def ask(reader: Reader, findings: Findings, name: str) -> list[tuple[Any, ...]]:
+def query_or_report(reader: Reader, findings: Findings, name: str) -> list[tuple[Any, ...]]:
     """Run a store-wide query. On a read error, record a problem and return no rows."""
     try:
         return reader.all(name)
@@ -31,14 +31,17 @@ def last_state(reader: Reader, findings: Findings) -> State:
             findings.add("state", "the last state", f"it cannot be read: {error}", RESTORE)
             return State()
 
-    return newest_state(lambda name: ask(reader, findings, name), decode)
+    return newest_state(lambda name: query_or_report(reader, findings, name), decode)
 
 
 def check_head(reader: Reader, state: State, findings: Findings) -> int:
     """Compare the last state with the head that readers see; returns the later of the two."""
-    if any(_position(value) != stored for value, stored in ask(reader, findings, "state_row")):
+    if any(
+        _position(value) != stored
+        for value, stored in query_or_report(reader, findings, "state_row")
+    ):
         findings.add("head", "table state", "its head differs from the one in its value", RESTORE)
-    ((head,),) = ask(reader, findings, "head") or [(state.position,)]
+    ((head,),) = query_or_report(reader, findings, "head") or [(state.position,)]
     if head != state.position:
         message = f"the last position is {head}, but the last entry has {state.position}"
         findings.add("head", "the last state", message, RESTORE)

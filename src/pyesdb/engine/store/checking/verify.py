@@ -24,10 +24,10 @@ from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, translate
 from pyesdb.engine.sqlite.files import closed_on_error
 from pyesdb.engine.sqlite.forking import yield_to_fork
-from pyesdb.engine.store.checking.events import EventCheck, Tally
+from pyesdb.engine.store.checking.events import EventCheck, EventTotals
 from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, RESTORE, Findings
 from pyesdb.engine.store.checking.repair import try_repair
-from pyesdb.engine.store.checking.state import ask, check_head, last_state
+from pyesdb.engine.store.checking.state import check_head, last_state, query_or_report
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import Corrupt, DiskFull, StoreFailed
@@ -72,7 +72,7 @@ def unreadable_result(path: Path, error: Corrupt, on_progress: OnProgress | None
     """The result for a file that SQLite cannot open. Only its pages are checked."""
     findings = Findings(path)
     findings.add("file", "", str(error), RESTORE)
-    progress = Progress(path.stat().st_size // 4096, on_progress)
+    progress = StepReporter(path.stat().st_size // 4096, on_progress)
     _check_pages(path, findings, progress)
     progress.end()
     return VerifyResult(ok=False, events=0, streams=0, entries=0, problems=findings.problems())
@@ -94,11 +94,11 @@ def verify(
     with reader.transaction():
         start = last_state(reader, findings)
         until = check_head(reader, start, findings)
-        (ids,) = ask(reader, findings, "dictionary_ids") or [(start.streams, 0, 0)]
+        (ids,) = query_or_report(reader, findings, "dictionary_ids") or [(start.streams, 0, 0)]
         begins = _check_identity(reader, identity, findings)
         removals = _count_removals(reader)
     steps = path.stat().st_size // 4096 + until - begins + 2 * start.events + ids[0]
-    progress = Progress(steps, on_progress)
+    progress = StepReporter(steps, on_progress)
     _check_pages(path, findings, progress, lambda: _checkpoint(reader))
     tally = EventCheck(reader, findings, until, start.clock, begins).run(progress)
     tables = TableCheck(reader, findings, progress, until)
@@ -128,7 +128,7 @@ def verify(
     )
 
 
-class Progress:
+class StepReporter:
     """Reports steps of a total that was estimated at the start. The last call is (total, total)."""
 
     def __init__(self, total: int, on_progress: OnProgress | None) -> None:
@@ -163,7 +163,7 @@ def _checkpoint(reader: Reader) -> None:
 def _check_pages(
     path: Path,
     findings: Findings,
-    progress: Progress,
+    progress: StepReporter,
     checkpoint: Callable[[], None] = lambda: None,
 ) -> None:
     reported = 0
@@ -179,7 +179,7 @@ def _check_pages(
 
 def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings: Findings) -> int:
     """Check the identity in the file; returns the position after which it begins (mostly 0)."""
-    meta = dict(ask(reader, findings, "meta"))
+    meta = dict(query_or_report(reader, findings, "meta"))
     expected = {"format": formats.format_of(reader.connection), **identity} if meta else {}
     for key, value in expected.items():
         if meta.get(key) != value:
@@ -201,7 +201,7 @@ def _check_counters(
     reader: Reader,
     start: State,
     end: State,
-    tally: Tally,
+    tally: EventTotals,
     streams: int,
     removals: object,
     findings: Findings,

@@ -14,8 +14,8 @@ from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.checking.repair import run_with_repair
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.writing.applier import Applier, end_in
-from pyesdb.engine.store.writing.journal import Switch
+from pyesdb.engine.store.writing.applier import Applier, last_close_in
+from pyesdb.engine.store.writing.journal import JournalSwitch
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.outcomes import Outcome, Refused
@@ -27,12 +27,12 @@ def commit_into(
     keys: Keys | None,
     *,
     durability: str = "fsync",
-    journals: Switch | None = None,
+    journals: JournalSwitch | None = None,
 ) -> None:
     """Durably commit an entry to a closed file whose WAL was written with `durability`."""
     applier = Applier(path, "fsync", keys=keys)
     applier.synced = durability == "fsync"
-    applier.journals = journals or Switch()
+    applier.journals = journals or JournalSwitch()
     try:
         applier.commit(commands)
     finally:
@@ -50,9 +50,9 @@ def last_state(path: Path, keys: Keys | None) -> State:
         return newest_state(reader.all)
 
 
-def last_end(path: Path) -> End:
+def read_last_close(path: Path) -> End:
     """Read the last `Close` from a replica whose file is not open."""
-    return end_in(_identity_of(path, None))
+    return last_close_in(_identity_of(path, None))
 
 
 def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:

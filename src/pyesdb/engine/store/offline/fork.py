@@ -42,7 +42,7 @@ _EVENTS = 64
 Row = tuple[Any, ...]
 
 
-def cut(path: Path, position: int, keys: Keys | None = None) -> None:
+def truncate_events(path: Path, position: int, keys: Keys | None = None) -> None:
     """Remove all events of a staging file after `position`."""
     with (
         typed_errors(path),

@@ -18,15 +18,15 @@ from pyesdb.engine.store.reading.progress import head, last_applied, state
 from pyesdb.engine.store.reading.read import (
     Source,
     build,
-    examine,
     first_page,
     next_page,
     position_at,
+    read_for_follower,
 )
 from pyesdb.engine.store.reading.subscriptions import (
+    list_subscriptions,
     subscription,
     subscription_row,
-    subscriptions,
     to_consume,
 )
 from pyesdb.model import browsing as b
@@ -61,7 +61,7 @@ def read_machine_version(reader: Reader) -> int:
     return dict(reader.all("meta"))["machine"]
 
 
-def version(reader: Reader, stream: str) -> StreamVersion:
+def stream_version(reader: Reader, stream: str) -> StreamVersion:
     """A stream's last version; NO_STREAM if it is missing, deleted or tombstoned."""
     rows = reader.all("stream_at", stream)
     if not rows or rows[0][1] != ACTIVE:
@@ -76,7 +76,7 @@ def position_until(reader: Reader, as_of: int | datetime | None) -> int | None:
     return as_of
 
 
-def streams(
+def list_streams(
     reader: Reader, prefix: str, after: str, limit: int, *, system: bool
 ) -> tuple[list[str], str]:
     """Return a page of stream names in code point order, and a cursor ("" at the end)."""
@@ -123,7 +123,7 @@ def last_touched(reader: Reader) -> int:
     return reader.all("last_touched")[0][0]
 
 
-def outcome(reader: Reader, command_id: bytes) -> q.Recorded:
+def recorded_outcome(reader: Reader, command_id: bytes) -> q.Recorded:
     """The recorded outcome of a command id, and the names of the streams it appended to."""
     last = last_applied(reader)
     outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
@@ -148,7 +148,7 @@ def _to_snapshot(row: tuple[Any, ...]) -> Snapshot:
     return snapshot_of(source, stream, version_, data, metadata, to_datetime(created))
 
 
-def snapshots(reader: Reader, source: str | None, stream: str | None) -> list[Snapshot]:
+def list_snapshots(reader: Reader, source: str | None, stream: str | None) -> list[Snapshot]:
     """All snapshots, by stream, source and version."""
     return [_to_snapshot(row) for row in reader.all("all_snapshots", stream, source)]
 
@@ -247,34 +247,34 @@ def _as_query_handler(function: Callable[[Reader, Any], Any]) -> _Answer:
 
 
 _ANSWERS: dict[type, _Answer] = {
-    q.LastVersion: lambda reader, _, __, query: version(reader, query.stream),
+    q.LastVersion: lambda reader, _, __, query: stream_version(reader, query.stream),
     q.Head: lambda reader, _, __, ___: head(reader),
     q.Progress: lambda reader, _, __, ___: q.Reached(last_applied(reader), head(reader)),
     q.ReadStream: lambda reader, store, _, query: first_page(reader, store, query),
     q.ReadAll: lambda reader, store, _, query: first_page(reader, store, query),
     q.ContinueRead: lambda reader, store, _, query: next_page(reader, store, query),
-    q.Examine: lambda reader, store, _, query: examine(reader, store, query),
+    q.Examine: lambda reader, store, _, query: read_for_follower(reader, store, query),
     q.EventsAt: lambda reader, store, _, query: events_at(
         reader, store, query.positions, hidden=query.hidden is not False
     ),
     q.StreamDetails: lambda reader, _, __, query: stream_info(reader, query.stream),
-    q.StreamNames: lambda reader, _, __, query: streams(
+    q.StreamNames: lambda reader, _, __, query: list_streams(
         reader, query.prefix, query.after, query.limit, system=query.system
     ),
     q.TrackedPosition: lambda reader, _, __, query: tracked_position(reader, query.source),
-    q.CommandOutcome: lambda reader, _, __, query: outcome(reader, query.command_id),
+    q.CommandOutcome: lambda reader, _, __, query: recorded_outcome(reader, query.command_id),
     q.SnapshotToLoad: lambda reader, _, __, query: snapshot_to_load(
         reader, query.source, query.stream, query.to_version
     ),
     q.SnapshotAt: lambda reader, _, __, query: snapshot_at(
         reader, query.source, query.stream, query.version
     ),
-    q.Snapshots: lambda reader, _, __, query: snapshots(reader, query.source, query.stream),
+    q.Snapshots: lambda reader, _, __, query: list_snapshots(reader, query.source, query.stream),
     q.Statistics: lambda reader, _, __, ___: stats(reader),
     q.LastChange: lambda reader, _, __, ___: last_touched(reader),
     q.SubscriptionNamed: lambda reader, _, __, query: subscription(reader, query.name),
     q.SubscriptionToConsume: lambda reader, _, __, query: to_consume(reader, query.name),
-    q.Subscriptions: lambda reader, _, __, ___: subscriptions(reader),
+    q.Subscriptions: lambda reader, _, __, ___: list_subscriptions(reader),
     q.ParkedEvents: lambda reader, store, _, query: parked_events(
         reader, store, query.name, query.after, query.limit
     ),

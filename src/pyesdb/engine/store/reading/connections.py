@@ -16,7 +16,7 @@ from pyesdb.engine.sqlite.errors import (
     typed_errors,
 )
 from pyesdb.engine.sqlite.forking import in_sqlite
-from pyesdb.engine.sqlite.other_programs import Pages
+from pyesdb.engine.sqlite.other_programs import PageVerdict
 from pyesdb.engine.store.cache_sizes import CONNECTION_BYTES, LARGE, STATEMENTS_BYTES
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
@@ -82,7 +82,7 @@ class ReaderPool:
         """Call `question` with a connection that no other thread uses meanwhile.
 
         It may be called twice, so it must not change its inputs unless it is a method of a
-        `Repeatable`. Each statement is its own transaction. A query with several statements takes
+        `RetryableRead`. Each statement is its own transaction. A multi-statement query takes
         its bounds (head, last version) from the first, because nothing below them changes.
         """
         try:
@@ -92,7 +92,7 @@ class ReaderPool:
         except Corrupt as error:
             pages = self._try_repair()
             advanced = getattr(getattr(question, "__self__", None), "advances", False)
-            if not pages or (advanced and pages < Pages.REPAIRED):
+            if not pages or (advanced and pages < PageVerdict.REPAIRED):
                 raise
             if advanced:
                 raise Unavailable(
@@ -257,7 +257,7 @@ class ReaderPool:
                 raise
         return self._open()
 
-    def _try_repair(self) -> Pages:
+    def _try_repair(self) -> PageVerdict:
         from pyesdb.engine.store.checking.repair import try_repair  # lazy import: rarely needed
 
         return try_repair(self._path, read_only=self._read_only)

@@ -10,7 +10,7 @@ from json import dumps
 from typing import Any
 
 from pyesdb.engine.machine.tidy import indexed_paths
-from pyesdb.engine.sqlite.statements import rows, statement
+from pyesdb.engine.sqlite.statements import repeat_rows, statement
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.selectors import Clause, Selector, glob_to_regex
 
@@ -30,7 +30,7 @@ _RARE_TAG_EVENTS = 1000
 TOP = chr(0x10FFFF) * 129  # sorts after any suffix: a name has at most 128 such characters
 
 
-class Walk:
+class IndexWalk:
     """One ordered index walk: SQL whose only open parameters are the range of positions."""
 
     order = "position"
@@ -47,7 +47,7 @@ class Walk:
         return (*self.before, low, high, *self.after)
 
 
-class StreamWalk(Walk):
+class StreamWalk(IndexWalk):
     """A walk along one stream. It begins with a seek: versions and positions grow together."""
 
     order = "version"  # by position, SQLite would sort the whole stream for each page
@@ -85,18 +85,18 @@ class _Filters:
         self.args: list[Any] = []
 
     def add(self, name: str, *args: Any, count: int = 0) -> None:
-        self.text += " " + (rows(name, count) if count else statement(name))
+        self.text += " " + (repeat_rows(name, count) if count else statement(name))
         self.args += args
 
 
-class Plan:
+class SelectorPlan:
     """The walks of a selector. `residual`: whether rows must also be matched in Python."""
 
     def __init__(self, reader: Reader, selector: Selector) -> None:
         self.residual = False
         self.sparse = False
         """Whether a walk may scan many positions without a match. Then it is split into spans."""
-        self.walks: list[Walk] = []
+        self.walks: list[IndexWalk] = []
         names = _SelectorIds(reader, selector)
         self._revision: int | None = None
         indexed: tuple[str, ...] = ()
@@ -107,7 +107,7 @@ class Plan:
         parameters = sum(len(walk.before) + len(walk.after) + 4 for walk in self.walks)
         if len(self.walks) > WALKS_MAX or parameters > PARAMETERS_MAX:
             self.residual = True
-            self.walks = [Walk(statement("pick_any"), ())]
+            self.walks = [IndexWalk(statement("pick_any"), ())]
 
     def _add_clause(
         self, reader: Reader, clause: Clause, names: "_SelectorIds", indexed: tuple[str, ...]
@@ -170,7 +170,7 @@ class Plan:
             filters.add("and_type", *types, count=len(types))
         self.sparse |= bool(filters.text) and not few
         for name, before in walks or [("pick_any", ())]:
-            self.walks.append(Walk(statement(name) + filters.text, before, filters.args))
+            self.walks.append(IndexWalk(statement(name) + filters.text, before, filters.args))
 
     def stale(self, reader: Reader) -> bool:
         """Whether the settings have changed, so an index of this plan may no longer exist."""

@@ -19,10 +19,10 @@ def state(reader: Reader) -> State:
 
 def last_applied(reader: Reader) -> int:
     """The number of the last entry."""
-    return last(reader).seq
+    return read_last_state(reader).seq
 
 
-def last(reader: Reader) -> State:
+def read_last_state(reader: Reader) -> State:
     """Like `state`, in a transaction of its own."""
     with reader.transaction():
         return state(reader)

@@ -22,7 +22,7 @@ from pyesdb.engine.machine.state import ACTIVE, DELETED
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.columns import JoinedPage, NoColumnsError, join_at
-from pyesdb.engine.store.reading.plan import Plan
+from pyesdb.engine.store.reading.plan import SelectorPlan
 from pyesdb.model import queries as q
 from pyesdb.model.encoding import decode_json
 from pyesdb.model.error_text import advice
@@ -66,7 +66,7 @@ def bytes_of(rows: list[Row]) -> int:
     return sum([len(row[8]) + len(row[9]) for row in rows])
 
 
-def fetch(reader: Reader, name: str, *args: Any) -> Page:
+def fetch_page(reader: Reader, name: str, *args: Any) -> Page:
     """One page of the rows of a named statement."""
     cursor = reader.connection.cursor()
     try:
@@ -102,15 +102,15 @@ class Fetcher(NamedTuple, Generic[P]):
     """The functions that fetch a read's events, either as rows or as columns."""
 
     page: Callable[..., P]
-    """See `fetch`."""
+    """See `fetch_page`."""
     at: Callable[[Reader, list[int]], tuple[P, int]]
     """See `fetch_at`."""
 
 
-_ROWS, _COLUMNS = Fetcher(fetch, fetch_at), Fetcher(JoinedPage, join_at)
+_ROWS, _COLUMNS = Fetcher(fetch_page, fetch_at), Fetcher(JoinedPage, join_at)
 
 
-class Repeatable:
+class RetryableRead:
     """A read whose queries can be repeated after a writer has disturbed a read-only connection.
 
     The caller of a query sets `_saved` to None once it has the answer.
@@ -232,7 +232,7 @@ def build(
     )
 
 
-class Read(Repeatable):
+class Read(RetryableRead):
     """A read in progress. Call `open`, then `next_page` until it returns an empty page.
 
     A page may take several pieces: a piece is what one query scans, and it may find nothing.
@@ -309,7 +309,7 @@ class Read(Repeatable):
         return [] if self.is_done else self._fetch(reader)
 
     def _fetch(self, reader: Reader) -> list[RecordedEvent]:
-        page = self._rows(reader, self._row_limit(), _ROWS)
+        page = self._fetch_rows(reader, self._row_limit(), _ROWS)
         events = self._filter_events(self._build_events(reader, page.rows))
         self._adapt_page_size(page.size)
         if self._left is not None:
@@ -334,7 +334,7 @@ class Read(Repeatable):
 
     def columns(self, reader: Reader) -> q.Columns:
         """The next piece as columns. After NoColumnsError, this read must not be used any more."""
-        page = self._rows(reader, self._row_limit(), _COLUMNS)
+        page = self._fetch_rows(reader, self._row_limit(), _COLUMNS)
         columns = page.columns(reader, self._source.names, backwards=self._backwards)
         rows = self._page * 4
         if page.count:
@@ -359,7 +359,7 @@ class Read(Repeatable):
     def _start(self, reader: Reader) -> None:
         """Set `_version`, `_head` and the range to read."""
 
-    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
+    def _fetch_rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         """The next rows; sets `is_done` when there are no more."""
         raise AssertionError(reader, limit, fetcher)
 
@@ -488,7 +488,7 @@ class StreamRead(Read):
         if self._page > self._high - self._low + 1 > 0:
             self._page = self._high - self._low + 1
 
-    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
+    def _fetch_rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         name = "stream_backwards" if self._backwards else "stream_forwards"
         page = fetcher.page(reader, name, self._id, self._low, self._high, self._position, limit)
         if page.count and self._backwards:
@@ -525,7 +525,7 @@ class AllRead(Read):
         self._low = self._last = query.after
         self._high = 0
         self._hides_system = False
-        self._plan: Plan | None = None
+        self._plan: SelectorPlan | None = None
         self._filtered = query.hidden is False
         self.is_done = query.limit == 0
         self.reach = 0
@@ -564,13 +564,13 @@ class AllRead(Read):
         self._filtered = self._filtered or self._hides_system
         self.is_done = self.is_done or self._low >= self._head
 
-    def _make_plan(self, reader: Reader, selector: Selector) -> Plan:
-        plan = Plan(reader, selector)
+    def _make_plan(self, reader: Reader, selector: Selector) -> SelectorPlan:
+        plan = SelectorPlan(reader, selector)
         self._filtered = self._filtered or plan.residual
         return plan
 
     def _find_positions(
-        self, reader: Reader, plan: Plan, limit: int
+        self, reader: Reader, plan: SelectorPlan, limit: int
     ) -> tuple[list[int], int | None]:
         """The next selected positions, and where the scan stopped if it did not reach its end.
 
@@ -589,7 +589,7 @@ class AllRead(Read):
             return positions, None
         return positions, low + 1 if self._backwards else high - 1
 
-    def _rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
+    def _fetch_rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         if self._plan is None and fetcher is _COLUMNS and not self._backwards:
             # without a LIMIT, SQLite joins the values in place instead of copying each row first
             last, count = min(self._low + limit, self._high - 1), limit
@@ -637,7 +637,7 @@ def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], da
     return selector.matches(stream, type_, tags, document)
 
 
-def read_of(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | AllRead:
+def create_read(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | AllRead:
     """Create an unstarted read for a query."""
     if query.__class__ is q.ReadStream:  # quicker than isinstance, which asks the metaclass
         return StreamRead(source, query)  # pyright: ignore[reportArgumentType]
@@ -647,7 +647,9 @@ def read_of(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | All
 def first_page(reader: Reader, source: Source, query: q.ReadStream | q.ReadAll) -> q.Page:
     """Return the first page of a read."""
     same_connection = OneConnection(reader, source.origin, source.names)
-    return _read_bounded_page(lambda: read_of(same_connection, query), lambda read: read.begin())
+    return _read_bounded_page(
+        lambda: create_read(same_connection, query), lambda read: read.begin()
+    )
 
 
 def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page | q.ColumnPage:
@@ -655,7 +657,7 @@ def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page |
     same_connection = OneConnection(reader, source.origin, source.names)
 
     def resume() -> Read:
-        read = read_of(same_connection, query.read)
+        read = create_read(same_connection, query.read)
         read.is_done = False
         read._resume(reader, query.state)  # pyright: ignore[reportPrivateUsage]
         return read
@@ -688,7 +690,7 @@ EXAMINED_MAX = 50_000
 read cannot be stopped, and while it runs the write-ahead log cannot be reset."""
 
 
-def examine(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
+def read_for_follower(reader: Reader, source: Source, query: q.Examine) -> q.Examined:
     """Return a follower's next events, and the position up to which the store was examined."""
     before = None if query.select is None else query.after + EXAMINED_MAX + 1
     same_connection = OneConnection(reader, source.origin, source.names)

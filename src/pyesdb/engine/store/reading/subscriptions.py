@@ -76,7 +76,7 @@ def subscription(reader: Reader, name: str) -> SubscriptionInfo:
         return describe(reader, name, subscription_row(reader, name))
 
 
-def subscriptions(reader: Reader) -> list[SubscriptionInfo]:
+def list_subscriptions(reader: Reader) -> list[SubscriptionInfo]:
     """List the subscriptions by name, skipping any that are deleted concurrently."""
     infos: list[SubscriptionInfo] = []
     for (name,) in reader.all("subscription_names"):

@@ -34,7 +34,7 @@ from pyesdb.engine.store.cache_sizes import (
     CacheSizes,
 )
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.writing.journal import Journal, Switch
+from pyesdb.engine.store.writing.journal import Journal, JournalSwitch
 from pyesdb.model.commands import (
     Barrier,
     Command,
@@ -49,7 +49,7 @@ from pyesdb.model.errors import Corrupt, DiskFull, Fault, Internal, PyesdbError,
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.outcomes import Outcome
-from pyesdb.runtime.concurrency.signals import Head, Signal
+from pyesdb.runtime.concurrency.signals import HeadSignal, Signal
 from pyesdb.runtime.telemetry import clock as machine_clock
 from pyesdb.runtime.telemetry.log import logger
 
@@ -69,7 +69,7 @@ class Control(NamedTuple):
     frozen: bool
 
 
-def end_in(meta: dict[str, Any]) -> End:
+def last_close_in(meta: dict[str, Any]) -> End:
     """The last `Close` that the table `meta` of a file records."""
     return End(*last_close(meta))
 
@@ -97,7 +97,7 @@ class Applier:
         on_open: Callable[[], None] = lambda: None,
         keys: Keys | None = None,
         database: str | None = None,
-        head: Head | None = None,
+        head: HeadSignal | None = None,
         external_entries: Signal | None = None,
     ) -> None:
         self._path = path
@@ -122,7 +122,7 @@ class Applier:
         self._durability_in_effect = durability
         self._connection: files.Connection | None = None
         self._tx: Tx | None = None
-        self.journals = Switch()
+        self.journals = JournalSwitch()
         self._journal: Journal | None = None
         self._last_meta: dict[str, Any] = {}
         self._last_state = State()
@@ -151,7 +151,7 @@ class Applier:
         self.newest = 0
         """The number of the last entry known to this process. Kept while the file is closed."""
         self.log_clock = LogClock(machine_clock.now_us)
-        self.head = head or Head()
+        self.head = head or HeadSignal()
         self.external_entries = external_entries or Signal()
         """Notified when entries of another process are found."""
 
@@ -184,7 +184,7 @@ class Applier:
     @property
     def end(self) -> End:
         """The last `Close` that is applied. Kept while the file is closed."""
-        return end_in(self._meta)
+        return last_close_in(self._meta)
 
     @property
     def is_sealed(self) -> bool:
@@ -618,9 +618,9 @@ class Applier:
             except CommitInDoubtError as error:
                 self.close()
                 raise Unavailable(f"{self._path} cannot be written: {error}") from error
-        return self.look_up(commands)
+        return self.read_outcomes(commands)
 
-    def look_up(self, commands: Sequence[Command]) -> dict[bytes, Outcome | None]:
+    def read_outcomes(self, commands: Sequence[Command]) -> dict[bytes, Outcome | None]:
         """The recorded outcomes of commands, read outside a transaction."""
         if self._connection is None or self._tx is None:
             with in_sqlite():
@@ -631,7 +631,7 @@ class Applier:
         from pyesdb.engine.machine import deduplication
 
         with typed_errors(self._path), in_sqlite():
-            records = deduplication.load(self._tx, [command.id for command in commands])
+            records = deduplication.load_outcomes(self._tx, [command.id for command in commands])
         return {command.id: deduplication.recall_outcome(records, command) for command in commands}
 
     # -- memory

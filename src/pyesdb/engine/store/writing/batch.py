@@ -69,7 +69,7 @@ class WriteBatch:
     def commit(self) -> bool:
         """Commit all calls as one entry; returns False if another process holds the lock file."""
         try:
-            self._store(self.calls)
+            self._commit_and_answer(self.calls)
         except LockBusyError:
             return False
         except (MovedError, CommitInDoubtError, PyesdbError) as error:
@@ -79,7 +79,7 @@ class WriteBatch:
         except Exception as error:  # noqa: BLE001  (a defect: find the command that causes it)
             if len(self.calls) > 1:
                 return self._commit_each()
-            self.fail(internal(error))
+            self.fail(internal_error(error))
         return True
 
     def _fail_after(self, error: Exception) -> None:
@@ -91,7 +91,7 @@ class WriteBatch:
             case PyesdbError():
                 self.fail(error)
             case _:
-                self.fail(internal(error))
+                self.fail(internal_error(error))
 
     def _commit_each(self) -> bool:
         """Commit each command as an entry of its own; only the one that fails gets the error."""
@@ -99,7 +99,7 @@ class WriteBatch:
             if call.state is DONE:
                 continue  # answered with the error of another call, so it must not be stored now
             try:
-                self._store([call])
+                self._commit_and_answer([call])
             except LockBusyError:
                 return False
             except (CommitInDoubtError, MovedError) as error:
@@ -108,10 +108,10 @@ class WriteBatch:
             except PyesdbError as error:
                 self.fail(error, call)
             except Exception as error:  # noqa: BLE001  (this command causes the defect)
-                self.fail(internal(error), call)
+                self.fail(internal_error(error), call)
         return True
 
-    def _store(self, calls: list[PendingCall]) -> None:
+    def _commit_and_answer(self, calls: list[PendingCall]) -> None:
         """Commit the commands of these calls as one entry, then answer them.
 
         The lock file is held for this entry only, so that other processes get their turn.
@@ -183,7 +183,9 @@ class WriteBatch:
             waiting = [call for call in self.calls if call.state is not DONE]
             wake_all([call for call in self.calls if call.state is DONE])
             if waiting:
-                self._answer(_as_originals(self._applier.look_up([s.command for s in waiting])))
+                self._answer(
+                    _as_originals(self._applier.read_outcomes([s.command for s in waiting]))
+                )
         except Exception as error:  # noqa: BLE001  (every call must get an answer)
             for call in list(self.calls):  # the interrupt may have come after COMMIT
                 self.fail(outcome_unknown(call, str(error)), call)
@@ -206,10 +208,10 @@ def moved_error(on_moved: Callable[[], PyesdbError]) -> PyesdbError:
     except PyesdbError as error:
         return error
     except Exception as error:  # noqa: BLE001  (every call must get an answer)
-        return internal(error)
+        return internal_error(error)
 
 
-def internal(error: BaseException) -> Internal:
+def internal_error(error: BaseException) -> Internal:
     """Build the error that reports a bug in pyesdb."""
     defect = Internal(f"{type(error).__name__}: {error}: nothing was stored; please report this.")
     defect.__cause__ = error

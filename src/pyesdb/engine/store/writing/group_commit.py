@@ -26,7 +26,7 @@ from pyesdb.engine.log.contract import State
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.sqlite.locks import LockFile, command_of
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.engine.store.writing.batch import WriteBatch, internal
+from pyesdb.engine.store.writing.batch import WriteBatch, internal_error
 from pyesdb.engine.store.writing.pending import (
     DONE,
     GRACE_S,
@@ -44,7 +44,7 @@ from pyesdb.engine.store.writing.pending import (
     outcome_unknown,
     wake_all,
 )
-from pyesdb.engine.store.writing.pool import PreparedCommit, Turn, WritePool
+from pyesdb.engine.store.writing.pool import PreparedCommit, StoreTurn, WritePool
 from pyesdb.model import limits
 from pyesdb.model.commands import Barrier, Command, Entry, with_digest
 from pyesdb.model.error_text import advice, process
@@ -430,7 +430,7 @@ class WriteQueue(WaitingCalls):
                     return None
         except Exception as error:  # noqa: BLE001  (every call must get an answer)
             logger.exception("Committing a batch.")
-            self._batch.fail(internal(error))
+            self._batch.fail(internal_error(error))
             self._lock.release(self._applier)
         except BaseException as error:  # noqa: BLE001  (a signal: this may be the main thread)
             logger.debug("Interrupted while committing a batch: %r", error)
@@ -518,9 +518,9 @@ class WriteQueue(WaitingCalls):
         while handover and not self._pool.submit(self._make_turn(handover)):
             handover = self._lead_batches() if self._claim(handover, _WORKER) else None
 
-    def _make_turn(self, handover: Handover) -> Turn:
+    def _make_turn(self, handover: Handover) -> StoreTurn:
         lead, prepare = partial(self._claim_and_lead, handover), partial(self._prepare, handover)
-        return Turn(lead, self._may_join_sweep, prepare)
+        return StoreTurn(lead, self._may_join_sweep, prepare)
 
     def _may_join_sweep(self) -> bool:
         """Whether the store may join a sweep: its file is open, and its queue is short."""

@@ -62,7 +62,7 @@ class Record(NamedTuple):
 
 
 @dataclass(slots=True)
-class Switch:
+class JournalSwitch:
     """Whether the stores of a directory keep journals. The catalog sets it."""
 
     is_on: bool = False
@@ -109,7 +109,7 @@ class EntryCipher:
 class Journal:
     """Appends to the journal of one store. Only the holder of the write lock uses it."""
 
-    def __init__(self, path: Path, keys: cipher.Keys | None, switch: Switch) -> None:
+    def __init__(self, path: Path, keys: cipher.Keys | None, switch: JournalSwitch) -> None:
         self._path, self._keys, self._switch = path, keys, switch
         self._name = f"{path.parent}/{NAME}"
         self._cipher: EntryCipher | None = None
@@ -209,7 +209,7 @@ def _is_over_limit(older: list[ClosedFile], newest: Path) -> bool:
     return waited_s > OUTAGE_S and disk.free < disk.total // 10
 
 
-def open_size(folder: Path) -> int:
+def active_file_size(folder: Path) -> int:
     """Return the size of the active journal file."""
     try:
         return os.stat(f"{folder}/{NAME}").st_size
@@ -219,15 +219,15 @@ def open_size(folder: Path) -> int:
 
 def is_empty(folder: Path) -> bool:
     """Whether a store's folder has no journal records."""
-    return not open_size(folder) and not closed_files(folder)
+    return not active_file_size(folder) and not closed_files(folder)
 
 
-def close_file(folder: Path, seq: int) -> None:
+def rotate_file(folder: Path, seq: int) -> None:
     """Under the write lock: move the newest records, which end at `seq`, to a closed file.
 
     They are copied, because writers may have the file open.
     """
-    if size := open_size(folder):
+    if size := active_file_size(folder):
         with suppress(OSError):  # a full disk causes a gap, and must not prevent an erasure
             shutil.copy(folder / NAME, folder / f"{NAME}.{seq}.{size}")
         os.truncate(folder / NAME, 0)
@@ -237,7 +237,7 @@ def clear(folder: Path) -> None:
     """Under the write lock: delete all records."""
     for file in closed_files(folder):
         file.path.unlink(missing_ok=True)
-    if open_size(folder):
+    if active_file_size(folder):
         os.truncate(folder / NAME, 0)
 
 

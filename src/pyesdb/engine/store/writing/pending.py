@@ -194,12 +194,12 @@ class LoopDeadlines(Generic[K]):
     def _set_timer(self, end: float) -> None:
         """Replace the timer. An interrupt may leave an extra timer, but always leaves one."""
         previous_timer = self._timer
-        self._timer = self._loop.call_at(end, self._check)
+        self._timer = self._loop.call_at(end, self._handle_expired)
         self._fires_at = end
         if previous_timer is not None:
             previous_timer.cancel()
 
-    def _check(self) -> None:
+    def _handle_expired(self) -> None:
         """Handle the deadlines that have passed, and set the timer to the next one."""
         self._fires_at = inf
         try:

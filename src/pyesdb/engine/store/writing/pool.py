@@ -48,7 +48,7 @@ class PreparedCommit(NamedTuple):
     """Answers the calls, and passes the store's leadership on."""
 
 
-class Turn(NamedTuple):
+class StoreTurn(NamedTuple):
     """A store whose queued calls need a thread."""
 
     lead: Work
@@ -60,7 +60,7 @@ class Turn(NamedTuple):
     calls will be passed to the given function."""
 
 
-class _Sweep:
+class _CommitSweep:
     """Stores that are committed together."""
 
     def __init__(self, committers: ThreadPoolExecutor) -> None:
@@ -77,7 +77,7 @@ class _Sweep:
         """Transactions that have not ended, plus one while more may be prepared."""
         self._all_committed = threading.Event()
 
-    def run(self, turns: Callable[[], Turn | None]) -> None:
+    def run(self, turns: Callable[[], StoreTurn | None]) -> None:
         """Commit the stores that `turns()` returns, until it returns None.
 
         This is the one place that waits for other threads while `in_sqlite`. That is safe, because
@@ -160,10 +160,10 @@ class WritePool:
         self._leaders = ThreadPoolExecutor(LEADERS, thread_name_prefix="pyesdb-write")
         self._committers = ThreadPoolExecutor(COMMITTERS, thread_name_prefix="pyesdb-commit")
         self._mutex = new_lock()
-        self._waiting: deque[Turn] = deque()
+        self._waiting: deque[StoreTurn] = deque()
         self._starting_leaders = 0
         """How many calls of `_lead` wait for a thread."""
-        self._sweep: _Sweep | None = None
+        self._sweep: _CommitSweep | None = None
         """The sweep that the other leader waits for."""
 
     def run(self, work: Work) -> bool:
@@ -174,7 +174,7 @@ class WritePool:
             return start_thread(work)
         return True
 
-    def submit(self, turn: Turn) -> bool:
+    def submit(self, turn: StoreTurn) -> bool:
         """Let a thread commit a store's calls; returns False if no thread is available."""
         with self._mutex:
             # A leader works until no store waits, so only the first stores need to start one.
@@ -202,29 +202,29 @@ class WritePool:
                 return None
             if len(self._waiting) < SWEEP_MIN or not self._waiting[0].is_small():
                 return self._waiting.popleft().lead
-            self._sweep = _Sweep(self._committers)
+            self._sweep = _CommitSweep(self._committers)
             return partial(self._run_sweep, self._sweep)
 
-    def _run_sweep(self, sweep: _Sweep) -> None:
+    def _run_sweep(self, sweep: _CommitSweep) -> None:
         try:
             sweep.run(partial(self._pop_small_turn, sweep))
         finally:
             self._clear_sweep(sweep)
             sweep.ended.set()
 
-    def _pop_small_turn(self, sweep: _Sweep) -> Turn | None:
+    def _pop_small_turn(self, sweep: _CommitSweep) -> StoreTurn | None:
         with self._mutex:
             if self._sweep is sweep and self._waiting and self._waiting[0].is_small():
                 return self._waiting.popleft()
         return None
 
-    def _wait_for_sweep(self, sweep: _Sweep) -> None:
+    def _wait_for_sweep(self, sweep: _CommitSweep) -> None:
         """Wait for a sweep instead of competing for the GIL, unless the sweep takes too long."""
         if not sweep.ended.wait(PATIENCE_S):
             self._clear_sweep(sweep)
             sweep.unblock()
 
-    def _clear_sweep(self, sweep: _Sweep) -> None:
+    def _clear_sweep(self, sweep: _CommitSweep) -> None:
         with self._mutex:
             if self._sweep is sweep:
                 self._sweep = None

@@ -23,7 +23,7 @@ from pyesdb.engine.log.contract import Batch, Log, NotYetError, State
 from pyesdb.engine.sqlite.errors import MovedError
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
-from pyesdb.engine.store.writing.batch import internal, moved_error
+from pyesdb.engine.store.writing.batch import internal_error, moved_error
 from pyesdb.engine.store.writing.group_commit import Pause, WaitingCalls
 from pyesdb.engine.store.writing.pending import (
     DONE,
@@ -99,7 +99,7 @@ def _as_duplicate(outcome: Outcome) -> Outcome:
     return outcome
 
 
-class Flight:
+class SentBatch:
     """A batch that was sent, and the calls that wait for its entry."""
 
     __slots__ = ("batch", "calls", "left", "sent")
@@ -131,8 +131,8 @@ class Proposer(WaitingCalls):
         self._on_moved = on_moved
         self._on_applied = on_applied
         self._clock = clock
-        self._flights: list[Flight] = []
-        self._in_flight: dict[bytes, list[tuple[PendingCall, Flight]]] = {}
+        self._flights: list[SentBatch] = []
+        self._in_flight: dict[bytes, list[tuple[PendingCall, SentBatch]]] = {}
         """The calls that wait for an entry, by command id."""
         self._callers = 0
         """How many calls were queued or in flight when the last entry came."""
@@ -328,7 +328,7 @@ class Proposer(WaitingCalls):
             )
         return None
 
-    def _next_flight(self) -> Flight | None:
+    def _next_flight(self) -> SentBatch | None:
         """Make a batch of queued calls; None if there is none, or the limit is reached."""
         if not (self._queued or self._flights):
             return None
@@ -358,7 +358,7 @@ class Proposer(WaitingCalls):
             expires = max(call.command.expires for call in calls)  # required commands never expire
             on_current = partial(self._answer_barriers, barriers) if only_reads else None
             batch = Batch(commands, expires, on_current, partial(self._answer_sealed, commands))
-            flight = Flight(batch, calls)
+            flight = SentBatch(batch, calls)
             try:
                 self._mark_in_flight(flight)
             except BaseException:
@@ -393,7 +393,7 @@ class Proposer(WaitingCalls):
                 break
         return chosen
 
-    def _mark_in_flight(self, flight: Flight) -> None:
+    def _mark_in_flight(self, flight: SentBatch) -> None:
         """Move the calls of a new batch out of the queue. May run twice."""
         if flight not in self._flights:
             self._flights.append(flight)
@@ -497,7 +497,7 @@ class Proposer(WaitingCalls):
             del self._in_flight[command.id]
         return [call for call, _ in answered]
 
-    def _fail_expired(self, flight: Flight) -> list[PendingCall]:
+    def _fail_expired(self, flight: SentBatch) -> list[PendingCall]:
         """Fail the calls of an expired batch. Its commands are not recorded, and never will be."""
         calls = [call for call in flight.calls if call.state is not DONE]
         for call in calls:
@@ -508,7 +508,7 @@ class Proposer(WaitingCalls):
         self._drop_flight(flight, calls)
         return calls
 
-    def _drop_flight(self, flight: Flight, calls: list[PendingCall]) -> None:
+    def _drop_flight(self, flight: SentBatch, calls: list[PendingCall]) -> None:
         """Remove the calls of a batch after their errors have been set."""
         for call in calls:
             call.state = DONE
@@ -574,7 +574,7 @@ class Proposer(WaitingCalls):
         except PyesdbError as error:
             return error
         except Exception as error:  # noqa: BLE001  (the calls must get an answer)
-            return internal(error)
+            return internal_error(error)
         return None
 
     def _follow(self) -> None:
@@ -592,7 +592,7 @@ class Proposer(WaitingCalls):
     def _answer_recorded(self) -> None:
         """Answer the calls whose entry was applied, but whose answer was lost."""
         for call, _ in [pair for waiting in list(self._in_flight.values()) for pair in waiting]:
-            outcome = self._applier.look_up([call.command])[call.command.id]
+            outcome = self._applier.read_outcomes([call.command])[call.command.id]
             if isinstance(outcome, Appended):  # not a duplicate for a call without an answer
                 outcome = Appended(outcome.results, outcome.many)
             if outcome is not None:

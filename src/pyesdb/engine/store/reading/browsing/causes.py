@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing import bounds
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, scan
-from pyesdb.engine.store.reading.browsing.previews import Previewer
+from pyesdb.engine.store.reading.browsing.previews import PreviewCollector
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.model import browsing as b
 from pyesdb.model.checks import check_int
@@ -142,6 +142,6 @@ def _build_tree(reader: Reader, causes: list[_Event], effects: list[_Event]) -> 
             *by_id[member.cause or member.id],
             member.position,
         )
-    previewer = Previewer(0)
+    previewer = PreviewCollector(0)
     previews = [(previewer.add(reader, path[-1]), len(path) - 1) for path in sorted(paths.values())]
     return [b.Link(event, depth) for event, depth in previews if event is not None]

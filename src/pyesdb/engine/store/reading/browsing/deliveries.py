@@ -8,7 +8,7 @@ from pyesdb.engine.machine import deferring
 from pyesdb.engine.machine.subscriptions import PARKED, decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, Row, check_limit, page_of, scan
-from pyesdb.engine.store.reading.browsing.previews import Previewer, search
+from pyesdb.engine.store.reading.browsing.previews import PreviewCollector, search
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.subscriptions import describe, subscription_row
 from pyesdb.model import browsing as b
@@ -155,7 +155,7 @@ def parked_positions(reader: Reader, query: b.ParkedPositions) -> b.PositionPage
 
 def parked_previews(reader: Reader, query: b.ParkedPreviews) -> b.ParkedPage:
     """Answer `ParkedPreviews`."""
-    deadline, page = Deadline(), Previewer(query.data_bytes)
+    deadline, page = Deadline(), PreviewCollector(query.data_bytes)
     previews: list[b.ParkedPreview] = []
     with reader.transaction():
         rows, next_after = _parked_page(reader, query)

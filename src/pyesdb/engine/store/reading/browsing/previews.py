@@ -7,7 +7,7 @@ from uuid import UUID
 from pyesdb.engine.machine.state import ACTIVE
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit
-from pyesdb.engine.store.reading.plan import Plan
+from pyesdb.engine.store.reading.plan import SelectorPlan
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.read import missing_stream_error, position_at, selects
 from pyesdb.model import browsing as b
@@ -36,7 +36,7 @@ def search(
     After each step, yields the position that it reached and whether that event is selected. The
     caller must hold a read transaction, so that the indexes of the plan stay valid.
     """
-    plan = Plan(reader, selector)
+    plan = SelectorPlan(reader, selector)
     has_filters = any(walk.after for walk in plan.walks)
     hides_system = not system and bool(reader.all("has_system_streams")[0][0])
     needs_data = any(clause.payload for clause in selector.clauses)
@@ -68,7 +68,7 @@ def read_previews(
     reader: Reader, query: b.Previews, accepts: Callable[[int], bool] = lambda _: True
 ) -> b.PreviewPage:
     """Answer `Previews`. `accepts` is a further condition on the event at a position."""
-    deadline, limit, page = Deadline(), check_limit(query.limit), Previewer(query.data_bytes)
+    deadline, limit, page = Deadline(), check_limit(query.limit), PreviewCollector(query.data_bytes)
     selector = Selector((EVERYTHING,)) if query.select is None else check_selector(query.select)
     low, before = check_int(query.after, "after"), check_optional_int(query.before, "before")
     with reader.transaction():
@@ -113,7 +113,7 @@ def _narrow_to_stream(
     return max(low, start[0][1] - 1), min(high, end)
 
 
-class Previewer:
+class PreviewCollector:
     """Collects previews, and tracks whether they still fit in one answer."""
 
     def __init__(self, data_bytes: int) -> None:
