@@ -48,6 +48,18 @@ def test_an_error_of_one_store_does_not_end_the_thread(
     until(lambda: bool(raised) and "shop" in node.reconciler._unsettled)
 
 
+def test_a_call_that_meets_the_replacement_of_a_replica_may_be_repeated(
+    database: pyesdb.Database,
+) -> None:
+    database.create_store("shop").append("s", NewEvent("E"))
+    node: Any = node_of(database)
+    node.reconciler.stop()
+    runtime = node.runtime("shop")
+    node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("It is being copied."))
+    reconcile.delete_replica(node, "shop")
+    assert isinstance(node._moved_error(runtime), Unavailable)
+
+
 def test_a_creation_that_was_cut_short_makes_the_log(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -443,6 +443,8 @@ class Node(Context):
             )
         if runtime is self.system:
             return catalog_lost_error(runtime.path)
+        if record and isinstance(runtime.end_error, StoreStarting):  # a copy is replacing it
+            return runtime.end_error
         if record:
             return StoreFailed(
                 f"Store {runtime.store_id!r}: {runtime.path} is missing or was replaced, or does "
