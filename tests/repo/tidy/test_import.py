@@ -27,7 +27,8 @@ def test_import_pulls_in_no_server_or_command_line_library() -> None:
 
 def test_import_leaves_out_what_not_every_program_uses() -> None:
     loaded = set(run("import pyesdb, sys; print(*sys.modules, sep='\\n')").split())
-    later = {"types.registry", "deciders.decider", "api.consuming.consumer", "node.node", "store"}
+    later = {"types.registry", "deciders.decider", "api.consuming.consumer"}
+    later |= {"engine.node.node", "engine.store"}
     assert loaded & {f"pyesdb.{name}" for name in later} == set()
     assert run("import pyesdb; print(pyesdb.Consumer.__name__)").strip() == "Consumer"
 

@@ -110,7 +110,7 @@ class VanishedStreamWatch:
             if period not in self._reported:
                 self._reported.add(period)
                 logger.error(
-                    "Store %s has lost its stream, and takes no writes: %s", store_id, error
+                    "Store %s has lost its stream, and takes no writes. %s", store_id, error
                 )
 
     def _end_period(self, store_id: str, incarnation: int, record: LogRecord) -> None:
