@@ -225,7 +225,7 @@ def test_a_node_that_has_not_heard_of_a_purge_does_not_confirm_it_early(
     others = [Member(name, "127.0.0.1", 1, 2) for name in "ab"]
     server: Any = SimpleNamespace(cluster=SimpleNamespace(others=others))
     erasure = Erasure(watched.node, server, nodes.replications[2], cast("Any", nodes))
-    for step in "_check_all_answer", "_erase_everywhere":  # they do not examine the catalog's log
+    for step in "_require_all_nodes", "_erase_everywhere":  # they do not examine the catalog's log
         monkeypatch.setattr(erasure, step, lambda *_: None)
     log = watched.queue.log._stream
     with pytest.MonkeyPatch.context() as patch:

@@ -128,7 +128,7 @@ class Erasure:
             return False
         return True
 
-    def _check_all_answer(self) -> None:
+    def _require_all_nodes(self) -> None:
         others = self._server.cluster.others
         self._peers.stop_skipping()
         answers = gather_answers(self._peers, others, DescribeServer(), _ANSWER_S)
@@ -147,7 +147,7 @@ class Erasure:
             return sum(map(records.count_steps, streams))
 
         retire_streams(records, streams)  # first, so that the upkeep finishes without a caller
-        self._check_all_answer()
+        self._require_all_nodes()
         while steps := count():
             try:
                 _wait(lambda steps=steps: self._node.check() or count() < steps, "")

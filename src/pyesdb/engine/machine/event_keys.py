@@ -180,11 +180,11 @@ def _deduplicate_stream(
         _find_by_key(tx, events)
         return _check_mismatch(events)
     if expected < stream.last:
-        _find_after_expected(tx, events, stream, expected)
+        _mark_after_expected(tx, events, stream, expected)
     return None
 
 
-def _find_after_expected(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int) -> None:
+def _mark_after_expected(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int) -> None:
     """Set each `place` if the events are stored right after version `expected`, at any age."""
     starts = {expected + 1}
     if expected == NO_STREAM:  # a deleted stream begins again after its hidden events

@@ -169,7 +169,7 @@ class History(msgspec.Struct, omit_defaults=True):
             return not record.removed
         return record.created <= time and not 0 < record.removed <= time
 
-    def may_redact(self) -> bool:
+    def may_be_redacted(self) -> bool:
         """Whether the store's settings mention redaction, even if they no longer allow it."""
         return any(
             "allow_redaction" in record.settings.get(layer, ())

@@ -221,7 +221,9 @@ class RestoreSource:
                 f"Events of store {store_id} were redacted at {format_time(history.redacted)}. The "
                 "restored store has their earlier content. Redact them again."
             )
-        elif (span.has_gap or span.lost or span is not history.spans[-1]) and history.may_redact():
+        elif (
+            span.has_gap or span.lost or span is not history.spans[-1]
+        ) and history.may_be_redacted():
             warnings.append(
                 f"The backup of store {store_id} has a gap after {format_time(span.until)}. If "
                 "events were redacted during a gap, redact them again."

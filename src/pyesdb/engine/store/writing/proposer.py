@@ -357,7 +357,7 @@ class Proposer(WaitingCalls):
             set_expiry(commands, now)
             expires = max(call.command.expires for call in calls)  # required commands never expire
             on_current = partial(self._answer_barriers, barriers) if only_reads else None
-            batch = Batch(commands, expires, on_current, partial(self._answer_sealed, commands))
+            batch = Batch(commands, expires, on_current, partial(self._refuse_as_removed, commands))
             flight = SentBatch(batch, calls)
             try:
                 self._mark_in_flight(flight)
@@ -469,7 +469,7 @@ class Proposer(WaitingCalls):
             self._answer(barriers, [Done()] * len(barriers))
             self._send_nowait()
 
-    def _answer_sealed(self, commands: Sequence[Command]) -> None:
+    def _refuse_as_removed(self, commands: Sequence[Command]) -> None:
         """Refuse commands without an entry, as the machine of a sealed store would."""
         refusals = [Refused("store_removed", {"expires": command.expires}) for command in commands]
         self._answer(commands, refusals)
