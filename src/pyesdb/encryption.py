@@ -21,9 +21,9 @@ def is_encrypted(db: Database, store_id: str) -> bool:
 
 
 def rekey_store(db: Database, store_id: str, *, timeout: Duration = 60.0) -> bool:
-    """Encrypt a plain or encrypted store with the first key that the key source offers for it.
+    """Encrypt a plain or encrypted store with the first key that the key source offers.
 
-    The source must offer the old key after the new one until this call has returned. The file is
+    The source must offer the old key after the new key until this call has returned. The file is
     rewritten while the store is in use: writers wait, readers continue. `timeout` (seconds, at most
     120) limits the wait for the store, not the rewrite. Returns False if the store has this key
     already.

@@ -73,7 +73,7 @@ def open(  # noqa: A001  (binding name)
     server (`pyesdb serve`). If `target` is None, it is PYESDB_URL, else PYESDB_DATA_DIR.
 
     For a server, only `read_only` and `timeout` apply. The timeout limits the time to connect. If
-    you pass it, it also replaces each store's setting as the default timeout of all calls.
+    you pass a timeout, it also replaces each store's setting as the default timeout of all calls.
 
     For a directory, `durability` and `timeout` (seconds, at most 120) are defaults for stores
     created through this handle. `config` has more such defaults: it is a mapping of ServerSettings,
@@ -146,7 +146,7 @@ class Opening:
             if future.done():
                 threading.Thread(target=_close, args=(future,), name="pyesdb-unwanted").start()
             else:
-                future.add_done_callback(_close)  # on the thread that opens it
+                future.add_done_callback(_close)  # on the thread that opens the directory
             raise
         return AsyncDatabase(AsyncEmbeddedDatabase(future.result(), loop))
 

@@ -29,7 +29,7 @@ T = TypeVar("T")
 OnProgress = Callable[[int, int], None]
 """Called with (done, total). If it raises an exception, the operation is aborted."""
 OnAnswer = Callable[[Outcome | None, BaseException | None], None]
-"""Called with a command's outcome or its error. It may be called twice for the same command."""
+"""Called with a command's outcome or its error. May be called twice for the same command."""
 
 
 class ReadPosition(Protocol):
@@ -178,7 +178,7 @@ class OpenDatabase(Protocol):
 
     @property
     def identity(self) -> str:
-        """A string that uniquely identifies the database. Store ids are unique within it."""
+        """A string that uniquely identifies the database. Store ids are unique per database."""
         ...
 
     @property

@@ -79,7 +79,7 @@ def check_load(decider: Decider[S], target: str | Selector, types: Types | None)
 
 
 def call_decide(decide: Callable[[S], Any], state: S) -> Any:
-    """Call `decide`, and convert a StopIteration into a RuntimeError that names it."""
+    """Call `decide`, and convert a StopIteration into a RuntimeError that names `decide`."""
     try:
         return decide(state)
     except StopIteration as error:
@@ -119,9 +119,9 @@ class Deadline:
         """Return the pause after a conflict, or None if no time remains for a retry.
 
         The pause is a random multiple of the last attempt's duration, because slow attempts
-        collide more often. It grows with each conflict, and shrinks as the deadline nears, so that
-        the caller that has waited longest tries most often. The pause is also shorter if other
-        calls (`followers`) are queued after this one.
+        collide more often. The pause grows with each conflict, and shrinks as the deadline nears,
+        so that the caller that has waited longest tries most often. The pause is also shorter if
+        other calls (`followers`) are queued after this one.
         """
         now = time.monotonic()
         attempt_s, left_s = now - self._attempt_began, self._end - now

@@ -117,7 +117,7 @@ class FollowState:
 
     @property
     def position(self) -> int:
-        """The position to resume after. Every selected event up to it has been returned."""
+        """The position to resume after. Every selected event up to here has been returned."""
         if self._next < len(self._events):
             return self._events[self._next].position - 1
         return self.scanned

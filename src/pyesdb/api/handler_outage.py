@@ -22,7 +22,7 @@ _SQLITE = {
 
 
 class KnownOutage(ConnectionError):
-    """An outage that a built-in handler reports. A low `max_retries` does not park its event."""
+    """An outage that a built-in handler reports. A low `max_retries` does not park the event."""
 
     failures = 1
     """The event's consecutive outage failures, including uncounted attempts."""

@@ -2,7 +2,7 @@
 
 Invariant: a decision about one state is never appended to another. So a retry starts with a new
 load, and each append is guarded by the version or position of that load. A refusal has no append to
-guard it, so in a cluster it is final only after a barrier.
+guard it, so in a cluster the refusal is final only after a barrier.
 """
 
 from abc import ABC, abstractmethod
@@ -116,7 +116,7 @@ class DecisionRunner(ABC, Generic[S]):
         return Handled(fold.state, result, self._retries)
 
     async def _load_and_decide(self) -> tuple[Fold[S], StreamVersion, list[Any]] | Handled[S]:
-        """Load the state and call `decide`. If it raises on a stale state, retry once."""
+        """Load the state and call `decide`. If `decide` raises on a stale state, retry once."""
         fold, version = await self._load()
         try:
             return fold, version, await self._decide(fold.state)
@@ -305,7 +305,7 @@ def _may_belong_to(result: Result, target: str | Selector) -> bool:
     """Return True if an append may be a decision about the target.
 
     If the target is a selector, the decision was written by `append(stream=None)` or by
-    `append_many`. Its events need not match the selector.
+    `append_many`. The decision's events need not match the selector.
     """
     if isinstance(target, str):
         return result_for_stream(result, target) is not None

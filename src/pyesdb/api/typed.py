@@ -14,7 +14,7 @@ class Types(EventEncoder, BodyDecoder, Protocol):
     """Registered types, which convert objects to new events and stored events to objects."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
-        """Return a digest of each type. With `code`, it also covers the code of the upcasters."""
+        """Return a digest of each type. With `code`, digests also cover the upcasters' code."""
         ...
 
 

@@ -86,7 +86,7 @@ class ExitCodeGroup(click.Group):
         return super().get_command(ctx, _ALIASES.get(cmd_name, cmd_name))
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the command. A closed output pipe ends it quietly; click would exit with 1."""
+        """Run the command. A closed output pipe causes a quiet exit; click would exit with 1."""
         try:
             code = super().invoke(ctx)
             sys.stdout.flush()

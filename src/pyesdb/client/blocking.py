@@ -92,7 +92,7 @@ class BlockingConnection:
         """Whether only the beginning of a frame was sent."""
 
     def call(self, sent: OutgoingCall) -> Value | None:
-        """Make a call; None if it must use the link. Raises LostError or the server's error."""
+        """Make a call; None if the link must be used. Raises LostError or the server's error."""
         if self._link.busy or not self._mutex.acquire(blocking=False):
             self._eligible_calls = 0
             return None
@@ -205,7 +205,7 @@ class BlockingConnection:
         if not self._link.is_forked:  # otherwise the connection belongs to the parent process
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
-            if self._mutex.acquire(blocking=False):  # otherwise the waiting call closes it
+            if self._mutex.acquire(blocking=False):  # otherwise the waiting call closes the socket
                 self._close_socket()
                 self._mutex.release()
         else:

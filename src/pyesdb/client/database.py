@@ -335,7 +335,7 @@ class AsyncRemoteDatabase(RemoteDatabase):
             await connection.close()
 
     def warn_if_open(self) -> None:
-        """Warn if the database is still open. Do not close it, because its loop may be gone."""
+        """Warn if the database is still open. Do not close: the event loop may be gone."""
         if self.connection.link.end_error is None:
             _warn_unclosed(self)
 

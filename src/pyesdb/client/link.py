@@ -55,7 +55,7 @@ server processes them while the other tasks prepare their calls. Smaller batches
 more CPU time, without a higher rate."""
 _CONNECTION_WAIT_S = 1.0
 """How long the query of a follower or consumer waits for a connection. Its caller then checks
-whether it was stopped, and retries."""
+whether the follower or consumer was stopped, and retries."""
 
 
 class History(Protocol):
@@ -140,7 +140,7 @@ class PendingCall:
         self.is_cancelled = False
         """Whether a `Cancel` was sent, because the deadline passed or the caller cancelled."""
         self.doubtful = False
-        """Whether the call was sent on an earlier connection. If so, it may have been executed."""
+        """Whether the call was sent on an earlier connection. If so, the call may have run."""
 
     @property
     def changes(self) -> bool:
@@ -152,9 +152,9 @@ class Link:
     """Sends calls and matches their answers. `reconnector` supplies the network connections.
 
     `on_changed` receives each `Changed`, and `on_connected` runs after each connect. `on_ended`
-    runs when the link is closed, or when the server refuses it permanently. If `caller` is given, a
-    node uses the link to forward that client's calls, and the link does not reconnect. A server
-    passes `reconnector` to connect a link to itself.
+    runs when the link is closed, or when the server refuses the link permanently. If `caller` is
+    given, a node uses the link to forward that client's calls, and the link does not reconnect. A
+    server passes `reconnector` to connect a link to itself.
     """
 
     def __init__(
@@ -411,7 +411,7 @@ class Link:
                 self._complete(call, b"", 0, error)
                 continue
             call.n, call.doubtful = 0, call.changes
-            if call.is_cancelled:  # the call was cancelled, so it must not be stored later
+            if call.is_cancelled:  # the call was cancelled, so its command must not be stored later
                 self._complete(call, b"", 0, _not_sent_error(call, self.reconnector))
             else:
                 self._waiting.appendleft(call)

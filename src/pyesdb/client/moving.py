@@ -36,7 +36,7 @@ class LinkMover:
         self._reconnector = reconnector
         self._calls = calls
         self._is_home = False
-        """Whether the link returns to its first host, because that host is some store's home."""
+        """Whether the link returns to the first host, because that host is some store's home."""
         self._unreachable = 0
         self.outage = ""
         """The last `Welcome.outage` of the current node."""
@@ -105,7 +105,7 @@ class LinkMover:
                     return
 
     def _move_to(self, host: HostPort) -> bool:
-        """Move to a host, unless that would abort a job or a transfer. Return True if it moved."""
+        """Move to a host, unless that would abort a job or a transfer. Return True after a move."""
         if self._transfers or "job" in self._calls.kinds_in_flight():
             return False
         cause = Unavailable(

@@ -92,5 +92,5 @@ class ReadAhead:
         with suppress(PyesdbError):  # the caller gets the error with this page or the next
             if error is None and (state := codec.next_read_state(value)) is not None:
                 self._next = _Prefetch(self._connection, self._call_for(state))
-        # send the prefetch first, or the caller would hold the GIL and delay it until its next wait
+        # send the prefetch first, or the caller would hold the GIL and delay sending until it waits
         self._connection.link.after_sending(partial(done, value, applied, error))

@@ -274,7 +274,7 @@ class Reconnector:
             await socket.end()
 
     def _on_message(self, data: BytesLike) -> bool:
-        """Handle a message. Return False if it raises an error that must end the connection."""
+        """Handle a message. Return False after an error that must end the connection."""
         try:
             self._calls.receive(data)
         except Exception:  # noqa: BLE001  (`_run_connection` handles the message again, and raises)

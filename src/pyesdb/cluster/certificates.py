@@ -52,7 +52,7 @@ def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str
 class CertificateCopy:
     """A validated copy of a node's certificate, key and CA file, for its nats-server to read.
 
-    The server rereads these files at every restart and configuration reload. If it read the
+    The server rereads these files at every restart and configuration reload. If the server read the
     operator's files directly, it could load a certificate that the node has refused.
     """
 

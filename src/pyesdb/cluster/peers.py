@@ -134,9 +134,9 @@ class Peers:
     def are_caught_up(self, copy: CopyState, hosts: Collection[str]) -> bool:
         """True if every other node in `hosts` has a replica with all entries of `copy`.
 
-        Each node must confirm that, by its own placement, it should host the store. Otherwise the
-        replica does not count: a node that was started with a different node list may be about to
-        delete its replica.
+        Each node must confirm that, by that node's own placement, it should host the store.
+        Otherwise the replica does not count: a node that was started with a different node list may
+        be about to delete its replica.
         """
         request = ListCopies(copy.store_id, durable=True, marks=True)
         for member in self._cluster.others:

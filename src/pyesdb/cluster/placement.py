@@ -40,7 +40,7 @@ class Placement:
         """Return the nodes that host a store, in the order in which calls are routed to them.
 
         Placement depends on the incarnation, so recovering a store under another id does not move
-        it.
+        the store.
         """
         if incarnation == 0:
             return self.nodes
@@ -131,7 +131,7 @@ class Placement:
     def log_hosts(
         self, incarnation: int, count: int, order: Callable[[str], tuple[bool, ...]] | None = None
     ) -> tuple[str, ...]:
-        """Choose the nodes for a log with `count` replicas. By default they are its store's nodes.
+        """Choose the nodes for a log with `count` replicas. By default these are the store's nodes.
 
         `order` is a sort key that overrides which nodes of each zone are preferred.
         """

@@ -1,7 +1,7 @@
 """Sources of keys for encrypted stores: a file, a variable or a function per store.
 
 A source may return several keys for one store, the current one first. So a store can get a new key
-while the old one still opens it. Invariants: no key is stored, printed or put into an error. A
+while the old key still works. Invariants: no key is stored, printed or put into an error. A
 store is never left unencrypted because its key could not be read.
 """
 
@@ -107,14 +107,14 @@ class KeySource:
     def may_be_plain_by_mistake(self, store_id: str) -> bool:
         """Whether a store may be unencrypted by mistake.
 
-        True if the store has a key now. Also True if a file or variable has no key for it, unless
-        `required = false` marks that as intended.
+        True if the store has a key now. Also True if a file or variable has no key for the store,
+        unless `required = false` marks that as intended.
         """
         expects_key = self._required is not False and not callable(self._setting)
         return expects_key or bool(self.keys(store_id))
 
     def for_new(self, store_id: str) -> Key | None:
-        """The key for a new store, or None if it is to be unencrypted.
+        """The key for a new store, or None if the store is to be unencrypted.
 
         Raises InvalidConfig for a misconfigured source, AccessDenied for an unavailable key.
         """

@@ -2,7 +2,7 @@
 
 Later layers override earlier ones: default < file < PYESDB_* < mapping given in code. The store
 settings among them form the layer "server": they apply to new stores, never to existing ones. Only
-`raft_group` is not stored with them: it is the node's default for all stores.
+`raft_group` is not stored with a store: it is the node's default for all stores.
 
 Invariants: no unknown name or invalid value is ignored, and no message contains a secret.
 """
@@ -142,7 +142,7 @@ def _from_mapping(values: Mapping[str, Any], origin: str) -> LoadedConfig:
 
 
 def _check_value(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
-    """Convert a value into its stored form. An error names its origin."""
+    """Convert a value into its stored form. An error names the value's origin."""
     try:
         if is_text or (isinstance(value, str) and text.KINDS[name] in ("duration", "size")):
             value = text.parse(name, value)

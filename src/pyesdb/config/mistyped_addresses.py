@@ -45,7 +45,7 @@ def looks_like_an_address(path: str) -> bool:
     """True if a path is more likely an address than the name of a directory.
 
     An existing directory is accepted. But if its name is certainly an address, a mistyped address
-    has created it, so its path must begin with `/`, `./` or `../`.
+    has created the directory, so its path must begin with `/`, `./` or `../`.
     """
     is_url = path == os.environ.get("PYESDB_URL")
     if not (is_url or any(part in path for part in (":", "@", "?", "pyesdb_"))):

@@ -24,13 +24,13 @@ class Decider(Generic[S]):
     """How a state is computed: `initial()` without events, `evolve(state, event)` for each event.
 
     `evolve` gets the body of an event if the store has its type registered, else the RecordedEvent,
-    and returns the new state. It must be deterministic and must have no side effects, because it
-    runs again for every decision. (The decider pattern is J. Chassaing's.)
+    and returns the new state. `evolve` must be deterministic and must have no side effects, because
+    it runs again for every decision. (The decider pattern is J. Chassaing's.)
 
-    `version` determines when snapshots (`snapshot_every`) are outdated. If it is None, snapshots
-    are used as long as the code of `evolve` and of the upcasters is unchanged. If it is a number,
-    the code may change freely, and you increase the number when the same events produce a different
-    state.
+    `version` determines when snapshots (`snapshot_every`) are outdated. If `version` is None,
+    snapshots are used as long as the code of `evolve` and of the upcasters is unchanged. If it is a
+    number, the code may change freely, and you increase the number when the same events produce a
+    different state.
     """
 
     __slots__ = ("_codecs", "evolve", "initial", "version")
@@ -98,7 +98,7 @@ class CurrentState(msgspec.Struct, Generic[S], frozen=True):
     """The result of `Store.state`.
 
     For a stream, `version` is the version that the state is based on: pass it as `expected=`. For a
-    selector, it is the store's last position: pass it as `after=` of an `AppendCondition`.
+    selector, `version` is the store's last position: pass it as `after=` of an `AppendCondition`.
     """
 
     state: S

@@ -38,7 +38,7 @@ class Fold(Generic[S]):
         self._has_gap = False
 
     def start(self, snapshot: Snapshot | None) -> bool:
-        """Load the state from a snapshot. Return False if the caller must fold without it."""
+        """Load the state from a snapshot. Return False if the caller must fold from scratch."""
         codec = self._codec
         if snapshot is None or codec is None:
             return True

@@ -1,7 +1,7 @@
 """Computes the snapshot names of PyESDB 0.1.0, which depend on the bytecode of `evolve`.
 
-Such a snapshot is used only if the events before it are gone. Invariant: the digest never changes,
-because a different digest would match none of these snapshots.
+Such a snapshot is used only if the events before the snapshot are gone. Invariant: the digest never
+changes, because a different digest would match none of these snapshots.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

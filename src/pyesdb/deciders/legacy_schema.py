@@ -1,9 +1,9 @@
 """The JSON schema of a state as msgspec 0.22 wrote it.
 
 The snapshot names of PyESDB 0.1.0 contain a digest of that schema (see `legacy`). This module
-cannot reproduce it for a TypedDict with a generic base or with `NotRequired` inside `Annotated`,
-for an enum with its own metaclass, or for types that msgspec 0.21 wrote differently, such as an
-optional Struct.
+cannot reproduce the schema for a TypedDict with a generic base or with `NotRequired` inside
+`Annotated`, for an enum with its own metaclass, or for types that msgspec 0.21 wrote differently,
+such as an optional Struct.
 """
 
 import textwrap

@@ -1,7 +1,7 @@
 """A queue for the calls of one process that conflict over the same target.
 
 The queue only saves attempts and makes them fair; the append's condition keeps decisions correct.
-So it needs no lock, and a call may stop waiting at any time.
+So the queue needs no lock, and a call may stop waiting at any time.
 """
 
 import os

@@ -28,7 +28,7 @@ class TypeShapes(Protocol):
     """The part of the registered event types that snapshots depend on."""
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
-        """Return a digest of each type. With `code`, it also covers the code of the upcasters."""
+        """Return a digest of each type. With `code`, digests also cover the upcasters' code."""
         ...
 
 
@@ -127,7 +127,7 @@ class SnapshotCodec(Generic[S]):
         return data
 
     def state(self, snapshot: Snapshot) -> S:
-        """Decode a snapshot's state. Raises RequestError if it is not a state of this decider."""
+        """Decode a snapshot's state. Raises RequestError if the data does not fit this decider."""
         return self._decode_state(snapshot.data)
 
     def _decode_state(self, data: bytes) -> S:

@@ -69,7 +69,7 @@ class AsyncEmbeddedStore(LocalStore):
         self._store = store
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Awaitable[Outcome]:
-        """Submit a command and return its outcome. Raises an error if the store refuses it."""
+        """Submit a command and return its outcome. Raises an error if the command is refused."""
         loop = self._database.loop.check()
         self.node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
@@ -91,7 +91,7 @@ class AsyncEmbeddedStore(LocalStore):
 
     def ask(self, query: Query[T], timeout_s: float | None = None) -> Awaitable[T]:
         """Run a query."""
-        if query.__class__ is Sql:  # it may take seconds, and cancelling must end it
+        if query.__class__ is Sql:  # the query may take seconds, and must be cancellable
             return self._database.run_long(
                 lambda report: cast(T, self._store.sql(cast(Sql, query), timeout_s, report.check)),
                 None,

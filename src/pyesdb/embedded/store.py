@@ -87,7 +87,7 @@ class LocalStore:
             self.runtime.has_max_age = True
 
     def with_trace(self, command: Command, trace: str) -> Command:
-        """Add the caller's span to an append, if the store records it and all nodes can."""
+        """Add the caller's span to an append, if the store records spans and all nodes can."""
         if (
             self.runtime.config.record_traceparent
             and isinstance(command, AppendEvents)
@@ -118,7 +118,7 @@ class EmbeddedStore(LocalStore):
         self._source: Source = runtime if types is None else TypedSource(runtime, types)
 
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
-        """Submit a command and return its outcome. Raises an error if the store refuses it."""
+        """Submit a command and return its outcome. Raises an error if the command is refused."""
         node = self.node
         detect_fork()  # first: a thread of the parent may have held a lock that the call needs
         if node.ended is not None or node.read_only:
@@ -142,7 +142,7 @@ class EmbeddedStore(LocalStore):
         ask = runtime.ask_short if query.__class__ in BRIEF else runtime.ask
         result = ask(partial(answer, self._source, runtime.clock, query))
         if query.__class__ is Poll and result is not None:
-            # The file may still have an older machine version. The claim will upgrade it.
+            # The file may still have an older machine version. The claim will upgrade the file.
             result = replace(result, defers=runtime.applier.defers)
         return cast(T, result)
 
@@ -152,7 +152,7 @@ class EmbeddedStore(LocalStore):
         timeout_s: float | None,
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> SqlResult:
-        """Run a user's statement. `check_cancelled` is called regularly, and raises to end it."""
+        """Run a user's statement. `check_cancelled` is called regularly, and raises to abort."""
         from pyesdb.engine.store.reading.sql import run_sql  # imports `subprocess`
 
         limit = self.timeout_s if timeout_s is None else timeout_s
@@ -174,7 +174,7 @@ class EmbeddedStore(LocalStore):
         on_progress: "OnProgress | None",
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> T:
-        """Run a long job. `check_cancelled` is called between steps, and raises to cancel it."""
+        """Run a long job. `check_cancelled` is called between steps, and raises to cancel."""
         typed_job = cast(Verify | Scavenge | Redaction, job)
         if isinstance(typed_job, Redaction):
             return cast(T, self._redact(typed_job, on_progress, check_cancelled))
@@ -206,7 +206,7 @@ class EmbeddedStore(LocalStore):
     ) -> VerifyResult:
         """Verify the file. If the database or the store ends, verification stops between pages."""
         runtime = self.runtime
-        # The id is not compared: after a recovery under a new id, the file still has the old one.
+        # The id is not compared: after a recovery under a new id, the file still has the old id.
         identity = {"database": self.node.database, "incarnation": runtime.incarnation}
 
         def report_progress(done: int, total: int) -> None:

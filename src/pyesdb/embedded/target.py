@@ -1,4 +1,4 @@
-"""Targets of `open`: a directory, ":memory:", or None for the one that the environment names."""
+"""Targets of `open`: a directory, ":memory:", or None for the target that the environment names."""
 
 import os
 import re

@@ -4,7 +4,7 @@
     PYESDB_DATA_DIR=shop-data           # or a server: PYESDB_URL=pyesdb://host
 
 Each application has its own event store in that database, named after the application. Each
-aggregate is a stream of it. For the settings see docs/coming-from/eventsourcing.md.
+aggregate is a stream in that store. For the settings see docs/coming-from/eventsourcing.md.
 
 Invariants: a tracking record and its events are in one transaction. A notification id is always a
 position of the store. An error of the store never reaches `eventsourcing` as an empty result.

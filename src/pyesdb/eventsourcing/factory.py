@@ -130,7 +130,7 @@ class PyesdbFactory(
         )
 
     def close(self) -> None:
-        """Close the database. Its recorders raise InterfaceError from now on."""
+        """Close the database. This factory's recorders raise InterfaceError from now on."""
         self.datastore.close()
 
     # -- settings

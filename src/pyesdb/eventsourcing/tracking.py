@@ -34,7 +34,7 @@ class PyesdbTrackingRecorder(PyesdbRecorder, TrackingRecorder):
 
     @translate_errors
     def insert_tracking(self, tracking: Tracking) -> None:
-        """Record a position. Raises IntegrityError if it is not above the recorded one."""
+        """Record a position. Raises IntegrityError if it is not above the recorded position."""
         self.store.append(None, [], tracking=to_tracking(tracking))
 
     @translate_errors

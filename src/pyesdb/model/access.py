@@ -41,7 +41,7 @@ _PATTERNS_MAX = 100
 
 
 class Secret(str):
-    """A token as text. Its `repr` is masked, so logs and tracebacks do not show it."""
+    """A token as text. Its `repr` is masked, so logs and tracebacks do not show the token."""
 
     __slots__ = ()
 
@@ -58,9 +58,9 @@ class AccessToken(msgspec.Struct, frozen=True):
     may: tuple[Right, ...]
     """`manage` includes reading and writing, `admin` everything."""
     calls_per_second: int | None
-    """Limits the calls of all its clients together."""
+    """Limits the calls of all the token's clients together."""
     created: datetime
-    """When it was added, or rotated."""
+    """When the token was added, or rotated."""
 
 
 def new_secret() -> Secret:

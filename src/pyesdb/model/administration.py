@@ -82,7 +82,7 @@ class Request(msgspec.Struct, Generic[T], frozen=True, tag=True):
     """A field with a store's id, and the state that this node's replica of that store must have."""
 
     def needs(self) -> list[Need]:
-        """The rights that a client needs. Override it if `RIGHT` cannot express them."""
+        """The rights that a client needs. Override this if `RIGHT` is not enough."""
         store_id = SYSTEM if self.RIGHT == "admin" else getattr(self, "store_id", SYSTEM)
         return [] if self.RIGHT is None else [(self.RIGHT, store_id)]
 
@@ -133,7 +133,7 @@ class RecoverStore(Request[str], frozen=True):
 
 
 class EraseFromTrash(Request[None], frozen=True):
-    """Erase the removed stores that had an id, or one of them. It never touches a live store."""
+    """Erase the removed stores that had an id, or one of them. Never touches a live store."""
 
     RIGHT = "manage"
 
@@ -162,7 +162,7 @@ class ListStores(Request[dict[str, StoreInfo]], frozen=True):
 
 
 class ChangedStores(Request[StoreReport], frozen=True):
-    """The stores created, removed, changed or written since `cursor`; all if it is unknown."""
+    """The stores created, removed, changed or written since `cursor`; all for unknown cursors."""
 
     CHANGES = False
     RIGHT = None
@@ -185,7 +185,7 @@ class DescribeStore(Request[StoreInfo], frozen=True):
 class UpdateStore(Request[StoreConfig], frozen=True):
     """Change settings of a store; the answer has all of the store's settings."""
 
-    LONG = True  # it may index the stored events
+    LONG = True  # the update may index the stored events
     RIGHT = "manage"
 
     store_id: StoreIdOrSystem
@@ -204,7 +204,7 @@ class SetFrozen(Request[None], frozen=True):
 class SaveTemplate(Request[None], frozen=True):
     """Save settings under a name."""
 
-    LONG = True  # it applies them to the stores that have the template
+    LONG = True  # applies the settings to the stores that have the template
 
     name: TemplateName
     settings: Settings
@@ -274,7 +274,7 @@ class ListBackupWindows(Request[list[BackupWindow]], frozen=True):
     """The times to which continuous backup can restore each store, or the stores of one id."""
 
     CHANGES = False
-    LONG = True  # it waits for the bucket
+    LONG = True  # waits for the bucket
 
     store_id: StoreId | None
 
@@ -300,14 +300,14 @@ class RestoreToTime(Request[RestoredStore], frozen=True):
 class EraseBackups(Request[None], frozen=True):
     """Record that the continuous backup must drop the history of all stores with an id."""
 
-    LONG = True  # it waits for the bucket
+    LONG = True  # waits for the bucket
     RIGHT = "manage"
 
     store_id: StoreId
 
 
 class FinishBackupErasure(Request[bool], frozen=True):
-    """Wait briefly until the bucket has dropped an id's purged and erased data. True if it has."""
+    """Wait briefly until the bucket has dropped an id's purged and erased data. True on success."""
 
     CHANGES = False
     LONG = True
@@ -456,7 +456,7 @@ class DrainNode(Request[None], frozen=True):
 
 
 class UpgradeCluster(Request[ClusterUpgrade], frozen=True):
-    """Raise a cluster to the newest machine version of its nodes, if all of them support it."""
+    """Raise a cluster to the newest machine version of its nodes, if all nodes support it."""
 
 
 class DescribeLogs(Request[int], frozen=True):

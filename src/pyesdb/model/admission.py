@@ -1,8 +1,8 @@
 """Validates the commands that other processes send.
 
 The machine trusts a command's sizes, digests and ranges. Embedded callers create commands through
-the public classes, which have already checked them. A client's command must pass `admit` first. No
-accepted command makes the machine raise an exception.
+the public classes, which have already checked those values. A client's command must pass `admit`
+first. No accepted command makes the machine raise an exception.
 """
 
 from collections.abc import Iterable
@@ -98,7 +98,7 @@ def _check_common_fields(command: c.Command) -> None:
     if command.digest != c.recompute_digest(command):
         raise RequestError("The digest of the command does not match its content.")
     if isinstance(command, c.AppendEvents):
-        return  # its parts were checked before, and computing the digest checked its size
+        return  # the parts were checked, and computing the digest checked the command's size
     size = c.encoded_size(command)
     if size > limits.COMMAND_BYTES_MAX:
         raise over_limit("command_bytes", limits.COMMAND_BYTES_MAX, size)

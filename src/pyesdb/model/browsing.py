@@ -69,7 +69,7 @@ class PreviewPage(msgspec.Struct, frozen=True):
 class Previews(Query[PreviewPage], frozen=True):
     """Search for events between two positions (both exclusive). Stops within about 200 ms.
 
-    With `stream`, it finds the visible events of that stream from version `first` to version
+    With `stream`, the query finds the visible events of that stream from version `first` to version
     `last`, and raises StreamNotFound, StreamDeleted or StreamTombstoned.
     """
 
@@ -107,7 +107,7 @@ class PositionOfId(Query[int], frozen=True):
 
 
 class PositionsAt(Query[list[int]], frozen=True):
-    """For each time, the last position that was recorded at or before it."""
+    """For each time, the last position that was recorded at or before that time."""
 
     times: tuple[int, ...]
 
@@ -164,7 +164,7 @@ class TypePage(msgspec.Struct, frozen=True):
     types: list[TypeCount]
     next: str | None
     exact: bool
-    """False if time ran out, so that some counts are too low. The next query continues them."""
+    """False if time ran out, so that some counts are too low. The next query counts on."""
 
 
 class EventTypes(Query[TypePage], frozen=True):
@@ -264,7 +264,7 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     blocked: int = 0
     """How many events wait for a parked event of their stream; at most BLOCKED_MAX."""
     checkpoint: int = 0
-    """Every selected event up to this position is settled or parked. Earlier releases omit it."""
+    """Every selected event up to this position is settled or parked. Earlier releases omit this."""
 
 
 class SubscriptionPage(msgspec.Struct, frozen=True):

@@ -179,7 +179,7 @@ class _RawData(msgspec.Struct):
 
 
 def _extract_data(event: dict[str, Any], raw_data: bytes) -> tuple[bytes, str, Form]:
-    """Return the data, its content type and its form. `raw_data` is its JSON text, if known."""
+    """Return the data, its content type and its form. `raw_data` is the JSON text, if known."""
     declared = event.get("datacontenttype")
     if declared is not None and not isinstance(declared, str):
         raise InvalidEvent("datacontenttype must be a string.")

@@ -67,7 +67,7 @@ class Condition(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class EventKeys(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Identifies each event of an append, so that it is stored once. Since machine version 4."""
+    """Identifies an append's events, so that each is stored once. Since machine version 4."""
 
     rules: Literal["cloudevents", "kurrent"]
     """The protocol whose rules apply if only some of the events are already stored."""
@@ -97,7 +97,7 @@ class AppendEvents(Base, frozen=True, tag="append"):
 
 
 class DeleteStream(Base, frozen=True, tag="delete_stream"):
-    """Hide all events of a stream. An append revives it, unless `tombstone` is set."""
+    """Hide all events of a stream. An append revives the stream, unless `tombstone` is set."""
 
     stream: str
     expected: int
@@ -150,7 +150,7 @@ class DeleteSnapshot(Base, frozen=True, tag="delete_snapshot"):
 class Expire(Base, frozen=True, tag="expire"):
     """Hide events older than max_age, for up to `limit` streams with an id above `after`.
 
-    `now` is the proposer's own clock. The cut-off never exceeds it, nor the log's clock.
+    `now` is the proposer's own clock. The cut-off never exceeds `now`, nor the log's clock.
     """
 
     now: int
@@ -214,7 +214,7 @@ class Configure(Base, frozen=True, tag="configure"):
 
 
 class Seal(Base, frozen=True, tag="seal"):
-    """Accept nothing after this entry: the store is being removed. Unsealing recovers it.
+    """Accept nothing after this entry: the store is being removed. Unsealing recovers the store.
 
     `revision`: the position in the catalog of the removal or recovery; it must increase.
     """
@@ -261,7 +261,7 @@ class SaveSubscription(Base, frozen=True, tag="save_subscription"):
 
 
 class UpdateSubscription(Base, frozen=True, tag="update_subscription"):
-    """Change the settings of a subscription that are in `changes`. Empty `custom` clears it."""
+    """Apply `changes` to the settings. An empty `custom` clears the custom metadata."""
 
     name: str
     changes: dict[str, Any]
@@ -359,7 +359,7 @@ class Tidy(Base, frozen=True, tag="tidy"):
 
 
 class Close(Base, frozen=True, tag="close"):
-    """End the current period of a shared log. It is the last command of its entry.
+    """End the current period of a shared log. This is the last command of its entry.
 
     `successor`: the stream of the next period, for a log that the catalog cannot record.
     """
@@ -436,7 +436,7 @@ def decode_entry(data: bytes) -> Entry:
 
 
 def defers_event(command: Command) -> bool:
-    """Whether a command defers an event. A node of machine version 2 cannot decode it."""
+    """Whether a command defers an event. A node of machine version 2 cannot decode that."""
     return isinstance(command, (Claim, Settle)) and any(n.action == "defer" for n in command.nacks)
 
 
@@ -487,7 +487,7 @@ def stream_append(stream: str, expected: int, events: list[Record]) -> StreamApp
 
 
 def events_digest(events: list[Record]) -> bytes:
-    """The same digest as in `stream_append`. `verify` recomputes it from stored events."""
+    """The same digest as in `stream_append`. `verify` recomputes the digest from stored events."""
     return digest_of(events)
 
 

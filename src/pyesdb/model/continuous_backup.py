@@ -85,7 +85,7 @@ def is_bucket_url(text: str) -> bool:
 
 
 def parse_bucket_url(url: object) -> BucketAddress:
-    """Parse a bucket URL. Raises InvalidConfig without quoting it: it may contain a secret."""
+    """Parse a bucket URL. Raises InvalidConfig without the URL, which may hold a secret."""
     if not isinstance(url, str) or not is_bucket_url(url):
         raise InvalidConfig("The URL of a bucket must begin with s3://, gs://, az:// or file://.")
     try:

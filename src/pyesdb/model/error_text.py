@@ -23,7 +23,7 @@ class Part(msgspec.Struct, frozen=True, omit_defaults=True):
     """The name of a value, or the code of advice."""
     is_advice: bool = False
     public: str | None = None
-    """For a private value: the text that replaces it."""
+    """For a private value: the text that replaces the value."""
     store: str = ""
     """Clients with access to this store may see the private value; if "", only administrators."""
 

@@ -292,7 +292,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     @property
     def store(self) -> str:
-        """The id of the store it was read from."""
+        """The id of the store the event was read from."""
         return self._origin.store
 
     @property
@@ -340,7 +340,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
         """The data as an object of the class registered for this type; a new one each time.
 
         None if the type is not registered. Raises InvalidEvent if the data does not fit the class
-        or was written by a newer version of it, RequestError if the store has no `types`.
+        or was written by a newer version of the class, RequestError if the store has no `types`.
         """
         types = self._origin.types
         if types is None:

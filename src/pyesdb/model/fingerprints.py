@@ -36,7 +36,7 @@ _IGNORED_FIELDS = {
 }  # fmt: skip
 """AST fields that do not affect behaviour, or that differ between Python versions."""
 _DISPATCHING_METHOD: type[Any] = type(singledispatchmethod(repr).__get__(None))
-"""The class of a bound singledispatchmethod. Before Python 3.14 it is a plain function."""
+"""The class of a bound singledispatchmethod. Before Python 3.14 that is a plain function."""
 
 
 def digest(*texts: str) -> str:
@@ -183,8 +183,8 @@ def _bound_objects(method: object) -> list[object]:
 def _normalize_source(code: CodeType) -> tuple[str, list[str]]:
     """The normalised source of a function, and the names in it.
 
-    Without a file that compiles to it (interactive code, bytecode only) it is the bytecode, which
-    differs between versions of Python.
+    Without a file that compiles to it (interactive code, bytecode only) the result is the bytecode,
+    which differs between versions of Python.
     """
     lines = "".join(linecache.getlines(code.co_filename))
     node = _map_code_to_ast(code.co_filename, lines).get(code) if lines else None
@@ -385,6 +385,6 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
 
 
 def _default_text(value: object) -> str:
-    """Describe a field's default if it is a plain value. Old data without the field gets it."""
+    """Describe a field's default if it is a plain value. Old data may rely on the default."""
     is_plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
     return f" = {of_value(cast('object', value), code=False)}" if is_plain else ""

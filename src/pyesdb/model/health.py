@@ -13,9 +13,9 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     is_cut_off: bool = False
     """True if the node has been unable to reach a majority for several seconds."""
     is_disk_slow: bool = False
-    """True while a sync takes seconds. This only keeps other nodes from relying on this one."""
+    """True while a sync takes seconds. This only keeps other nodes from relying on this node."""
     is_disk_stalled: bool = False
-    """True if a sync hangs, and the other nodes can continue without this one."""
+    """True if a sync hangs, and the other nodes can continue without this node."""
     lacks_replicas: bool = False
     """True after startup, until the node has copied the replicas that other nodes can provide."""
     is_clock_wrong: bool = False

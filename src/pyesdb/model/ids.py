@@ -50,7 +50,7 @@ def uuid7_bytes() -> bytes:
 
 
 def derived_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID:
-    """Build a UUID from a 6-byte time and a hash of an id and a name. Stored ids depend on it."""
+    """Build a UUID from a 6-byte time and a hash of an id and a name. Stored ids depend on this."""
     from hashlib import blake2b
 
     digest = blake2b(origin + name.encode("utf-8", "surrogatepass"), digest_size=10).digest()

@@ -26,10 +26,10 @@ class Span(NamedTuple):
 
 
 def find_values(text: bytes, paths: Sequence[str]) -> list[Span]:
-    """Return the outermost values at the paths, in order. Text that is not JSON has none.
+    """Return the outermost values at the paths, in order. Text that is not JSON has no values.
 
-    Dots separate keys and indexes of arrays, and `*` matches any of them. A key may contain dots,
-    and may occur twice.
+    Dots separate keys and indexes of arrays, and `*` matches any key or index. A key may contain
+    dots, and may occur twice.
     """
     start, matcher = len(text) - len(text.lstrip()), _Matcher(paths)
     try:

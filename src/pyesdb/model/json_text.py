@@ -39,7 +39,7 @@ def escape_separators(text: bytes) -> bytes:
 
 
 def explain_malformed(text: bytes, error: Exception) -> str:
-    """Return why msgspec has refused `text`. For most causes, it only says "invalid character"."""
+    """Return why msgspec has refused `text`. Usually msgspec only says "invalid character"."""
     if cause := _encoding_problem(text):
         return cause
     if offset := _OFFSET.search(str(error)):

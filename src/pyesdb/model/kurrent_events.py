@@ -1,7 +1,7 @@
 """How the events of KurrentDB are stored, so that its clients read back the bytes that they wrote.
 
-The server's protocol and the import both use it. KurrentDB checks neither an event's data nor its
-metadata, but a store requires declared JSON to be valid, and metadata to be a JSON object.
+The server's protocol and the import both use this module. KurrentDB checks neither an event's data
+nor its metadata, but a store requires declared JSON to be valid, and metadata to be a JSON object.
 """
 
 from binascii import a2b_base64, b2a_base64

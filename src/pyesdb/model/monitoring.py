@@ -22,7 +22,7 @@ class Curve(msgspec.Struct, frozen=True):
     """When the first step begins. The last step is still in progress."""
     step_s: int
     values: list[float | None]
-    """The value at the end of each step, or the rate during it. None is a gap, not zero."""
+    """The value at the end of each step, or the rate during the step. None is a gap, not zero."""
 
 
 class Attention(msgspec.Struct, frozen=True):
@@ -72,7 +72,7 @@ class StoreRow(msgspec.Struct, frozen=True):
     subscriptions: int
     parked: int
     lag_s: float
-    """The longest lag of its subscriptions."""
+    """The longest lag of the store's subscriptions."""
     attention: list[Attention]
     rates: Curve | None
     """Events per minute, if the request has a period."""

@@ -1,8 +1,8 @@
 """Whether this process is a fork of the one that created an object.
 
 `os.register_at_fork` reports forks by Python only. A server written in C (uWSGI, mod_wsgi) forks
-without calling it, so objects that must not be shared with a parent process check here. If the
-system can clear a page of memory in the child, a check needs no system call.
+without calling the hooks, so objects that must not be shared with a parent process check here. If
+the system can clear a page of memory in the child, a check needs no system call.
 """
 
 import mmap

@@ -66,7 +66,7 @@ def build_decoder(cls: Any) -> Callable[[bytes], Any]:
     alias_patterns = [re.escape(alias) for alias in sorted(aliases - names)]
     if not alias_patterns:
         return lambda data: validate(data, by_alias=False, by_name=True)
-    # these aliases are not field names, so data that contains one was written by alias
+    # these aliases are not field names, so data that contains an alias was written by alias
     by_alias = re.compile(f'"({"|".join(alias_patterns)})"\\s*:'.encode())
     return lambda data: validate(data, by_alias=bool(by_alias.search(data)), by_name=True)
 

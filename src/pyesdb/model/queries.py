@@ -1,11 +1,11 @@
 """Queries describe a store's reads as data, just as commands describe its writes.
 
 The public classes check the arguments and make a query; `store.reading.answers` answers it on one
-read connection. A query's base class declares what `ask(query)` returns. It holds plain values
+read connection. A query's base class declares what `ask(query)` returns. A query holds plain values
 only, so it can be sent to another process.
 
 A read of many events is several queries: the answer to `ReadStream` or `ReadAll` is its first page,
-and says how `ContinueRead` gets the next one.
+and says how `ContinueRead` gets the next page.
 """
 
 from collections.abc import Generator
@@ -148,7 +148,7 @@ class Examined(msgspec.Struct, frozen=True):
     page: int
     """The size of the next scan, in rows."""
     scanned_id: bytes = b""
-    """The id of the event at `scanned`, if a selector has left it out."""
+    """The id of the event at `scanned`, if a selector has left that event out."""
 
 
 class Examine(Query[Examined], frozen=True):
@@ -246,7 +246,7 @@ class Recorded(NamedTuple):
 
     outcome: Outcome | None
     streams: list[str]
-    """Names of the streams that it appended to."""
+    """Names of the streams that the command appended to."""
     applied: int
     """The last log entry that was applied when the query ran."""
 
@@ -382,8 +382,8 @@ class Poll(Query[PollResult | None], frozen=True):
 class WithoutHidden(Query[None], frozen=True):
     """The envelope in which a query with `hidden=False` is sent to another process.
 
-    An older server ignores unknown fields of a query, and would return the hidden events. It does
-    not know this envelope, so it refuses the query.
+    An older server ignores unknown fields of a query, and would return the hidden events. Such a
+    server does not know this envelope, so it refuses the query.
     """
 
     query: ReadAll | ContinueRead | Examine | EventsAt | Poll

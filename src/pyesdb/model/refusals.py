@@ -40,7 +40,7 @@ _LIMITS = {
 """For each limit: what is counted, and what to do."""
 
 NAMES = ("stream", "source", "name", "event_id")
-"""Fields that quote a name, which may be personal data. A scavenge empties them."""
+"""Fields that quote a name, which may be personal data. A scavenge empties these fields."""
 
 _ERASED = (
     "This call was refused before, and the reason was erased since then: read again, then call "

@@ -107,9 +107,9 @@ class ScavengeResult(msgspec.Struct, frozen=True):
     `held_by`: persistent subscriptions that still need hidden events, which are kept for them.
     `erased`: whether the store's files have no trace of hidden events. It is False while `held_by`
     names a subscription, while a backup or a long read needs the store's WAL, and for a large file
-    that was not rewritten: use `scavenge(rewrite=True)`. In a cluster it covers the copies and the
-    logs of all nodes. `kept_by_cluster` is True if the scavenge is complete, but a node has not
-    confirmed that the data is gone, for example because it is down: scavenge again later.
+    that was not rewritten: use `scavenge(rewrite=True)`. In a cluster `erased` covers the copies
+    and the logs of all nodes. `kept_by_cluster` is True if the scavenge is complete, but a node has
+    not confirmed that the data is gone, for example because it is down: scavenge again later.
     """
 
     events: int
@@ -270,7 +270,7 @@ class NewLog(msgspec.Struct, frozen=True):
     late: Mapping[str, int] = {}
     """The lagging nodes, and how many entries each lacks. They will copy the store."""
     differing: tuple[str, ...] = ()
-    """The nodes whose replica has diverged. They move it to the trash and copy the store."""
+    """The nodes whose replica has diverged. Each trashes its replica and copies the store."""
     lost: int = 0
     """How many entries after `entry` the catalog knows of. Further entries may be lost, too."""
 
@@ -300,7 +300,7 @@ class CertificateState(msgspec.Struct, frozen=True):
     expires: datetime
     """The earliest expiry of the certificate and the authorities in its chain."""
     refused: str = ""
-    """Why the last reload failed; "" if it did not."""
+    """Why the last reload failed; "" if it succeeded."""
 
 
 class ServerState(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from pyesdb.model.selectors import Selector
 GENERATION = 1 << 40
 """Consumers identify a subscription by row id + GENERATION * number of replacements."""
 REPLACES_MAX = 16
-"""One call can retire at most this many names, because every reader of the store loads them."""
+"""One call can retire at most this many names, because every reader of the store loads all."""
 
 
 class SubscriptionSettings(TypedDict, total=False):
@@ -46,7 +46,7 @@ _Window = Annotated[int, msgspec.Meta(ge=1, le=limits.SUBSCRIPTION_WINDOW_MAX)]
 
 
 class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A subscription's settings, in microseconds. If `on_poison` is "", `order` determines it."""
+    """A subscription's settings, in microseconds. If `on_poison` is "", `order` decides."""
 
     max_retries: _Retries = 10
     ack_timeout: _Timeout = 30_000_000
@@ -70,7 +70,7 @@ class Kept(Rules, frozen=True):
 
     epoch: int = 0
     custom: bytes | msgspec.UnsetType = msgspec.UNSET
-    """The user's JSON object. Consumers do not get it, because older ones would refuse it."""
+    """The user's JSON object. Not sent to consumers, because older consumers refuse the field."""
     generation: int | msgspec.UnsetType = msgspec.UNSET
     """How many times the subscription was replaced. Not sent to consumers."""
 
@@ -93,12 +93,12 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     """The state of a persistent subscription.
 
     `position`: all selected events up to here were delivered, or are queued for delivery. `lag`:
-    the positions after it, selected or not, plus the events before it that wait for a retry or for
-    other events of their stream; events blocked by a parked event do not count. `in_flight`: events
-    that are delivered but not settled. `consumers`: the number of consumers that hold events.
-    `oldest_unacked`: since when the oldest event in flight has been held. `deferred`: deferred
-    events that are not queued again yet. `next_deferred`: when the first of them is due. If that
-    time stays in the past, the consumers have stopped or cannot keep up. `custom`: your own
+    the positions after `position`, selected or not, plus the events before it that wait for a retry
+    or for other events of their stream; events blocked by a parked event do not count. `in_flight`:
+    events that are delivered but not settled. `consumers`: the number of consumers that hold
+    events. `oldest_unacked`: since when the oldest event in flight has been held. `deferred`:
+    deferred events that are not queued again yet. `next_deferred`: when the first of them is due.
+    If that time stays in the past, the consumers have stopped or cannot keep up. `custom`: your own
     metadata.
     """
 

@@ -24,7 +24,7 @@ def add_token(
     may: Iterable[str],
     calls_per_second: int | None = None,
 ) -> str:
-    """Add an access token and return it. It is not stored, and cannot be shown again.
+    """Add an access token and return it. The token is not stored, and cannot be shown again.
 
     `stores`: ids or patterns ("tenant-*"). `may`: "read", "write", "manage" (includes both),
     "admin" (includes everything, for the stores "*"). Raises ConflictError for a name in use.
@@ -45,7 +45,7 @@ def rotate_token(db: "pyesdb.Database", name: str) -> str:
 
 
 def remove_token(db: "pyesdb.Database", name: str) -> None:
-    """Remove an access token: its connections end, and it is refused. Raises NotFound."""
+    """Remove an access token: its connections end, and the token is refused. Raises NotFound."""
     _administer(db, a.RemoveToken(check_token_name(name)))
 
 

@@ -42,7 +42,7 @@ def _is_dated(name: str, store_id: str, suffix: str) -> bool:
 
 
 def ids_in(directory: str | PathLike[str]) -> list[str]:
-    """The store ids that have a folder in a directory of backups. `lost+found` is not one."""
+    """The store ids that have a folder in a directory of backups. `lost+found` is skipped."""
     ids: list[str] = []
     for path in Path(directory).iterdir():
         with suppress(pyesdb.InvalidStoreId):

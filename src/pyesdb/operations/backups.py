@@ -3,8 +3,8 @@
 A round also records the templates and access tokens (`catalog_record`), and rotates out the backups
 of erased stores (`erased_backups`).
 
-Invariants: an old backup is deleted only after the new one is complete and durable. Only backups of
-this very store are deleted. A store with the same id in another database, or from before it was
+Invariants: an old backup is deleted only after the new backup is complete and durable. Only backups
+of this very store are deleted. A store with the same id in another database, or from before it was
 removed and created again, has another history. A restored store continues its history.
 """
 
@@ -154,7 +154,7 @@ def record_catalog(db: pyesdb.Database, directory: Path, *, always: bool = True)
     database = catalog_record.identity_of(db)
     try:
         catalog_record.write(directory, database, summary, always=always)
-    finally:  # a failure of one must not prevent the other
+    finally:  # a failure of one step must not prevent the other
         if directory.is_dir():
             erased_backups.mark(directory, database, summary.erased)
     return True
@@ -204,7 +204,7 @@ def check_backup(path: str | PathLike[str], as_: str | None = None) -> None:
 def _older_backups(directory: Path, new: Path, store_id: str) -> list[Path]:
     """Earlier backups of the same history, the oldest first.
 
-    Backups with a later date, from a wrong clock, do not count: they would displace the new one.
+    Backups with a later date, from a wrong clock, do not count: they would displace the new backup.
     """
     database, incarnations = _read_history(new)
     earlier = [path for path in backups_in(directory, store_id) if path.name < new.name]

@@ -1,6 +1,6 @@
 """`measure`: is this disk fast enough? The speed of durable calls, compared with the disk's syncs.
 
-Invariants: it leaves nothing on the disk, and never touches a database of the user.
+Invariants: `measure` leaves nothing on the disk, and never touches a database of the user.
 """
 
 import fcntl
@@ -48,7 +48,7 @@ _datasync = getattr(os, "fdatasync", os.fsync)  # macOS has no fdatasync
 class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One case: a sample per round, more is better; `ratio` to the case `limit`.
 
-    `cpu_busy` is the share of one CPU that it used.
+    `cpu_busy` is the share of one CPU that the case used.
     """
 
     case: str
@@ -247,8 +247,8 @@ def _check_space(directory: Path, needed: float) -> None:
 def scratch_directory(place: Path) -> Generator[Path]:
     """Create a directory inside `place` for the duration of a block.
 
-    The process has a lock on it, which the kernel releases when the process dies. Directories that
-    killed measurements left are not locked; they are deleted first.
+    The process has a lock on the directory, which the kernel releases when the process dies.
+    Directories that killed measurements left are not locked; they are deleted first.
     """
     with typed_errors(place):
         for leftover in place.glob(f"{PREFIX}*"):

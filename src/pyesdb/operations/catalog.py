@@ -19,7 +19,7 @@ from pyesdb.model.administration import VerifyCatalog
 def verify_catalog(
     db: pyesdb.Database, *, on_progress: Callable[[int, int], None] | None = None
 ) -> pyesdb.VerifyResult:
-    """Verify the catalog, like `Store.verify`. It only reads, and the database stays in use."""
+    """Verify the catalog, like `Store.verify`. This only reads, and the database stays in use."""
     return backend_of(db).administer(VerifyCatalog(), on_progress)
 
 
@@ -35,7 +35,7 @@ def rebuild_catalog(
     it is readable; otherwise they are reset to defaults. The audit starts again, and access tokens
     must be added again. If the old catalog shows that there were some, servers refuse clients until
     then. A damaged catalog is moved to `trash/` and kept. `config` is that of `open`
-    (keys of encrypted stores). A crash leaves no catalog: call it again.
+    (keys of encrypted stores). A crash leaves no catalog: call this again.
     Raises RequestError if the catalog is intact, or if no store belongs to this database
     (pyesdb.json may be that of another one); DatabaseLocked if the database is open; AccessDenied
     (a key is missing), NewerFormat, Unavailable for a store that cannot be read now. Nothing is

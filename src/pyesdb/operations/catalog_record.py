@@ -50,7 +50,7 @@ def identity_of(db: pyesdb.Database) -> str:
 
 
 def summarize(db: pyesdb.Database) -> CatalogSummary | None:
-    """The summary of a database's catalog; None if its server is too old to give one."""
+    """The summary of a database's catalog; None if its server is too old for summaries."""
     try:
         return backend_of(db).administer(SummarizeCatalog())
     except pyesdb.NewerFormat:

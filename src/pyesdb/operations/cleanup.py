@@ -22,8 +22,8 @@ class CleanUp:
     """Selects stores to remove or freeze. A store must match every condition.
 
     `idle_for`: no event was written for this long (since its creation if it is empty).
-    `older_than`: it was created this long ago. At least one of the two is needed. `prefix`, `tags`:
-    as in list_stores. `keep`: ids that are never touched.
+    `older_than`: the store was created this long ago. At least one of the two is needed. `prefix`,
+    `tags`: as in list_stores. `keep`: ids that are never touched.
     """
 
     action: Literal["remove", "freeze"]
@@ -70,8 +70,8 @@ class Cleaned:
 def last_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
     """Return when a store's last event was written, or its creation time if it never had one.
 
-    If that event was removed since, it is the time at which a stream was last truncated, deleted or
-    scavenged. That is never earlier.
+    If that event was removed since, the result is the time at which a stream was last truncated,
+    deleted or scavenged. That is never earlier.
     """
     if info.store_id.startswith("$"):  # the catalog, whose events are the audit
         last_events = deque(db.audit(), maxlen=1)
@@ -90,7 +90,7 @@ def last_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
 def clean_up(
     db: pyesdb.Database, policy: CleanUp, *, dry_run: bool = False, now: datetime | None = None
 ) -> list[Cleaned]:
-    """Apply a policy once. With `dry_run` only return what it would do.
+    """Apply a policy once. With `dry_run` only return what would happen.
 
     Removed stores are in the trash for their `trash_keep` and can be recovered. They were frozen
     first, so call thaw_store() after recovering them. Every action is in the audit, with the policy
@@ -127,7 +127,7 @@ def _clean_up_store(
         failed = Cleaned(info.store_id, policy.action, info.created, written, done=False)
         return replace(failed, error=str(error))
     if not dry_run and not done:
-        return None  # it was written to meanwhile
+        return None  # the store was written to meanwhile
     return Cleaned(info.store_id, policy.action, info.created, written, done)
 
 
@@ -136,7 +136,7 @@ def _apply(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written
     store_id = info.store_id
     was_running = db.get_store_status(store_id) == pyesdb.StoreStatus.RUNNING  # `info` may be old
     with with_reason(str(policy)):
-        db.freeze_store(store_id)  # also if it is frozen: it may have been thawed meanwhile
+        db.freeze_store(store_id)  # even if frozen: the store may have been thawed meanwhile
         try:
             if policy.idle_for is not None and last_write_time(db, info) != written:
                 if was_running:

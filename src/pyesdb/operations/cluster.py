@@ -117,8 +117,8 @@ def open_stopped_node(
 ) -> pyesdb.Database:
     """Open the replicas in a stopped node's directory, read-only.
 
-    They may be older than other nodes' replicas, so `pyesdb.open` refuses the directory. Raises
-    AccessDenied while the node runs. The node cannot start until the database is closed.
+    The replicas may be older than other nodes' replicas, so `pyesdb.open` refuses the directory.
+    Raises AccessDenied while the node runs. The node cannot start until the database is closed.
     """
     from pyesdb.embedded.target import OpenNode, default_store, resolve_unopened
     from pyesdb.engine.node.registry import open_node

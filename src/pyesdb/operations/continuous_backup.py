@@ -1,8 +1,8 @@
 """Continuous backup to a bucket, and restores from it to any time.
 
-A URL begins with s3://, gs://, az:// or file://. Several databases may share one; `database` is
-then the id of the one to read. Without a URL, a function uses the bucket of `db`, and a server
-does the work with its own credentials.
+A URL begins with s3://, gs://, az:// or file://. Several databases may share a bucket; `database`
+is then the id of the database to read. Without a URL, a function uses the bucket of `db`, and a
+server does the work with its own credentials.
 """
 
 import os
@@ -47,7 +47,7 @@ OnProgress = Callable[[int, int], None]
 
 @dataclass
 class RestoreReport:
-    """The result of restoring many stores. The failure of one does not stop the others."""
+    """The result of restoring many stores. The failure of one store does not stop the others."""
 
     written: datetime
     """When the bucket last received a change."""
@@ -68,7 +68,7 @@ def shipping(
 ) -> Generator[None]:
     """Back up a directory continuously, on background threads, for the duration of a block.
 
-    It includes the writes of other processes. The end of the block ships the last changes.
+    The backup includes the writes of other processes. The end of the block ships the last changes.
     Failures are logged, retried, and shown by `backup_status`. Raises InvalidConfig for a wrong
     URL, or if the directory has another shipper.
     """
@@ -79,7 +79,7 @@ def shipping(
 
 
 def ship(db: pyesdb.Database, url: str, *, window: float | timedelta = WINDOW_S) -> None:
-    """Ship a directory's changes once. Raises an error unless the bucket then has all of them.
+    """Ship a directory's changes once. Raises an error unless the bucket then has every change.
 
     The stores keep journals from the first call on, so a restore can reach the times between calls.
     """
@@ -93,7 +93,7 @@ def stop_shipping(db: pyesdb.Database) -> None:
 
 
 def backup_status(db: pyesdb.Database) -> BackupStatus:
-    """The state of continuous backup. It sends no request to the bucket."""
+    """The state of continuous backup. Sends no request to the bucket."""
     try:
         return backend_of(db).administer(a.DescribeBackup())
     except pyesdb.NewerFormat:  # a server of an earlier release
@@ -116,7 +116,7 @@ def backup_windows(
 def erase_backups(db: pyesdb.Database, store_id: str) -> bool:
     """Delete a store's past from the bucket, including removed stores that had its id.
 
-    An existing store gets a new base first, so scavenge it before this call. Returns like
+    An existing store gets a new base first, so scavenge the store before this call. Returns like
     `finish_backup_erasure`.
     """
     backend_of(db).administer(a.EraseBackups(check_store_id(store_id)))

@@ -1,7 +1,7 @@
 """`doctor` diagnoses a database and its host system, and suggests remedies.
 
-It only reads: no file is created or changed. It works on a database in use, on a broken one, and
-without one. Invariant: a problem is reported as a finding, never as an exception.
+`doctor` only reads: no file is created or changed. It works on a database in use, on a broken one,
+and without one. Invariant: a problem is reported as a finding, never as an exception.
 """
 
 import os

@@ -31,8 +31,8 @@ class _Mark(msgspec.Struct, frozen=True):
 def is_erased(backup: Path) -> bool:
     """True if this backup is marked, or a later backup with the same store id ever was.
 
-    An older backup may be from the database that the store was restored from. It has no mark, but
-    it would bring the erased data back.
+    An older backup may be from the database that the store was restored from. That backup has no
+    mark, but it would bring the erased data back.
     """
     marks = _list_marks(backup.parent)
     return bool(marks) and _backup_of(marks[-1]).name >= backup.name
@@ -68,7 +68,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
         return
     backups = backups_in(folder.parent, folder.name)
     if in_use and backups and is_erased(backups[-1]):
-        return  # the store may have been restored from them, and has no other backup yet
+        return  # the store may have been restored from these backups, and has no other backup yet
     for path in marks:
         if _backup_of(path).exists() and _count_round(path, round_s) >= keep:
             _backup_of(path).unlink(missing_ok=True)
@@ -81,7 +81,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
         if not hides_older and not _backup_of(path).exists():
             path.unlink(missing_ok=True)
     if not remaining and not in_use:
-        with suppress(OSError):  # it has other files
+        with suppress(OSError):  # the folder has other files
             folder.rmdir()
 
 

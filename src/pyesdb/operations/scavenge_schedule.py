@@ -80,7 +80,7 @@ class ScavengeSchedule:
         node = node_of(self._db)
         runtime = node.runtime(store_id)
         if not has_failed and not is_worthwhile(runtime):
-            return False  # a scavenge commits, so the next backup would be a full one
+            return False  # a scavenge commits, so the next backup would be a full backup
         limit_s = runtime.config.timeout
         result = scavenge(
             node, runtime, limit_s, None, self._check_running, rewrite=None, is_scheduled=True

@@ -12,8 +12,8 @@ def every(
 ) -> int:
     """Call `duty` now and then every `interval_s` seconds until `stop` is set.
 
-    Returns how often it was called. The interval counts from the end of one call to the start of
-    the next. An exception in `duty` ends the schedule, so handle expected errors there.
+    Returns how often `duty` was called. The interval counts from the end of one call to the start
+    of the next. An exception in `duty` ends the schedule, so handle expected errors there.
     """
     rounds = 0
     while not stop.is_set():

@@ -1,7 +1,7 @@
 """Stale backups in a directory of backups: backups that may lack acknowledged events.
 
 Such a backup may be the last trace of a lost cluster, so a round keeps it if it is ahead of the
-store's newest backup. An empty file beside it marks it, for a schedule that restarts.
+store's newest backup. An empty file marks such a backup, for a schedule that restarts.
 
 Invariant: a marked backup displaces only other marked backups.
 """

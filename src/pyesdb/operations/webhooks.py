@@ -133,7 +133,7 @@ class Endpoint:
         headers |= {"host": self._host, "accept-encoding": "identity"}
         if parent := traceparent() or traceparent_in(raw_metadata(event)):
             headers["traceparent"] = parent
-        backoff_s = self._backoff_s  # so that simultaneous requests double it only once
+        backoff_s = self._backoff_s  # so that simultaneous requests double the pause only once
         try:
             response = self._send(headers, body, deadline)
         except ERRORS as error:

@@ -80,7 +80,7 @@ class ModelAccess:
         return await self._do(self._open_and_select(self._checkpoint.stores))
 
     async def forget(self) -> bool:
-        """Delete the store's rows and its checkpoint. Returns False if it has no checkpoint."""
+        """Delete the store's rows and its checkpoint. Returns False if there is no checkpoint."""
         store_id = self._store_id
         if not isinstance(store_id, str) or not store_id or not store_id.isprintable():  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.InvalidStoreId(f"forget takes the id of a store, not {store_id!r:.60}.")
@@ -201,7 +201,7 @@ class ModelAccess:
             raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {problem}")
 
     async def _await_result(self, result: Any, what: str) -> None:
-        """Await a handler's result. It must be awaitable exactly if the connection is async."""
+        """Await a handler's result, which must be awaitable exactly if the connection is async."""
         if inspect.isgenerator(result) or inspect.isasyncgen(result):
             raise pyesdb.RequestError(f"A {what} {NO_YIELD}")
         is_awaitable = hasattr(result, "__await__")

@@ -1,7 +1,7 @@
 """`AsyncProjection` and `AsyncProjector`: the async API.
 
 Asynchronous drivers are awaited in the event loop. SQLite blocks, so its steps (whole batches) run
-on their own thread, and handlers for it are plain functions.
+on their own thread, and its handlers are plain functions.
 """
 
 import asyncio
@@ -88,7 +88,7 @@ class _ShieldedSteps:
             except asyncio.CancelledError:
                 continue
         if not future.cancelled():
-            future.exception()  # mark it as retrieved, so that asyncio does not log it
+            future.exception()  # mark the error as retrieved, so that asyncio does not log it
 
 
 class _ThreadedSteps(_ShieldedSteps):

@@ -236,7 +236,7 @@ class AlchemyModel:
         await self._begin_for_engine()
 
     async def _begin_for_engine(self) -> None:
-        """Begin an empty transaction if the engine began one, because it will try to end it."""
+        """Begin an empty transaction if the engine began one, which the engine will try to end."""
         if self._engine_begins:
             await self._run_statement("BEGIN")
 

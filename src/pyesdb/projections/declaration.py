@@ -79,7 +79,7 @@ class BaseProjection:
 
         Without types it handles every selected event whose type has no other handler. `tx` is the
         connection of the read model, in the transaction that writes the checkpoint. The handler
-        must not end it. A type has one handler.
+        must not end the transaction. A type has one handler.
         """
         if any(callable(name) for name in types):
             raise pyesdb.RequestError("Name the event types, or write `on()` with parentheses.")

@@ -63,7 +63,7 @@ def register_fork_hook(function: Callable[[], None]) -> None:
 
 
 def detect_fork() -> None:
-    """Run the hooks if this process was forked and they have not run yet."""
+    """Run the hooks if this process was forked and the hooks have not run yet."""
     if os.getpid() != _process:
         _run_hooks()
 

@@ -200,7 +200,7 @@ class PostgresModel:
         return target, id(asyncio.get_running_loop())
 
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
-        """See `ReadModel.begin`. It waits for a connection if the pool has none free."""
+        """See `ReadModel.begin`. Waits for a connection if the pool has none free."""
         del reading
         while self._connection is None:
             try:
@@ -230,7 +230,7 @@ class PostgresModel:
 
     async def rollback(self) -> None:
         """See `ReadModel.rollback`."""
-        if self._transaction is not None:  # otherwise its commit failed, which rolled it back
+        if self._transaction is not None:  # otherwise a failed commit has already rolled back
             with suppress(driver().Error):
                 await self._end(driver().Rollback())
 

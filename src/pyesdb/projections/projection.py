@@ -137,8 +137,8 @@ class Projection(BaseProjection):
     `name`: the name under which the read model records its position in each store. `select`: the
     events to project, by default all whose types have a handler. Selected events without a handler
     are skipped. `batch`: the maximum number of events in one transaction while catching up. New
-    events are committed as they arrive. `version`: raise it when the handlers or tables change.
-    After a version has run in a read model, lower versions can only rebuild it.
+    events are committed as they arrive. `version`: raise this when the handlers or tables change.
+    After a version has run in a read model, lower versions can only rebuild the model.
 
     A read model is the path of a SQLite file, a `sqlite3.Connection`, a `postgresql://` address, a
     psycopg connection or pool, or an engine or connection of SQLAlchemy. Its table
@@ -153,12 +153,12 @@ class Projection(BaseProjection):
     def run(self, store: pyesdb.Store, to: Target) -> None:
         """Catch up, and follow the store until `stop()`.
 
-        Raises ProjectionBusy if another projector runs it, HandlerFailed if a handler raises (its
-        transaction is rolled back and no event is skipped), HistoryChanged if the read model
-        belongs to another history of the store, StoreRemoved or DatabaseClosed if the store is no
-        longer available, and the driver's error if the read model is gone. A transaction that is
-        rolled back by a conflict or a deadlock is retried. While the store's server is unreachable,
-        the call waits without a time limit.
+        Raises ProjectionBusy if another projector runs the projection, HandlerFailed if a handler
+        raises (its transaction is rolled back and no event is skipped), HistoryChanged if the read
+        model belongs to another history of the store, StoreRemoved or DatabaseClosed if the store
+        is no longer available, and the driver's error if the read model is gone. A transaction that
+        is rolled back by a conflict or a deadlock is retried. While the store's server is
+        unreachable, the call waits without a time limit.
 
         During a deploy, it raises ProjectionSuperseded if a higher version has run, and
         ProjectionGap if another release has skipped an event that this one handles.
@@ -182,12 +182,12 @@ class Projection(BaseProjection):
     ) -> ProjectionStatus:
         """Empty the tables (`reset`) and project the store again, in one transaction.
 
-        Readers see the old content until the new one is complete (in SQLite: with WAL). An error,
-        `stop` or kill -9 before that leaves the old content. Events appended meanwhile are
-        projected afterwards. Raises what `run` raises, except HistoryChanged: it starts with the
-        current history of the store. It also closes a gap, and replaces a higher version.
+        Readers see the old content until the new content is complete (in SQLite: with WAL). An
+        error, `stop` or kill -9 before that leaves the old content. Events appended meanwhile are
+        projected afterwards. Raises what `run` raises, except HistoryChanged: a rebuild starts with
+        the current history of the store. It also closes a gap, and replaces a higher version.
 
-        `setup` runs first. If it fails on the previous tables, it runs again after `reset`.
+        `setup` runs first. If `setup` fails on the previous tables, it runs again after `reset`.
         """
         with self._running(self.projector(store, to)) as projector:
             return projector.rebuild(on_progress=on_progress)

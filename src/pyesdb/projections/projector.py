@@ -192,7 +192,7 @@ class ProjectorCall(ModelAccess):
     async def rebuild(self, on_progress: OnProgress | None) -> ProjectionStatus:
         """Empty the read model and fill it again, in one transaction; then catch up.
 
-        A running projector continues after it: see `_reclaim`.
+        A running projector continues after the rebuild: see `_reclaim`.
         """
         self._declared.reset_hook()  # raises RequestError if there is none
         self._checkpoint.owner = REBUILD_PREFIX + self._checkpoint.owner
@@ -326,7 +326,7 @@ class ProjectorCall(ModelAccess):
         if needs_setup:
             await self._make_table()
             row = await checkpoint.read(lock=not rebuilding)
-        # a new store shares the tables of the other stores, so their release applies to it
+        # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
         if rebuilding:
             self._setup_error = await self._try_setup()
@@ -337,7 +337,7 @@ class ProjectorCall(ModelAccess):
         if row is None:
             await checkpoint.take_ownership(self._history, None)
             await self._record(release, 0)
-        elif not rebuilding:  # a rebuild takes it in its own transaction
+        elif not rebuilding:  # a rebuild takes the checkpoint in its own transaction
             self._check_history(row, self._history)
             await checkpoint.take_ownership(self._history, row)
             self._previous_release = release if checkpoint.records_releases else None
@@ -568,7 +568,7 @@ class ProjectorCall(ModelAccess):
             raise
 
     async def _empty_tables(self) -> None:
-        """Run `reset`, and then `setup` if it has failed on the previous tables."""
+        """Run `reset`, and then `setup` if `setup` has failed on the previous tables."""
         try:
             await self._run_reset()
         except Exception as error:

@@ -12,7 +12,7 @@ class Dialect:
     """SQL that differs between databases."""
 
     has_table: str
-    """Returns whether the checkpoint table has the column `selections`; no row if it is missing."""
+    """Whether the checkpoint table has the column `selections`; no row if the table is missing."""
     may_alter: str
     """Returns whether this user may add columns to that table."""
     join_texts: str
@@ -85,7 +85,7 @@ class ReadModel(Protocol):
         """Begin a transaction. Returns False if stopped while waiting for other connections.
 
         Raises RequestError if the caller has an open transaction on this connection. Ours would be
-        part of it, and the caller would decide when it is durable.
+        part of that transaction, and the caller would decide when it is durable.
         """
         ...
 
@@ -113,7 +113,7 @@ class ReadModel(Protocol):
         """Describe how a handler has broken the transaction, or return "" if it is intact.
 
         Inspecting the text of statements would not work: comments, functions and multiple
-        statements defeat it.
+        statements defeat that check.
         """
         ...
 

@@ -1,7 +1,7 @@
 """The selections that have advanced a checkpoint, and the events that one of them has missed.
 
-During a rolling deploy, two releases of a projection take turns at one checkpoint. Each moves it
-past the events that only the other handles. This module performs no I/O.
+During a rolling deploy, two releases of a projection take turns at one checkpoint. Each moves the
+checkpoint past the events that only the other handles. This module performs no I/O.
 """
 
 from dataclasses import dataclass

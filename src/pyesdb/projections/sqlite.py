@@ -1,8 +1,8 @@
 """SQLite through the standard library: a path that is opened here, or the caller's connection.
 
-Our own statements begin and end transactions. While one is open, the connection's authorizer
-refuses to prepare any other BEGIN, COMMIT or ROLLBACK. For example, `executescript` commits first,
-and half of a batch would be durable without its checkpoint.
+Our own statements begin and end transactions. While a transaction is open, the connection's
+authorizer refuses to prepare any other BEGIN, COMMIT or ROLLBACK. For example, `executescript`
+commits first, and half of a batch would be durable without its checkpoint.
 
 A busy database is never an error: BEGIN and COMMIT are retried. SQLite keeps the transaction open
 if a reader blocks its COMMIT. In WAL mode readers do not block, so a file opened here is set to
@@ -185,7 +185,7 @@ class SqliteModel:
         return False
 
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
-        """See `ReadModel.begin`. It waits for other users of the file, including rebuilds."""
+        """See `ReadModel.begin`. Waits for other users of the file, including rebuilds."""
         if self.tx.in_transaction:
             raise pyesdb.RequestError(IN_USE)
         self._file_identity.check()

@@ -1,7 +1,7 @@
 """Refuses the file of a store as a read model, because writing to it would damage the store.
 
 Invariant: the file is never opened with a plain `open()`. Closing any descriptor of a file drops
-all locks that this process has on it, including SQLite's.
+all locks that this process has on that file, including SQLite's.
 """
 
 import os
@@ -46,7 +46,7 @@ def _is_in_database(path: Path) -> bool:
 
 
 def _has_store_tables(path: str) -> bool:
-    """Whether a file has the tables of a store. It is opened read-only."""
+    """Whether a file has the tables of a store. The file is opened read-only."""
     try:
         stat = os.stat(path)
     except (OSError, ValueError):  # missing, or not a path: reported when it is opened
@@ -54,8 +54,8 @@ def _has_store_tables(path: str) -> bool:
     inode = stat.st_dev, stat.st_ino
     if inode in _store_connections:
         return True
-    # SQLite names the WAL after the file. For a hard link it would create a second WAL, and share
-    # that WAL's index with this process's later connections to the store's own path.
+    # SQLite names the WAL after the file. For a hard link SQLite would create a second WAL, and
+    # share that WAL's index with this process's later connections to the store's own path.
     options = "mode=ro" if stat.st_nlink == 1 else "mode=ro&immutable=1"
     name = f"file:{quote(path)}?{options}"
     try:

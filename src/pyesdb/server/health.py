@@ -31,7 +31,7 @@ class HealthMonitor:
     """Holds the `NodeHealth`, and checks the thread pool (`submit`), directory and catalog.
 
     A failed store or a full disk does not fail the check: other stores and reads still work. A
-    halted catalog fails it, whatever the cause, because the node then refuses access tokens.
+    halted catalog fails the check, whatever the cause, because the node then refuses access tokens.
     """
 
     def __init__(self, node: Node, submit: Callable[[Callable[[], None]], object]) -> None:
@@ -64,7 +64,7 @@ class HealthMonitor:
             listener()
 
     def listen(self, listener: Callable[[], None]) -> Callable[[], object]:
-        """Call `listener` on this loop when an outage begins or ends. The result unregisters it."""
+        """Call `listener` on this loop when an outage begins or ends. Call the result to stop."""
         self._listeners[listener] = asyncio.get_running_loop()
         return lambda: self._listeners.pop(listener, None)
 

@@ -1,4 +1,4 @@
-"""Reports the server's state to systemd, if a unit with Type=notify started it."""
+"""Reports the server's state to systemd, if a unit with Type=notify started the server."""
 
 import os
 import socket

@@ -30,7 +30,7 @@ class _SwitchingContext(ssl.SSLContext):
 class Certificate:
     """The certificate that the server presents to new connections.
 
-    `load` reads and checks the files, at startup and at each reload. It raises RequestError.
+    `load` reads and checks the files, at startup and at each reload. Raises RequestError.
     """
 
     def __init__(self, load: Callable[[], ValidCertificate]) -> None:

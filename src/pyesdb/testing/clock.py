@@ -13,7 +13,7 @@ START = datetime(2030, 1, 1, tzinfo=UTC)
 class FrozenClock:
     """The clock that every database of this process uses inside `frozen_clock`.
 
-    Event timestamps never decrease within a store: if the clock is set back, the last one repeats.
+    Event timestamps never decrease within a store: if the clock is set back, the last time repeats.
     The store's time then advances at half the clock's speed until the clock has caught up.
     """
 

@@ -61,7 +61,7 @@ class Given(Generic[S]):
             if isawaitable(answer) or isasyncgen(answer):
                 answer = _run_coroutine(_await_decision(answer))
             return When(to_events(answer, NewEvent, Append), None)
-        except Exception as error:  # noqa: BLE001  (`raises` and `then` handle it)
+        except Exception as error:  # noqa: BLE001  (`raises` and `then` handle the error)
             return When([], error)
 
 

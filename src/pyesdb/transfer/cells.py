@@ -34,7 +34,7 @@ class Row(NamedTuple):
     """An event read from a file.
 
     `old_position` is its position in the old store: the field's name, its value, and the stream if
-    the value counts only within that stream. The events must be sorted by it.
+    the value counts only within that stream. The events must be sorted by `old_position`.
     """
 
     stream: str | None

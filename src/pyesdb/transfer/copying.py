@@ -24,7 +24,7 @@ def copy_events(
 
     Hidden events are left out: those of deleted streams, truncated and expired ones. A later
     deletion in `source` is not carried over to `target`.
-    A repeated call continues after the stored events. It is tracked like an import of an export
+    A repeated call continues after the stored events. A copy is tracked like an import of an export
     with the same selection, so either continues where the other one ended. Ids, types, data,
     metadata, tags, content types and times are kept; versions, positions and `created` are new.
     For `keep_versions`, see `import_events`.

@@ -80,7 +80,7 @@ class HeaderlessFile:
                 f"lines:{digest[:12].hex()}",
                 *map(tracking_name, whitespace_variants(first[1])),
             )
-            self.row(Item(*first, digest), "")  # nothing is stored if it is not an event
+            self.row(Item(*first, digest), "")  # nothing is stored if the item is not an event
             self._last_positions.clear()
 
     def progress(self) -> tuple[int, int]:
@@ -352,7 +352,7 @@ class _Header(NamedTuple):
 
 
 def _parse_header(text: str) -> _Header | None:
-    """Parse the header of a table; None if the line is not one."""
+    """Parse the header of a table; None if the line is not a header."""
     for delimiter in _DELIMITERS:
         try:
             rows = list(csv.reader([text], delimiter=delimiter, skipinitialspace=True))

@@ -2,7 +2,7 @@
 
 Every batch carries `tracking=(source, position of its last event)`, so the cursor is committed in
 the transaction of its events. Invariants: batches are stored one after the other, none after a
-failed one, so the stored events are always a prefix. Grouping never changes their order.
+failed batch, so the stored events are always a prefix. Grouping never changes their order.
 """
 
 from collections.abc import Callable, Iterator
@@ -22,10 +22,10 @@ BATCH_BYTES = 1 << 20
 class ImportBatch:
     """The events for one `append_many` call, in order and grouped by stream.
 
-    A stream appears once in it, with all its events in a row, because older servers accept nothing
-    else. So a batch ends where a stream occurs again after another one. A server that can keep
-    versions has no such rule. With `keep_versions`, a batch instead ends before a gap in a stream's
-    versions, so that the store refuses the next batch.
+    A stream appears once in a batch, with all its events in a row, because older servers accept
+    nothing else. So a batch ends where a stream occurs again after another stream. A server that
+    can keep versions has no such rule. With `keep_versions`, a batch instead ends before a gap in a
+    stream's versions, so that the store refuses the next batch.
     """
 
     def __init__(self, events_max: int, bytes_max: int, *, keep_versions: bool = False) -> None:
@@ -88,12 +88,12 @@ class BatchWriter:
         self.events = self.duplicates = 0
 
     def store(self, batch: ImportBatch) -> None:
-        """Store a batch after the last one.
+        """Store a batch after the last batch.
 
         Tracked positions must increase but may skip numbers, and a second import of the same source
-        may have other batch boundaries. It also stores a prefix, so it cannot have continued
-        without storing the first event of this batch. Therefore the stream of that event must have
-        no event after the head at which the cursor was read.
+        may have other batch boundaries. That import also stores a prefix, so it cannot have
+        continued without storing the first event of this batch. Therefore the stream of that event
+        must have no event after the head at which the cursor was read.
         """
         result = self._append(batch)
         if result.duplicate:
@@ -106,7 +106,7 @@ class BatchWriter:
     @untraced()
     def _append(self, batch: ImportBatch) -> pyesdb.AppendManyResult:
         stream = pyesdb.select.stream(batch.first_stream)
-        while True:  # it repeats only if another writer has appended to that stream
+        while True:  # the loop repeats only if another writer has appended to that stream
             try:
                 return self._store.append_many(
                     batch.appends(),
@@ -210,9 +210,9 @@ def _read_head(store: pyesdb.Store) -> int:
 def _read_cursor(store: pyesdb.Store, names: tuple[str, ...], after: int) -> tuple[str, int]:
     """Return the tracking name, and the position recorded under that name or an alternative.
 
-    An export that starts after a position continues the complete one if the store has recorded that
-    position. Otherwise there is a gap, and the export gets its own name, so that the gap can be
-    filled later.
+    An export that starts after a position continues the complete export if the store has recorded
+    that position. Otherwise there is a gap, and the export gets its own name, so that the gap can
+    be filled later.
     """
     source = names[0]
     recorded = max(store.tracked(name) or 0 for name in names)

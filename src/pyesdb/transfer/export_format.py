@@ -148,13 +148,13 @@ def is_json_text(data: bytes) -> bool:
 def line_to_event(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEvent:
     """Convert a line to an event with the id `id_`. Raises InvalidEvent or LimitExceeded.
 
-    `recorded`: it was exported from a store, so it stays unchanged, even if it is declared as JSON
-    but is not.
+    `recorded`: the event was exported from a store, so it stays unchanged, even if it is declared
+    as JSON but is not.
     """
     data, content_type = bytes(line.data), line.content_type
     if line.data_base64 is None:
         data, content_type = data or b"{}", content_type or JSON
-        if data.startswith(b'"') and not is_json(content_type):  # text/xml: it is the text
+        if data.startswith(b'"') and not is_json(content_type):  # text/xml: the data is the text
             data = _decode_json(data).encode()
     elif data:
         raise pyesdb.InvalidEvent("An event has data or data_base64, not both.")

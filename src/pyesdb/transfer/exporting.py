@@ -37,7 +37,7 @@ def export_events(
     `target`: a path (compressed if it ends in .gz or .zst; the file appears when it is complete and
     durable) or a binary file object. `format`: "jsonl" is lossless and detects truncation;
     "cloudevents" is one CloudEvent 1.0 per line, for other programs. Events appended during the
-    export are not in it. `on_progress(position, head)` is called from time to time.
+    export are not included. `on_progress(position, head)` is called from time to time.
     Raises RequestError if the file exists and `overwrite` is not given, DiskFull, OSError.
     """
     if format not in FORMATS:

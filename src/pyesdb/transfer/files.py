@@ -91,8 +91,8 @@ def _is_special(path: str) -> bool:
 def refuse_database_file(path: str) -> None:
     """Raise RequestError for a file that belongs to any database.
 
-    Reading one is as harmful as writing it: closing any descriptor of a store's file drops the
-    locks that the process has on it.
+    Reading such a file is as harmful as writing it: closing any descriptor of a store's file drops
+    the locks that the process has on it.
     """
     file = Path(path)
     for base in file.parents:

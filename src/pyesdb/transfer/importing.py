@@ -39,8 +39,8 @@ def import_events(
     event that cannot get its version raises WrongExpectedVersion.
     A path to an export is compared with its digest before anything is stored.
     Raises InvalidExport, TruncatedExport (events before the error are stored: call again with the
-    corrected file), SourceConflict, TrackingConflict (another import of it is running), and the
-    errors of append_many.
+    corrected file), SourceConflict, TrackingConflict (another import of the source is running), and
+    the errors of append_many.
     """
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")

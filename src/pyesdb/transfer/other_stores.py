@@ -56,7 +56,7 @@ def _read_message_db(cells: Cells) -> Row:
         cells.mapping("metadata"),
         _old_position(cells, "global_position", "position", stream),
         event_id=cells.uuid("id"),
-        time=cells.moment("time", utc=True),  # its column has no zone, and is UTC by definition
+        time=cells.moment("time", utc=True),  # the column has no zone, and is UTC by definition
     )
 
 
@@ -112,7 +112,7 @@ def _read_eventsourcing(cells: Cells) -> Row:
     """Convert a row to the format of `pyesdb.eventsourcing`, so its application can continue."""
     stream = cells.required_text("originator_id")
     try:
-        stream = str(UUID(stream))  # its SQLite module writes them without hyphens
+        stream = str(UUID(stream))  # its SQLite module writes UUIDs without hyphens
     except ValueError:
         pass
     version = cells.number("originator_version")

@@ -234,7 +234,7 @@ class LineReader(Iterator[bytes]):
         return line
 
     def begins_with(self, start: bytes) -> bool:
-        """Whether the next bytes after white space are these. It consumes nothing."""
+        """Whether the next bytes after white space are these. Consumes nothing."""
         return self._convert_errors(self._peek).lstrip().startswith(start)
 
     def objects(self, first: bytes = b"") -> Iterator[bytes]:

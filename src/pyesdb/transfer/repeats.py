@@ -58,7 +58,7 @@ class Records(Protocol):
 
 
 class SealMismatch(Exception):
-    """The seal does not match the file: read it again and look up every event."""
+    """The seal does not match the file: read the file again and look up every event."""
 
 
 def chain_digest(raw: bytes, before: bytes) -> bytes:
@@ -119,7 +119,7 @@ def derive_event_id(name: str, position: int, raw: bytes) -> UUID:
 class _TailDigest:
     """A digest of the events after the first one, at a few lengths.
 
-    A file is identified by its first event. If that one is corrected, these digests show that the
+    A file is identified by its first event. If that event is corrected, these digests show that the
     file is not new. The target records the digest for the largest length that the file reaches.
     """
 
@@ -145,7 +145,7 @@ class _TailDigest:
 def refuse_changed_start(store: pyesdb.Store, records: Records) -> None:
     """Raise SourceConflict if the file differs from an imported file only at its start.
 
-    Its first event was corrected or removed, or another one was inserted before it. Pipes are not
+    Its first event was corrected or removed, or another event was inserted before it. Pipes are not
     checked, because the check would have to wait for a thousand events.
     """
     if any(store.tracked(name) for name in records.names):
@@ -230,8 +230,8 @@ class DeduplicatedFile:
     def on_stored(self, position: int) -> None:
         """Record the proof that everything up to here is in the store.
 
-        Version 0.1.0 finds it under its own name for the file. If the store accepts nothing now (it
-        is frozen, its disk is full), the next import looks the events up.
+        Version 0.1.0 finds the proof under its own name for the file. If the store accepts nothing
+        now (it is frozen, its disk is full), the next import looks the events up.
         """
         last = self._last
         if last is None or last.position != position:

@@ -36,9 +36,9 @@ class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     end of their streams already, with the same ids. `position` is the cursor that the target
     records for `source`: a position of the source store, or a line number.
 
-    Only an import from KurrentDB sets the other fields: how many `hidden` events it has left out,
-    its persistent subscriptions (`groups`), `warnings` about what else was not copied, and how many
-    streams were `differing` from the source at the end.
+    Only an import from KurrentDB sets the other fields: how many `hidden` events the import has
+    left out, the source's persistent subscriptions (`groups`), `warnings` about what else was not
+    copied, and how many streams were `differing` from the source at the end.
     """
 
     source: str

@@ -17,7 +17,7 @@ def filter_visible(
     """The events of a `read_all` that are not hidden in their streams.
 
     The first visible version of a stream is read once, at its first event. So events that are
-    hidden during the transfer may be included, as they were visible at its start.
+    hidden during the transfer may be included, as they were visible at the transfer's start.
     """
     first_versions: dict[str, int] = {}
     for event in events:

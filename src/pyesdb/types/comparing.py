@@ -25,7 +25,7 @@ Path = tuple[Any, ...]
 
 
 class Difference(NamedTuple):
-    """A part that would be lost or changed, and how to avoid it."""
+    """A part that would be lost or changed, and how to avoid that."""
 
     reason: str
     advice: str

@@ -39,9 +39,9 @@ class EventTypes:
     def add(self, type: _Class[T], *, name: str | None = None, version: int = 1) -> _Class[T]:  # noqa: A002
         """Register a class for the event type `name`, by default the name of the class; returns it.
 
-        `version` is the version of its current shape. Raise it when older events need an upcaster.
-        A class may have several names: events of all of them are read as this class, and objects
-        are appended under the first. Registering the same again changes nothing. Raises
+        `version` is the version of its current shape. Raise the version when older events need an
+        upcaster. A class may have several names: events of all of them are read as this class, and
+        objects are appended under the first. Registering the same again changes nothing. Raises
         RequestError if it is not an event class.
         """
         if kind_of(type) is None:
@@ -56,8 +56,8 @@ class EventTypes:
     def upcast(self, name: str, *, from_version: int) -> Callable[[F], F]:
         """Decorate a function that converts data of version `from_version` to the next version.
 
-        It gets the event's data as a dict, which it may change, and returns a dict. Every version
-        below the registered one needs an upcaster. They are applied one after the other.
+        The function gets the event's data as a dict, which it may change, and returns a dict. Every
+        version below the registered one needs an upcaster. They are applied one after the other.
         """
         check_type(name)
         check_int(from_version, "from_version", least=1)

@@ -41,7 +41,7 @@ class ResolvedTypes:
         return [name for name, codec in self._by_name.items() if codec.cls is cls]
 
     def shapes(self, *, code: bool) -> dict[str, str]:
-        """Return a digest of each type. With `code`, it also covers the code of the upcasters."""
+        """Return a digest of each type. With `code`, digests also cover the upcasters' code."""
         if code not in self._shapes:
             self._shapes[code] = {n: codec.shape(code=code) for n, codec in self._by_name.items()}
         return self._shapes[code]

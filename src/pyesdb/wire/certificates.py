@@ -136,7 +136,7 @@ def _report_read_errors(*files: Path | None) -> Generator[None]:
 def _server_context(cert: Path, key: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.load_cert_chain(cert, key, password=lambda: "")  # it must not ask at the terminal
+    context.load_cert_chain(cert, key, password=lambda: "")  # OpenSSL must not ask at the terminal
     return context
 
 

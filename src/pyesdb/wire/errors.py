@@ -46,7 +46,7 @@ def decode_error(failed: Failed) -> PyesdbError:
 
 
 def mark_unknown(reason: str, what: str) -> Message:
-    """Mark an unknown call or field in msgspec's error message. A later release may have it."""
+    """Mark an unknown call or field in msgspec's error message. A later release may know it."""
     if match := re.fullmatch(_UNKNOWN_CALL, reason):
         return mark_group(match, named("unknown_call", match[1]))
     if what == "command" and re.fullmatch(_UNKNOWN_FIELD, reason):

@@ -37,7 +37,7 @@ def encode_binary(data: bytes, *, masked: bool) -> bytes:
 class FrameSplitter:
     """Extracts whole binary messages. It must see every byte that the connection receives.
 
-    `masked`: whether they come from a client.
+    `masked`: whether the messages come from a client.
     """
 
     def __init__(self, *, masked: bool) -> None:

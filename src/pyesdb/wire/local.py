@@ -1,7 +1,7 @@
 """The local token, which a loopback server writes for other programs of the same OS user.
 
-It changes at each start, so a leaked old token is useless. Each file is for one address and port,
-so a program that listens on another address of this machine never receives the token.
+The token changes at each start, so a leaked old token is useless. Each file is for one address and
+port, so a program that listens on another address of this machine never receives the token.
 """
 
 import os
@@ -43,7 +43,7 @@ def local_token(host: str, port: int) -> Generator[Secret]:
     try:
         yield secret
     finally:
-        if _read_token(path) == secret:  # else the next server has replaced it
+        if _read_token(path) == secret:  # else the next server has replaced the file
             path.unlink(missing_ok=True)
 
 

@@ -172,7 +172,7 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
     """A call ended with an error, which the client raises as the same class.
 
     An `Unavailable` with the field `retry_after` refuses a call that was not started. The client
-    resends it after that many seconds.
+    resends the call after that many seconds.
     """
 
     n: int
@@ -182,7 +182,7 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
     fields: dict[str, Any] = {}
     """See `errors.encode_error`."""
     parts: tuple[Part, ...] = ()
-    """The message with its marks. Empty only if an earlier release has sent it."""
+    """The message with its marks. Empty only if an earlier release is the sender."""
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, tag="progress"):
@@ -224,7 +224,7 @@ def frame(messages: list[bytes]) -> bytes:
 
 def from_client(data: bytes) -> list[ToServer]:
     """Decode a client's messages. Raises msgspec.MsgspecError, ValueError or RecursionError."""
-    if count(data) > MESSAGES_MAX:  # before it is decoded, which needs memory for each of them
+    if count(data) > MESSAGES_MAX:  # before decoding, which needs memory for each message
         raise ValueError(f"it has more than {MESSAGES_MAX:,} parts")
     return _to_server.decode(data)
 

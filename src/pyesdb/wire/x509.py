@@ -60,7 +60,7 @@ def parse(pem: bytes) -> list[X509]:
 
 
 def build_chain(leaf: X509, others: Sequence[X509]) -> list[X509]:
-    """Build a certificate's chain from `others`. A renewed issuer replaces the old one."""
+    """Build a certificate's chain from `others`. A renewed issuer replaces the old issuer."""
     chain = [leaf]
     while not chain[-1].is_self_issued:
         issuers = [cert for cert in others if cert not in chain and chain[-1].is_issued_by(cert)]

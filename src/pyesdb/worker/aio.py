@@ -45,7 +45,7 @@ class AsyncWorker(BaseWorker):
         self._add_projection(projection, into)
 
     async def run(self, database: Source = None) -> None:
-        """See `Worker.run`. Cancelling it also cancels the handlers; their events are retried."""
+        """See `Worker.run`. Cancellation also cancels the handlers; their events are retried."""
         await self._run_loops(database, None)
 
     async def run_until_idle(

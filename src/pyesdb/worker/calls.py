@@ -138,7 +138,7 @@ def _serve(requests: _Requests) -> None:
         handler, future = request
         try:
             future.set_result(handler())
-        except BaseException as error:  # noqa: BLE001  (the turn raises it)
+        except BaseException as error:  # noqa: BLE001  (the turn raises the error)
             future.set_exception(error)
 
 

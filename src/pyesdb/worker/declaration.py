@@ -153,7 +153,7 @@ class Declaration:
         With classes, annotate the event as `TypedEvent[TheClass]`.
 
         The worker creates the persistent subscription `name` in each store, and applies `settings`
-        to an existing one. A new subscription starts at the store's first event, or with
+        to an existing subscription. A new subscription starts at the store's first event, or with
         `after="end"` at the moment when the worker first serves the store. With `delay`, each
         event is deferred until that long after it was created, and only then given to the handler.
         An event that is already deferred keeps its time if you change `delay`. With `hidden=False`,

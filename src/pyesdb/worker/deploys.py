@@ -74,7 +74,7 @@ async def rebuild_stores(
             if only is None and store_id not in checkpoints:  # list a shared read model once
                 checkpoints.update(await resolve(plan.projection.stores(target)))
         except (StoreNotFound, StoreRemoved):
-            pass  # it was removed after the list was made
+            pass  # the store was removed after the list was made
         except Exception as error:
             error.add_note(f"In store {store_id!r}; the stores before it are rebuilt")
             raise

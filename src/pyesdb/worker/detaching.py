@@ -86,7 +86,7 @@ class SlowCallDetacher:
                 del self._calls[turn]
                 turn.detached = True
                 self._detached.add(turn)
-                turn.consumer.set_window(1)  # this returns the other events that it has claimed
+                turn.consumer.set_window(1)  # returns the other events that the consumer claimed
                 self._schedule.detach(turn.job, turn.position)
                 self._on_detach()
             self._is_armed = False

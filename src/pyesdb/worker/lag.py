@@ -25,7 +25,7 @@ async def total_lag(declaration: Declaration, name: object, database: Any) -> in
         try:
             total += await _lag_in(database.store(store_id), declaration.plans[name])
         except (StoreNotFound, StoreRemoved):
-            pass  # it was removed after the report
+            pass  # the store was removed after the report
         except Exception as error:
             error.add_note(f"In store {store_id!r}")
             raise

@@ -1,7 +1,7 @@
 """The HTTP server of `pyesdb work --listen`: health checks and metrics.
 
-It needs no token, so its answers name no store and contain no error text. It has its own threads,
-so it answers even if all handlers block.
+The server needs no token, so its answers name no store and contain no error text. It has its own
+threads, so it answers even if all handlers block.
 """
 
 import socket
@@ -78,7 +78,7 @@ class _Server(ThreadingTCPServer):
             try:
                 self._connections.pop(0).shutdown(socket.SHUT_RDWR)
             except OSError:
-                pass  # it has just closed
+                pass  # the connection has just closed
         self._connections.append(request)
         super().process_request(request, client_address)
 

@@ -30,7 +30,7 @@ class ThreadShares:
         """Whether a plan may take another thread.
 
         A read model leaves a thread for each group that has none, but at most half of the threads.
-        If it has no thread yet, it only has to leave one for the consumers.
+        If the model has no thread yet, it only has to leave a thread for the consumers.
         """
         group, busy = self._groups[name], self._busy
         if group is CONSUMERS:

@@ -40,7 +40,7 @@ from pyesdb.worker.status import WorkerStatus
 from pyesdb.worker.turns import Misuse, TurnRunner
 
 PAUSE_S, PAUSE_MAX_S = 0.1, 30.0
-"""The pause after a job's first failed turn, and the maximum. It doubles with each failure."""
+"""The pause after a job's first failed turn, and the maximum. Each failure doubles the pause."""
 OUTAGE_PAUSE_S = 1.0
 """The longest pause while the database or the store is unavailable."""
 REPORT_S = 0.01
@@ -106,7 +106,7 @@ class WorkerRun:
         cause: BaseException | None = None
         try:
             await step()
-        except BaseException as error:  # noqa: BLE001  (`check` raises it in the caller)
+        except BaseException as error:  # noqa: BLE001  (`check` raises the error in the caller)
             cause = error.error if isinstance(error, Misuse) else error
             self._error = self._error or cause
         self.stop()
@@ -194,7 +194,7 @@ class WorkerRun:
     # -- turns
 
     def _wake_one(self) -> None:
-        """Wake an idle loop. It takes a turn and wakes the next loop, or sets its timer."""
+        """Wake an idle loop. That loop takes a turn and wakes the next loop, or sets its timer."""
         for waiter in list(self._idle)[-1:]:
             self._idle.pop(waiter, None)
             waiter.wake()

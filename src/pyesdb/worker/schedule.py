@@ -38,7 +38,7 @@ class Tenant:
     store_id: str
     incarnation: int
     entry: int = 0
-    """In a cluster: the last log entry that was reported. A replica may not have it yet."""
+    """In a cluster: the last log entry that was reported. A replica may not have the entry yet."""
     store: Any = None
     """The store's handle, while the store is open."""
     jobs: "list[Job]" = field(default_factory=list["Job"])
@@ -46,7 +46,7 @@ class Tenant:
     reports: int = 0
     """The number of change reports received for the store."""
     progress: tuple[int, Reached] | None = None
-    """The store's progress, and the value of `reports` before it was read."""
+    """The store's progress, and the value of `reports` before the progress was read."""
     history: tuple[object, History | None] = None, None
     """A cache key (the database and the incarnation), and the store's cached history."""
 
@@ -186,7 +186,7 @@ class Schedule:
     def end_turn(
         self, job: Job, now: float, due: float, *, paused: bool = False, blocked: bool = False
     ) -> None:
-        """End a turn. The job gets the next one at `due`, or when its store changes.
+        """End a turn. The job gets its next turn at `due`, or when its store changes.
 
         `paused`: the turn has failed. `blocked`: a lock or a failed event has left work undone.
         """

@@ -23,9 +23,9 @@ class Worker(BaseWorker):
     """Runs consumers and projections for every store, including the stores created later.
 
     `database` is an open database, or a target for `pyesdb.open` that the worker opens for each
-    run (None: PYESDB_URL or PYESDB_DATA_DIR). The methods that run the worker accept another one.
-    The worker serves the stores whose ids begin with `prefix` and that have all `tags`. It opens
-    them with `types`. At most `concurrency` handlers run at once, each on a thread.
+    run (None: PYESDB_URL or PYESDB_DATA_DIR). The methods that run the worker accept another
+    database. The worker serves the stores whose ids begin with `prefix` and that have all `tags`.
+    It opens the stores with `types`. At most `concurrency` handlers run at once, each on a thread.
     """
 
     def __init__(

@@ -38,7 +38,7 @@ TURN_S = 0.1
 KEEP_S = 1.0
 """A consumer stays open if its next turn is due within this time."""
 LATE_S, LATE_MAX_S = 0.02, 1.0
-"""The pause while a replica lacks a log entry that was reported. It grows with each turn."""
+"""The pause while a replica lacks a log entry that was reported. Grows with each turn."""
 WAIT_MAX_S = 3600.0
 """The longest wait for an event that is due later. The clock may be corrected in the meantime."""
 POSTPONE_S = 5.0
@@ -299,7 +299,7 @@ class TurnRunner:
     async def release(self, tenant: Tenant) -> None:
         """Before a store is closed: close the consumers that would write to it in the background.
 
-        If one of its jobs begins a turn meanwhile, that turn opens another consumer.
+        If one of the store's jobs begins a turn meanwhile, that turn opens another consumer.
         """
         if tenant.progress_after(tenant.reports):  # else the next turn is already queued
             tenant.store = None

@@ -1,7 +1,7 @@
 """Claims one batch of events for a client that keeps no consumer, such as an HTTP client.
 
 Each claim is a new consumer, which ends without releasing its events. They stay in flight under
-its id until a `Settle` with that id arrives, on any node, or until their lease expires.
+the consumer's id until a `Settle` with that id arrives, on any node, or until their lease expires.
 """
 
 import asyncio

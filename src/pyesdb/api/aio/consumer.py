@@ -109,7 +109,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                         result = await store.submit(step.command, step.timeout_s)
                     else:
                         result = await waiter.wait(step.timeout_s)
-                except BaseException as error:  # noqa: BLE001  (the generator handles it)
+                except BaseException as error:  # noqa: BLE001  (the generator handles the error)
                     step = steps.throw(error)
                 else:
                     step = steps.send(result)

@@ -144,7 +144,7 @@ class AsyncDatabase:
     ) -> AsyncStore:
         """See `Database.restore_backup`; `on_progress` is called on another thread.
 
-        Cancelling aborts the restore. If it comes too late, the store is still created.
+        Cancelling aborts the restore. If cancelled too late, the store is still created.
         """
         return self.store(await self._administer(a.RestoreBackup(path, as_), on_progress))
 

@@ -70,7 +70,7 @@ class AsyncStoreCalls:
     def __init__(
         self, database: "AsyncDatabaseBackend", store_id: str, types: "Types | None", owner: object
     ) -> None:
-        """`owner` is the `AsyncDatabase`. This reference keeps it open while the store is used."""
+        """`owner` is the `AsyncDatabase`. This keeps the database open while the store is used."""
         self.id: str = store_id
         self._database = database
         self._types = types

@@ -194,7 +194,7 @@ class ConsumerSteps(ClaimSender):
         return changes.head, changes.external, self.group.changed
 
     def _register_waiter(self, waiter: Waiter) -> None:
-        """Register the waiter before the poll, so that any change after the poll wakes it."""
+        """Register the waiter before the poll, so that no later change is missed."""
         for signal in self._signals:
             signal.add(waiter)
 

@@ -31,7 +31,7 @@ Owner = object
 _NO_EPOCH = -1
 _LATE_MAX = 20_000
 REASONS_MAX = 500_000
-"""Caps the total length of a batch's nack reasons, as other commands share its log entry."""
+"""Caps the total length of a batch's nack reasons, as other commands share the same log entry."""
 
 
 class Settlements(NamedTuple):
@@ -364,7 +364,7 @@ class InFlight:
         """Pass the next batch to `take`, which returns True if it sends the batch.
 
         The sender must later call `mark_stored` or `requeue`. If an exception interrupts this
-        method, the batch may be sent twice, but it is never lost.
+        method, the batch may be sent twice, but the batch is never lost.
         """
         with self._mutex:
             acks, nacks, since = self._acks, self._nacks, self.since

@@ -214,9 +214,9 @@ class Consumer(Iterator[DeliveredEvent]):
     stream. Leaving the consumer's `with` block returns unsettled events to the subscription,
     without counting an attempt.
 
-    Raises StoreRemoved, SubscriptionRemoved, HistoryChanged or DatabaseClosed if it cannot
-    continue. Raises WindowFull if a thread asks for another event while it already holds as many
-    events as the window allows.
+    Raises StoreRemoved, SubscriptionRemoved, HistoryChanged or DatabaseClosed if the consumer
+    cannot continue. Raises WindowFull if a thread asks for another event while it already holds as
+    many events as the window allows.
     """
 
     def __init__(self, store: StoreBackend, steps: ConsumerSteps, owner: object) -> None:
@@ -242,7 +242,7 @@ class Consumer(Iterator[DeliveredEvent]):
                         result = store.submit(step.command, step.timeout_s)
                     else:
                         result = waiter.wait(step.timeout_s)
-                except BaseException as error:  # noqa: BLE001  (the generator handles it)
+                except BaseException as error:  # noqa: BLE001  (the generator handles the error)
                     step = steps.throw(error)
                 else:
                     step = steps.send(result)

@@ -151,7 +151,7 @@ class Database:
         return self._administer(a.ListTemplates())
 
     def remove_template(self, name: str) -> None:
-        """Remove a template. The stores that use it keep the values that it last supplied.
+        """Remove a template. Stores that use the template keep its last settings.
 
         Raises InvalidConfig if there is no such template.
         """
@@ -166,10 +166,10 @@ class Database:
     ) -> BackupInfo:
         """Back up the current state of a store into one new file, while writes continue.
 
-        `on_progress` is called with (bytes done, bytes total); if it raises, the backup is aborted.
-        When the call returns, the file is complete and durable. A failed backup leaves no file at
-        `path`. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (the store
-        is damaged). In a cluster without a majority, the result is marked as `stale`.
+        `on_progress` is called with (bytes done, bytes total); if the callback raises, the backup
+        is aborted. When the call returns, the file is complete and durable. A failed backup leaves
+        no file at `path`. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt
+        (the store is damaged). In a cluster without a majority, the result is marked as `stale`.
         """
         return self._administer(a.BackUpStore(store_id, path), on_progress)
 
@@ -189,8 +189,8 @@ class Database:
         The store appears once all its content is verified. Nothing is overwritten, but an unused
         default store with the same id is moved to the trash. The restored store has a new
         incarnation, so using a token or cursor of the original store raises HistoryChanged.
-        `on_progress` is called with (bytes done, bytes total); if it raises, the restore is aborted
-        and leaves nothing behind.
+        `on_progress` is called with (bytes done, bytes total); if the callback raises, the restore
+        is aborted and leaves nothing behind.
 
         Raises RequestError, Corrupt, NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
         """

@@ -25,7 +25,7 @@ class Events(Iterator[RecordedEvent]):
     """
 
     def __init__(self, read: Read, owner: object) -> None:
-        """`owner` is the `Database`. This reference keeps it open until the last page."""
+        """`owner` is the `Database`. This reference keeps the database open until the last page."""
         self._read = read
         page = read.open()
         self._events = (

@@ -20,8 +20,8 @@ class Follower(Iterator[RecordedEvent]):
 
     Created by `Store.follow`. A follower waits for new events until `stop()` is called. Between
     pages it holds neither a connection nor a lock. Raises StoreRemoved, HistoryChanged or
-    DatabaseClosed if it cannot continue. Use it from one thread at a time; only `stop()` is
-    thread-safe. It is also a context manager.
+    DatabaseClosed if the follower cannot continue. Use it from one thread at a time; only `stop()`
+    is thread-safe. It is also a context manager.
     """
 
     def __init__(

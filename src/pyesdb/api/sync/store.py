@@ -473,7 +473,7 @@ class Store(SubscriptionCalls):
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
     ) -> StreamInfo:
-        """Hide a stream's events. A later append revives it, and continues its version numbers."""
+        """Hide a stream's events. A later append revives the stream; its versions continue."""
         self._submit(requests.delete_stream(stream, expected, tombstone=False), timeout)
         return self.stream_info(stream)
 
@@ -485,7 +485,7 @@ class Store(SubscriptionCalls):
         timeout: Duration | None = None,
         missing_ok: bool = False,
     ) -> StreamInfo:
-        """Hide all events of a stream permanently. Its name can never be used again.
+        """Hide all events of a stream permanently. The stream's name can never be used again.
 
         With `missing_ok`, this also blocks the name of a stream that never existed.
         """
@@ -615,8 +615,8 @@ class Store(SubscriptionCalls):
 
         Without `source`, all events are loaded, so that no snapshot of another aggregate type is
         used by accident. A missing stream loads as empty, with the version NO_STREAM, so a new
-        aggregate is not an error. A snapshot is ignored if the events directly after it are hidden,
-        for example by retention, because the loaded history would have a gap.
+        aggregate is not an error. A snapshot is ignored if the events directly after the snapshot
+        are hidden, for example by retention, because the loaded history would have a gap.
         """
         query = requests.build_load_query(stream, source, to_version)
         snapshot = None if query is None else self._ask(query)
@@ -661,8 +661,8 @@ class Store(SubscriptionCalls):
         the same errors as `append`, and InvalidEvent for an event that cannot be decoded as its
         registered class.
 
-        In a cluster, an exception in `decide` propagates only if its state was current. Otherwise
-        `decide` is called again. Raises Unavailable if no majority can confirm the state.
+        In a cluster, an exception in `decide` propagates only if the loaded state was current.
+        Otherwise `decide` is called again. Raises Unavailable if no majority can confirm the state.
         """
         from pyesdb.api.decisions import check_handle
         from pyesdb.api.sync.handle import BlockingRunner

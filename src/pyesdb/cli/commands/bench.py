@@ -16,8 +16,8 @@ from pyesdb.cli.output.progress import progress
 def _interrupt_on_signals() -> Generator[None]:
     """Turn signals that would end the process into KeyboardInterrupt, so that files are removed.
 
-    Only the first one interrupts: a second one must not stop the removal. A signal that is ignored
-    (nohup) stays ignored.
+    Only the first signal interrupts: a second one must not stop the removal. A signal that is
+    ignored (nohup) stays ignored.
     """
     previous = {signum: signal.getsignal(signum) for signum in (signal.SIGTERM, signal.SIGHUP)}
     signals = [signum for signum, handler in previous.items() if handler is signal.SIG_DFL]

@@ -201,7 +201,7 @@ def _print_addresses(
 
 
 def _wants_kurrent(settings: LoadedConfig, *, flag: bool) -> bool:
-    """Whether KurrentDB's protocol is enabled. Raises UsageError if it then lacks its packages."""
+    """Whether KurrentDB's protocol is enabled. If so, missing packages raise UsageError."""
     is_enabled = flag or settings.process("kurrent") == "on"
     if is_enabled and not all(map(_is_installed, ("h2", "google.protobuf", "re2"))):
         raise click.UsageError('--kurrent needs more packages: pip install "pyesdb[kurrent]"')
@@ -254,7 +254,7 @@ def _create_local_token(stack: ExitStack, address: str, port: int) -> str:
 def _load_certificate(
     cluster: "Cluster | None", host: str, tls_cert: str | None, tls_key: str | None, insecure: bool
 ) -> "Certificate | None":
-    """Return the server's certificate. It is optional only on loopback or with --insecure."""
+    """Return the server's certificate, which is optional only on loopback or with --insecure."""
     from pyesdb.cluster.certificates import check_tls
     from pyesdb.server.tls import Certificate
     from pyesdb.wire.certificates import check_for_clients

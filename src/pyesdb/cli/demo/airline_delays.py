@@ -1,6 +1,6 @@
 """Step 4: delays per airline, a read model in SQLite that is updated while flights are loaded.
 
-`pyesdb.projections` writes it, and this step compares it with the csv.
+`pyesdb.projections` writes the model, and this step compares the model with the csv.
 """
 
 import sqlite3

@@ -50,7 +50,7 @@ SCHEDULED, DEPARTED, ARRIVED, DIVERTED, CANCELLED = KINDS = (
 
 
 class Flight(NamedTuple):
-    """One row, in minutes since 1970 (UTC); `arrived` is None unless it arrived as planned."""
+    """One row, in minutes since 1970 (UTC); `arrived` is None unless the flight went as planned."""
 
     stream: str
     name: str

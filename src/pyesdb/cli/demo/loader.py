@@ -3,8 +3,8 @@
     python -m pyesdb.cli.demo.loader DATA SOURCE [--part 0 --parts 2] [--days 7] [--hold-last]
 
 Exactly once: every append carries `tracking=(source, n)`, where n is the number of the airline's
-events up to the last one in it. The store records n in the same transaction, refuses a lower one,
-and returns it after a restart (`store.tracked(source)`), so the loader continues after the last
+events up to the last one in it. The store records n in the same transaction, refuses a lower n,
+and returns n after a restart (`store.tracked(source)`), so the loader continues after the last
 stored event. For each append it prints a line of JSON: {"stored": events stored by this process}.
 """
 

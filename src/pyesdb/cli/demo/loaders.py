@@ -71,7 +71,7 @@ def _running_loaders(data: Path | str, source: Path, *flags: str) -> Generator[l
 
 
 def _iter_progress(processes: list[Process]) -> Iterator[tuple[int, int]]:
-    """Yield the number of stored events, and of loaders that ended or hold their last append."""
+    """Yield (events stored, idle loaders). An idle loader has ended or delays its last append."""
     queue: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
     for number, process in enumerate(processes):
         Thread(target=_read_reports, args=(number, process, queue), daemon=True).start()

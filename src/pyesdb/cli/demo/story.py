@@ -44,7 +44,7 @@ def run_demo(
 
         return live.run(path, year=year, keep=keep, port=live_port)
     if cluster:
-        from pyesdb.cli.demo import three_nodes  # it needs more packages
+        from pyesdb.cli.demo import three_nodes  # this demo needs more packages
 
         return three_nodes.run_demo(path, year=year, keep=keep)
     dataset = source.choose_source(path, year=year)
@@ -97,7 +97,7 @@ def _print_summary(
 
 
 def _command() -> str:
-    """Return how to run pyesdb. After `make demo`, its environment is not on the PATH."""
+    """Return how to run pyesdb. After `make demo`, the virtual environment is not on the PATH."""
     program = sys.argv[0]
     is_off_path = Path(program).name == "pyesdb" and shutil.which("pyesdb") != program
     return program if is_off_path else "pyesdb"

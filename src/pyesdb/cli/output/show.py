@@ -66,7 +66,7 @@ def _dumps(value: object) -> str:
 
 
 class JsonCommand(click.Command):
-    """A command that prints one document, or one per line, with --json; see `pyesdb schema`."""
+    """A command that prints one document, or JSON Lines, with --json; see `pyesdb schema`."""
 
     def __init__(self, *args: Any, prints: type[msgspec.Struct] | str, **options: Any) -> None:
         """`prints` is the document's type, or "module:name" if its import would slow the start."""

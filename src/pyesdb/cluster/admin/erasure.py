@@ -2,7 +2,7 @@
 
 Erased data leaves a log only with its stream, so an erasure ends the period, and retires the shared
 streams that the store has used. Each node then examines its own files, because no other node knows
-what it has.
+their contents.
 
 Invariant: data is reported as erased only if every node of the cluster has confirmed that.
 """
@@ -213,7 +213,7 @@ class Erasure:
         }.union(*map(self._periods.records.traced_streams, last, last.values()))
 
         def delete_unrecorded() -> bool:
-            """Delete the unrecorded streams that a recovery left; any store may be in them."""
+            """Delete the unrecorded streams that a recovery left, which may contain any store."""
             written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
             for key in unused_streams(self._node, written, were_recorded=True):
                 old_streams.add(key)

@@ -414,7 +414,7 @@ def has_same_end(lost: LogRecord, now: LogRecord, entry: int) -> bool:
 
 
 def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
-    """Whether the record of a lost log has been replaced by one that resumes after `entry`.
+    """Whether the record of a lost log has been replaced by a record that resumes after `entry`.
 
     A newer version alone proves nothing, because dropping an older period or correcting a chain
     also raises the version.

@@ -1,12 +1,12 @@
 """Ends all periods in a shared stream that has vanished, or has lost a message.
 
 A stream that has lost a message is deleted first, and then counts as vanished. Otherwise a node
-that restarts could apply its parts after their periods have ended.
+that restarts could apply the stream's parts after their periods have ended.
 
 Invariants:
 - The stream is retired first, so no store wakes into it again.
-- It is deleted only while all nodes answer, and if each working store has a replica with at least
-  as many entries as can still be read. Otherwise an operator accepts the loss (`lost_logs`).
+- The stream is deleted only while all nodes answer, and if each working store has a replica with at
+  least as many entries as can still be read. Otherwise an operator accepts the loss (`lost_logs`).
 - A period leaves its record only after every node has abandoned the stream, and one node has
   synced the period's last entry.
 """
@@ -52,7 +52,7 @@ def without_stream(
 ) -> LogRecord | None:
     """Return a record that begins after its last period in a lost stream.
 
-    `copies` are the synced replicas, by node. Returns None unless one of them has all of that
+    `copies` are the synced replicas, by node. Returns None unless a replica has all of that
     period. The other replicas are then copied, because the record lacks their next entry.
     """
     index = max(index for index, period in enumerate(record.periods) if period.stream == key)

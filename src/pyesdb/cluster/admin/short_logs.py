@@ -1,16 +1,16 @@
 """Replaces a stream that has lost entries by an empty one that begins after the newest replica.
 
 No node writes to such a stream or applies its entries (`logs.confirmation`). The node with the
-newest replica replaces it, and the nodes that lack entries then copy the store. If that node stops
-between the two steps, the stream counts as vanished or lost.
+newest replica replaces the stream, and the nodes that lack entries then copy the store. If that
+node stops between the two steps, the stream counts as vanished or lost.
 
 The stream keeps its name, so no record is needed. This therefore also works for the catalog, for
 first periods and before machine version 3. Purging the stream instead would keep the Raft group
 whose replicas disagree.
 
 Invariants:
-- A stream is deleted only if all nodes have reported their replicas after they learned that it is
-  short, and no replica is longer or newer than the one on this node.
+- A stream is deleted only if all nodes have reported their replicas after they learned that the
+  stream is short, and no replica is longer or newer than the one on this node.
 - The new stream begins after the last entry of that replica, which is synced to disk.
 """
 
@@ -104,7 +104,7 @@ class ShortLogRepair:
             replica.sync()
             facts = logs.streams.metadata(store.incarnation, period)
             is_replaced = logs.streams.begins_after(store.incarnation, period) >= last
-            if is_replaced or not self._is_mine(check):  # it may have been confirmed meanwhile
+            if is_replaced or not self._is_mine(check):  # the stream may be confirmed by now
                 return
             self._deleted[check] = facts
             logs.streams.delete_stream(period.stream or str(store.incarnation))

@@ -5,7 +5,7 @@ and the stores' incarnations are positions in it. Each log begins after its stor
 
 1. The directory is held open exclusively, and unchanged, until all nodes have connected.
 2. The stores are listed in `PLAN`, and pyesdb.json marks the directory as a node's directory.
-   From then on no other program can open it, so no file changes before its log exists.
+   From then on no other program can open the directory, so no file changes before its log exists.
 3. The logs are created. The catalog's log comes last, because the other nodes wait for it.
    The stores of a large directory get no streams: the catalog records that they sleep.
 
@@ -108,7 +108,7 @@ class TakeOver:
             raise
 
     def close(self) -> None:
-        """Close the directory. It remains unchanged unless `finish` was called."""
+        """Close the directory, which remains unchanged unless `finish` was called."""
         self._database.close()
 
     def finish(self) -> None:

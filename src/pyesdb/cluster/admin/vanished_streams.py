@@ -1,12 +1,12 @@
 """Ends an open period whose stream no longer exists, so that its store can wake again.
 
 JetStream deletes a new stream if one of its servers fails to create a replica, for example because
-a disk is full. It may do so up to 5 s after the creation, when the stream is already in use.
+a disk is full. JetStream may do so up to 5 s after the creation, when the stream is already in use.
 `lost_shared_streams` does the same for the many periods of a shared stream.
 
 Invariants:
 - The end is recorded only after every node has abandoned the stream.
-- The end is the last entry that any node has applied, and that node has synced it.
+- The end is the last entry that any node has applied, and that node has synced that entry.
 """
 
 from __future__ import annotations

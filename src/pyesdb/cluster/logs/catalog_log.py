@@ -63,7 +63,7 @@ def find_leftover_logs(replication: Replication) -> list[LogSize]:
 
 
 def delete_logs(replication: Replication, logs: Iterable[LogSize]) -> None:
-    """Delete leftover logs, or a new store would reuse one that begins at the wrong entry."""
+    """Delete leftover logs, or a new store would reuse a log that begins at the wrong entry."""
     for log in logs:
         logger.warning("Deleting the log of %s: an abandoned take-over left it.", log.store_id)
         replication.delete(log.incarnation)

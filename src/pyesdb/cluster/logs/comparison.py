@@ -84,7 +84,7 @@ def _problem_of(log: LogSize) -> str:
         return "its log is moving to other nodes"
     if log.is_crowded:
         return "its log is not spread over the zones yet: it moves when the nodes for it run"
-    if "" in log.late:  # the leader has not seen that server since its own start
+    if "" in log.late:  # the leader has not seen that server since the leader started
         return f"a replica of its log does not answer: {Remedy.START_OTHERS}"
     if log.late:
         node = min(log.late)
@@ -192,7 +192,7 @@ def choose_history(store_id: str, incarnation: int, copies: Mapping[str, CopySta
 def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
     """Return a record that puts a store to sleep at the last entry of its newest replica.
 
-    Returns None if a replica may have an entry that the chosen one lacks.
+    Returns None if a replica may have an entry that the chosen replica lacks.
     """
     best = choose_history("", 0, copies)
     entries = [record.periods[-1].after, *[copy.entry for copy in copies.values()]]

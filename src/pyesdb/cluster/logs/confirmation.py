@@ -24,7 +24,7 @@ class Extent(NamedTuple):
     first: int
     last: int
     time_of: Callable[[int], Awaitable[int | None]]
-    """Returns the time of an entry (us), or None if it was removed. Raises Unavailable."""
+    """Returns the time of an entry (us), or None if the entry was removed. Raises Unavailable."""
 
 
 class Verdict(Enum):
@@ -72,7 +72,7 @@ async def _contains(extent: Extent, replica: Progress, replicas: Collection[Prog
     if time > replica.clock:
         return False
     # An older entry comes from a leader whose clock is behind, or from a former leader that never
-    # committed it. Only in the first case has an earlier entry set the replica's clock.
+    # committed the entry. Only in the first case has an earlier entry set the replica's clock.
     earlier = [
         other.entry
         for other in replicas

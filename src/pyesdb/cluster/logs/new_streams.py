@@ -158,8 +158,8 @@ class StreamCreator:
     async def _create_anywhere(self, config: dict[str, Any]) -> dict[str, Any]:
         """Create a log with as many replicas as possible, and at least a majority of those wanted.
 
-        JetStream assigns a replica to a server that is down only if its leader has seen that server
-        since it started. `moving_logs` adds the other replicas later.
+        JetStream assigns a replica to a server that is down only if the meta leader has seen that
+        server since the leader started. `moving_logs` adds the other replicas later.
         """
         count = config["num_replicas"]
         if info := await self._try_create(config):

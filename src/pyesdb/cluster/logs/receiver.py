@@ -78,7 +78,7 @@ class EntryReceiver:
         self._connection.start(self._check_periodically())
 
     def on_log_closed(self, log: StreamLog) -> None:
-        """Stop following the stream of a log, unless a newer log follows it."""
+        """Stop following the stream of a log, unless a newer log follows that stream."""
         if self.logs.get(log.stream) is log:
             del self.logs[log.stream]
 

@@ -77,7 +77,7 @@ class Replication:
         self._read_progress: Callable[[str, int], Progress] | None = None
         self._pool = Relay("pyesdb-apply")
         self._catalog_pool = Relay("pyesdb-apply-catalog")
-        """A separate pool, so that the catalog never queues behind stores that wait for it."""
+        """A separate pool, so the catalog never queues behind stores that need the catalog."""
         node = StreamContext(
             connection, self._roll_call, prefix, self._pool.submit_all, self._receiver.report_entry
         )

@@ -30,7 +30,7 @@ _STRAGGLER_S = 0.25
 UNKNOWN = Progress(-1)
 """The progress assumed for a node of an earlier release, which cannot answer.
 
-Every stream contains it, so that a rolling upgrade does not stop the stores.
+Every stream contains this progress, so that a rolling upgrade does not stop the stores.
 """
 
 
@@ -41,7 +41,7 @@ class Question(msgspec.Struct, frozen=True):
     store_id: str
     incarnation: int
     missing: dict[str, Progress] = {}
-    """The sender's progress, keyed by its node name, if the stream lacks its last entry."""
+    """The sender's progress, keyed by node name, if the stream lacks the sender's last entry."""
 
 
 class RollCall:

@@ -233,7 +233,7 @@ class SharedStream(StreamLink[Flight]):
         return message is not None and message.time == index.time_of(index.messages)
 
     async def _read_from_leader(self, number: int) -> StreamMessage | None:
-        """Read a message from the leader; None if the leader lacks it. Raises Unavailable."""
+        """Read a message from the leader; None if the message is missing. Raises Unavailable."""
         try:
             return await self._read_one(number)
         except StreamError as error:
@@ -303,12 +303,12 @@ class SharedStream(StreamLink[Flight]):
     async def _refill_cache(self, index: PartIndex, location: Location, last: int) -> None:
         """Cache the messages from a location up to number `last`. Raises Unavailable.
 
-        Any server may supply them, because the index knows their times.
+        Any server may supply the messages, because the index knows their times.
         """
         first = location.message
         reading = self._connection.read(self.stream, first, count=last - first + 1, wait_s=_READ_S)
         with suppress(msgspec.DecodeError):
-            for message in reversed(await reading):  # the cache always keeps the one added last
+            for message in reversed(await reading):  # the cache always keeps the message added last
                 index.restore(*message)
             if index.batch_at(location) is None and (copy := await self._read_from_leader(first)):
                 index.restore(*copy)

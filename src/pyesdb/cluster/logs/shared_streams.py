@@ -69,7 +69,7 @@ class SharedStreams:
         return (stream.logs.index.messages, stream.logs.index.bytes) if stream else (0, 0)
 
     def status(self, key: str) -> LogStatus:
-        """The state of a stream; GONE if the catalog does not name it."""
+        """The state of a stream; GONE if the catalog does not name the stream."""
         stream = self._streams.get(key)
         return stream.logs.status if stream else LogStatus(State.GONE)
 

@@ -57,7 +57,7 @@ class PeriodCheck:
     def short_state(self, applied: int) -> State:
         """The state of this node's replica, if the verdict remains SHORT."""
         if any(replica.closed > applied for replica in self.missing.values()):
-            return State.BEHIND  # the period has ended, and another node has all of it
+            return State.BEHIND  # the period has ended, and another node has all its entries
         return State.SHORT if self.lacks_own_entries else State.UNCONFIRMED
 
     def record_answers(self, answers: dict[str, Progress], own: Progress) -> int:
@@ -124,7 +124,7 @@ class StreamCheck(PeriodCheck):
     async def run(self, info: Mapping[str, Any], own: Progress) -> Verdict:
         """Judge the stream, given the info from its leader. Raises Unavailable."""
         extent = self._extent(info)
-        is_trusted = has_first_leader(info) and not self.missing  # it cannot have lost entries
+        is_trusted = has_first_leader(info) and not self.missing  # the stream lost no entries
         if is_trusted and not await find_missing(extent, {self._roll_call.own_name: own}):
             return Verdict.CONFIRMED
         answers = await self._roll_call.ask(replace(self.question, missing=self.warning()))

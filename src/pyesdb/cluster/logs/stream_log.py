@@ -273,7 +273,7 @@ class StreamLink(ABC, Generic[_Sent]):
         """Return the leader's version of these messages, up to the first failed request.
 
         A log replica keeps the entries that a later leader had lost, although their numbers were
-        used again. Its version is used only where the leader has a gap.
+        used again. The replica's version is used only where the leader has a gap.
         """
 
         async def reread(message: c.StreamMessage) -> c.StreamMessage | None:
@@ -292,7 +292,7 @@ class StreamLink(ABC, Generic[_Sent]):
         return versions
 
     async def _read_next_from_leader(self) -> bool:
-        """Read the next entry from the stream's leader. Return False if the stream has lost it."""
+        """Read the next entry from the stream's leader. Return False if that entry is lost."""
         try:
             message = await self._read_one(self._next)
         except c.StreamError as error:
@@ -514,7 +514,7 @@ class StreamLog(StreamLink[Batch]):
     # -- confirmation
 
     async def _check_once(self) -> bool:
-        """Return whether the stream is confirmed, or this replica can never follow it."""
+        """Return whether the stream is confirmed, or this replica can never follow the stream."""
         short_since, self._short_since = self._short_since, None
         self._early, self._last = {}, 0  # the stream may have lost these entries
         self.check.is_suspect = short_since is not None
@@ -558,7 +558,7 @@ class StreamLog(StreamLink[Batch]):
     def _on_gap(self) -> None:
         if self.status.state is not State.BEHIND:
             logger.error("The log %s has lost entry %d.", self.stream, self._next)
-        self._set_state(State.BEHIND)  # another node may have applied it
+        self._set_state(State.BEHIND)  # another node may have applied the missing entry
 
     def _fail(self, error: PyesdbError, state: State = State.OPEN) -> None:
         """Stop delivering entries until `start` is called again."""

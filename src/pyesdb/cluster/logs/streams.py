@@ -50,7 +50,7 @@ class LogSize(NamedTuple):
     last: int
     bytes: int
     began: int
-    """The time of its first entry (us)."""
+    """The time of the stream's first entry (us)."""
     leader: str
     """The node whose server leads the log; "" if the log currently has no leader."""
     nodes: frozenset[str] = frozenset()
@@ -115,7 +115,7 @@ class StreamManager:
         return self.records.owner(key) if self.records else None
 
     def metadata(self, incarnation: int, period: Period | None = None) -> dict[str, str]:
-        """Return the metadata of a period's stream, by default of the newest one.
+        """Return the metadata of a period's stream, by default of the newest period.
 
         Raises StreamError if the stream does not exist.
         """
@@ -136,7 +136,7 @@ class StreamManager:
         return period.after + max(1, first) - 1
 
     def has_vanished(self, key: str) -> bool:
-        """Whether JetStream reports a stream as missing. A busy server may not know a new one."""
+        """Whether JetStream reports a stream as missing. A busy server may miss a new stream."""
         try:
             self._ask("INFO", f"{self.prefix}-{key}")
         except Unavailable as error:
@@ -262,7 +262,7 @@ class StreamManager:
     def truncate(self, incarnation: int, first: int) -> None:
         """Remove the entries before number `first` from an open period in a store's own stream."""
         period = self.record_of(incarnation).current
-        if period is None or is_shared(period.stream):  # it may have just moved to a shared stream
+        if period is None or is_shared(period.stream):  # the store may share a stream by now
             return
         if first > period.after + 1:  # 0 would remove all messages
             self._ask("PURGE", self.stream_of(incarnation, period), {"seq": first - period.after})

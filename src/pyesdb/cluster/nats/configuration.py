@@ -34,8 +34,8 @@ class NatsSettings(msgspec.Struct):
     server_name: str
     """The server's name.
 
-    It changes when the streams are lost, because other servers would otherwise assume that this
-    server still has all entries.
+    The name changes when the streams are lost, because other servers would otherwise assume that
+    this server still has all entries.
     """
     port: int
     monitor_port: int
@@ -75,8 +75,8 @@ def node_of(server_name: str) -> str:
 def placement_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
     """Return the stream `placement` that restricts a stream to `hosts`, a subset of `nodes`.
 
-    A server must match all tags of a stream, so the tags cannot list alternatives. They exclude the
-    other nodes instead.
+    A server must match all tags of a stream, so the tags cannot list alternatives. The tags exclude
+    the other nodes instead.
     """
     return {"tags": [f"!{_tag_of(node)}" for node in sorted(set(nodes).difference(hosts))]}
 

@@ -54,7 +54,7 @@ class StreamMessage(NamedTuple):
 
     number: int
     time: int
-    """When the stream's leader received it (us since 1970 UTC)."""
+    """When the stream's leader received the message (us since 1970 UTC)."""
     body: bytes
 
 

@@ -141,7 +141,7 @@ class ServerData:
     def find_damage(self, start: int) -> str:
         """Return the last corruption error that the server logged after offset `start`, or "".
 
-        Only the server's log reports damage. If its wording changes, no data is discarded.
+        Only the server's log reports damage. If the log's wording changes, no data is discarded.
         """
         return next(reversed(_DAMAGE.findall(self.log_tail(start))), "")
 

@@ -2,8 +2,8 @@
 
 JetStream confirms a deletion when one server has carried it out. The other servers follow later,
 and each deletes the files in the background. No request reports that, so this module lists the
-files, without opening them. Their layout is not documented, so a file counts as in use only if a
-folder above it is named after a stream or Raft group that the monitoring port lists. Every other
+files, without opening them. The folder layout is not documented, so a file counts as in use only if
+a folder above it is named after a stream or Raft group that the monitoring port lists. Every other
 file is a leftover. If a layout does not fit this rule, an erasure is never confirmed.
 """
 
@@ -23,8 +23,8 @@ from pyesdb.model.errors import Unavailable
 def find_files(server: LogServer, existing: Collection[str]) -> dict[int, Path] | None:
     """Return the files that belong to none of the streams named in `existing`.
 
-    They are keyed by inode, because a deletion may rename their folders. Returns None if a folder
-    vanished during the search, which may then have missed files.
+    The files are keyed by inode, because a deletion may rename their folders. Returns None if a
+    folder vanished during the search, which may then have missed files.
     """
     folder, in_use = server.data.streams / "jetstream", _names_in_use(server, existing)
     with typed_errors(folder):
@@ -54,7 +54,7 @@ def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
     streams, groups = _list_streams(server), server.monitor.ask("/raftz")
     if groups is None and server.cluster.others:
         raise Unavailable("The log server does not answer.")
-    # By default, /raftz lists the group of all servers. Its log has no entries of streams.
+    # By default, /raftz lists the group of all servers. That group's log has no entries of streams.
     names = {name for of_account in (groups or {}).values() for name in of_account}
     for stream in streams:
         if stream["name"] in existing:

@@ -1,7 +1,7 @@
 """Decides when to restart a nats-server because one of its log replicas has stopped.
 
 After a write error (a quota, an I/O error, too many open files) nats-server stops that replica
-until it is restarted. The server keeps running, and only /healthz shows the error.
+until the server is restarted. The server keeps running, and only /healthz shows the error.
 
 Invariant: a restart never causes the loss of a majority. The other servers must therefore form a
 majority without this server. One error can affect all nodes at once, so each node restarts only in

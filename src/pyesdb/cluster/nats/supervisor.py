@@ -46,7 +46,7 @@ WATCH_S = 0.5
 """How often to check whether the server is running, and whether a former server must be removed.
 The group accepts only one membership change at a time."""
 STATE_S = 2.0
-"""How often to check whether a full disk has disabled the server, or it has lost all its peers.
+"""How often to check whether the server is disabled by a full disk, or has lost all its peers.
 
 The server starts an election no earlier than 3 s after losing its peers.
 """
@@ -188,7 +188,7 @@ class LogServer:
             time.sleep(POLL_S)
 
     def check_sync(self) -> None:
-        """Raise InvalidConfig unless the server syncs each entry. Call once it accepts clients."""
+        """Raise InvalidConfig unless the server syncs each entry. Call once clients can connect."""
         state = next(filter(None, (self.monitor.ask("/jsz") for _ in range(3))), None)
         if state is None:
             raise Fault(f"nats-server did not report its settings: see {self.data.log}, and retry.")
@@ -248,7 +248,7 @@ class LogServer:
     def _pid(self) -> int | None:
         """Return the pid of this folder's server, even if an earlier process started the server."""
         if self._process is not None and self._process.poll() is None:
-            return self._process.pid  # it may not have written its pid yet
+            return self._process.pid  # the server may not have written its pid yet
         return find_server_pid(self.folder)
 
     def _launch(
@@ -292,7 +292,7 @@ class LogServer:
                     )
                 time.sleep(POLL_S)
             if self.data.find_damage(log_offset):
-                return  # treat it as started; `_watch` repairs the damage
+                return  # treat the server as started; `_watch` repairs the damage
             reason = self.data.exit_reason(log_offset)
             if not _PORT_TAKEN.search(reason):  # another program may have just taken the port
                 break
@@ -335,7 +335,7 @@ class LogServer:
                 logger.exception("Monitoring nats-server failed.")
 
     def _restart_replicas(self) -> None:
-        """Restart the server. If its data is corrupt, only stop it, so that `_repair` runs."""
+        """Restart the server. If the data is corrupt, only stop it, so that `_repair` runs."""
         with self._process_lock:
             if self.data.find_damage(self._launch_offset):
                 self._stop_process()
@@ -345,9 +345,9 @@ class LogServer:
     def _repair(self) -> bool:
         """Discard the data of a damaged server that has ended. Return False if that is not safe.
 
-        The server rejoins under a new name. Deleting only the damaged file would let it vote under
-        its old name, without entries that it has acknowledged. The data is not set aside, because
-        no erasure would reach it there.
+        The server rejoins under a new name. Deleting only the damaged file would let the server
+        vote under its old name, without entries that it has acknowledged. The data is not set
+        aside, because no erasure would reach it there.
         """
         with self._process_lock:
             process = self._process
@@ -466,7 +466,7 @@ class LogServer:
 
 
 def stop_orphaned_server(folder: Path) -> None:
-    """Stop the server that a killed node left running, unless a new node has locked its folder."""
+    """Stop the server that a killed node left running, unless a new node has locked the folder."""
     with closing(LockFile(folder / "lock")) as lock:
         if lock.try_acquire(lock) and (pid := find_server_pid(folder)) is not None:
             end_process(folder, pid)

@@ -1,7 +1,7 @@
 """Ends the period of the catalog's log after an erasure, and deletes its former streams.
 
-The log has the description and the tags of every store that was created or changed in its period.
-Any node may take each step, and repeat it. `log.catalog_periods` has the rules.
+The log has the description and the tags of every store that was created or changed in the current
+period. Any node may take each step, and repeat it. `log.catalog_periods` has the rules.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class CatalogPeriods:
         self._done = 0, 0
         """The last erasure and `Close` entry whose cleanup is complete."""
         self._waiting_since: dict[int, float] = {}
-        """When the wait for nodes to sync a `Close` began (monotonic seconds), by its entry."""
+        """When the wait for nodes to sync a `Close` began (monotonic seconds), by entry number."""
 
     def drop_erased_texts(self) -> bool:
         """Advance the cleanup. Return True once no stream holds metadata of erased stores.

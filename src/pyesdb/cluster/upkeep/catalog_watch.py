@@ -89,7 +89,7 @@ class CatalogWatch:
             logger.info("This node follows the catalog again.")
 
     def raise_fatal_error(self) -> None:
-        """If `check` terminated the process, raise the error that caused it."""
+        """If `check` terminated the process, raise the error that caused the exit."""
         if self._fatal_error is not None:
             raise self._fatal_error
 
@@ -118,7 +118,7 @@ class CatalogWatch:
         return system.stop_error
 
     def _is_stream_deleted(self) -> bool:
-        """True if other nodes have ended the period that this node follows, and deleted it."""
+        """True if other nodes have ended the period this node follows, and deleted its stream."""
         node, closes = self._node, [copy.closed for copy in self._catalogs.values()]
         applied = node.system.applier.newest
         if node.replication is None or not has_missed_close(applied, closes):

@@ -35,8 +35,8 @@ class PeerChecks:
     """Checks this node against the other nodes, through its nats-server.
 
     `follow` deletes this node's logs and returns True if another node has a newer log generation.
-    It is needed because the other servers also refuse a server of an older generation, which would
-    look like a mismatch.
+    `follow` is needed because the other servers also refuse a server of an older generation, which
+    would look like a mismatch.
     """
 
     def __init__(self, server: LogServer, follow: Callable[[], bool] = lambda: False) -> None:

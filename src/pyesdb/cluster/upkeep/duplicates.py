@@ -20,7 +20,7 @@ from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import logger
 
 GONE_S = 15.0
-"""How long to wait for other nodes to drop a dead machine's log server. They take 6 to 8 s."""
+"""How long to wait for other nodes to drop a dead machine's log server. That takes 6 to 8 s."""
 _ASK_S = 3.0
 _RETRY_S = 0.25
 

@@ -28,7 +28,7 @@ from a node that has started, and a node that was paused has noticed which nodes
 _SLOW_DISK = "pyesdb.heartbeat.slow-disk"
 """The subject of a further heartbeat, which a node sends while its disk is slow.
 
-Nodes of older releases ignore it, and their disks count as fast.
+Nodes of older releases ignore this subject, and their disks count as fast.
 """
 _JITTER = 2
 """A running node may have missed this many heartbeats, because the nodes' timers differ."""
@@ -44,7 +44,7 @@ when it resumes.
 class Heartbeats:
     """Sends this node's heartbeats, and counts the missed heartbeats of every node.
 
-    `assess()` returns the node's health. It is called whenever the counts may have changed.
+    `assess()` returns the node's health, and is called whenever the counts may have changed.
     """
 
     def __init__(
@@ -110,7 +110,7 @@ class Heartbeats:
         """Record a heartbeat, and answer at once if its sender was unreachable.
 
         A node that returns would otherwise count fewer unreachable nodes than the others until its
-        next heartbeat. Their clients would move to it, although it has yet to catch up.
+        next heartbeat. Clients would then move to a node that has yet to catch up.
         """
         if message.data in self._missed:
             is_back = self._missed[message.data] > MISSED_MAX and message.data != self._own

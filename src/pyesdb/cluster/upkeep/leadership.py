@@ -43,7 +43,7 @@ class LeadershipTransfer:
         return run_periodic(self.hand_over_if_cut_off, "pyesdb-leadership", EVERY_S)
 
     def hand_over_if_cut_off(self) -> None:
-        """If this node cannot reach a node that others reach, transfer leadership to them."""
+        """If this node cannot reach a node that others reach, transfer leadership to the latter."""
         self._better_nodes = self._heartbeats.better_connected()
         if not self._better_nodes:
             self._has_warned &= not self._heartbeats.reaches_all()
@@ -77,7 +77,7 @@ class LeadershipTransfer:
         return self._server.monitor.ask("/jsz?streams=true") or {}
 
     def _followers(self, group: dict[str, Any] | None) -> list[str]:
-        """The other servers of a Raft group, if this node's server leads it."""
+        """The other servers of a Raft group, if this node's server leads the group."""
         if not group or group.get("leader") != self._server.server_name:
             return []
         replicas: list[dict[str, Any]] = group.get("replicas") or []

@@ -2,7 +2,7 @@
 
 nats-server silently skips an entry whose checksum is wrong, and does not restore it. The gap is
 harmless while other replicas contain the entry, or once no node needs it. This module therefore
-reports the gap, and truncates the log past it once all nodes have applied the entry. A shared
+reports the gap, and truncates the log past the gap once all nodes have applied the entry. A shared
 stream is retired instead. Replacing the damaged replica would leave only two replicas for a while,
 to restore entries that no node needs. A read also does not reveal which replica answered.
 """
@@ -40,7 +40,7 @@ PAUSE_S = 0.05
 """The minimum pause before each read. A read returns at most 1 MiB."""
 _PAUSE_FACTOR = 20
 """A pause is this many times as long as the last read, because reading delays the node's entries.
-A read counts as PAUSE_S at most, so one that times out causes no long pause."""
+A read counts as PAUSE_S at most, so a read that times out causes no long pause."""
 
 
 class LogScrubber:
@@ -53,7 +53,7 @@ class LogScrubber:
         self._stopped = threading.Event()
         self._due = self._repair_due = 0.0
         self._gaps: dict[int, int] = {}
-        """The last entry that a replica lacks, by the incarnation of its store."""
+        """The last entry that a replica lacks, by store incarnation."""
 
     def running(self, tasks: PeriodicTasks) -> AbstractContextManager[None]:
         """Check the logs for the duration of a block."""

@@ -30,7 +30,7 @@ class MissingReplicas:
     @property
     def has_any(self) -> bool:
         """True if the node lacks a replica, or is new and does not know all stores yet."""
-        # The flag is read first, because `check` sets it after the list, on another thread.
+        # The flag is read first, because `check` sets the flag after the list, on another thread.
         return (self._is_new and not self._has_caught_up) or bool(self._store_ids)
 
     def check(self, is_reachable: Callable[[str], bool]) -> None:

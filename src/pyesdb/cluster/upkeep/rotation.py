@@ -17,7 +17,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000
-"""A stream is retired at either limit, which bounds a node's startup reads and its index."""
+"""A stream is retired at either limit, which bounds a node's startup reads and index size."""
 AGE_S = 600.0
 """A stream is retired at this age, so deleted data disappears even without an erasure."""
 STALLED_S = 30.0

@@ -77,7 +77,7 @@ SWEEP_S = 30.0
 _DELETE_TURNS = 15
 """Multiplies TURN_S for deletions, which are costly to repeat: every node must sync a file."""
 _SYNCED_MAX = 64
-"""A round examines at most this many stores for deletion. Nodes must sync them within `_ASK_S`."""
+"""A round examines at most this many stores for deletion. Their syncs must end within `_ASK_S`."""
 _DELETED_MAX = 16
 """A round deletes the unshared streams of at most this many stores, because that is slow."""
 _ASK_S = 5.0
@@ -107,10 +107,10 @@ def is_durable(
 def correct_chains(
     record: LogRecord, hosts: Collection[str], copies: Mapping[str, CopyState]
 ) -> LogRecord:
-    """Return a record with the chains that most of a store's `hosts` have at its periods' ends.
+    """Return a record with the chains that most of a store's `hosts` have at the periods' ends.
 
-    One node records an end without asking the others, because asking would delay every waking. Its
-    replica may have diverged.
+    One node records an end without asking the others, because asking would delay every waking. That
+    node's replica may have diverged.
     """
 
     def majority_chain(entry: int, recorded: bytes) -> bytes:
@@ -149,7 +149,7 @@ class PeriodCloser:
         self._peers = peers
         self._others = others
         self._last_writes: dict[int, tuple[int, float]] = {}
-        """The last entry of each awake store, and when it was first seen (monotonic seconds)."""
+        """The last entry of each awake store, and when that entry was first seen (monotonic)."""
         self._since: dict[_Step, float] = {}
         self._due: dict[_Step, float] = {}
         """When each step of this round became due. `_since` holds the previous round's times."""
@@ -339,7 +339,7 @@ class PeriodCloser:
                 return
         except DatabaseClosed:
             raise
-        except PyesdbError as error:  # another node will record it
+        except PyesdbError as error:  # another node will record the end
             logger.debug("The end of a period of %s is not recorded: %s", runtime.store_id, error)
         self._writing.discard(incarnation)
 

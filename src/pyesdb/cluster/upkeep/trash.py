@@ -4,7 +4,7 @@ A removed store follows no log, so its data exists only in its files. A replica 
 outdated or damaged is replaced with the replica of another node.
 
 Invariants:
-- A replica is replaced only with a verified one that has all its entries.
+- A replica is replaced only with a verified replica that lacks none of the old entries.
 - No replica is added to the trash after its store was erased or recovered.
 """
 
@@ -34,7 +34,7 @@ from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger
 
 EVERY_S = 2.0
-"""How often to check for replicas that are due. It is also the first pause after a failure."""
+"""How often to check for replicas that are due. This is also the first pause after a failure."""
 _RETRY_MAX_S = 60.0
 
 
@@ -43,7 +43,7 @@ def missing_replicas(
 ) -> dict[str, set[int]]:
     """Return the incarnations that each node has yet to copy. `copies` are the nodes' trashes.
 
-    `ends` has the last entry that each store needs. Later entries are in the stream of its log.
+    `ends` has the last entry that each store needs. Later entries are in the log's stream.
     """
     entries: dict[int, dict[str, int]] = {}
     for name, listed in copies.items():
@@ -76,9 +76,9 @@ class TrashScrubber:
         self._removed: list[Record] = []
         """The stores that were in the trash at catalog position `_position`."""
         self._due: dict[tuple[int, int], tuple[float, float]] = {}
-        """When each replica is due again, and the pause after its next failure.
+        """For each replica: the time of its next check, and the retry delay if that check fails.
 
-        The key is `Record.removal` with `LogRecord.closed`, which changes during the removal.
+        The key is (`Record.removal`, `LogRecord.closed`). The latter changes during a removal.
         """
 
     def running(self) -> AbstractContextManager[None]:
@@ -148,7 +148,7 @@ class TrashScrubber:
             raise DatabaseClosed
 
     def _fetch_replica(self, record: Record, min_entry: int) -> int:
-        """Copy another node's replica that has `min_entry` to the trash; returns its last entry."""
+        """Copy a peer's replica that has `min_entry` to the trash; returns its last entry."""
         with drafts.new_draft(self._node) as draft:
             if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds
                 raise Unavailable("It has left the trash.")

@@ -1,7 +1,7 @@
 """Truncates the logs, removing entries that the nodes have already applied.
 
 A log only transports entries to the stores, so it is truncated when it grows large. It is also
-truncated once a day, so that deleted and expired events cannot be read from it for long. Their
+truncated once a day, so that deleted and expired events cannot be read from the log for long. Their
 bytes may remain in nats-server's files until the stream is deleted (`admin.erasure`). The
 catalog's log is not truncated while it is small, so that a new node can replay it from the start.
 A shared stream is never truncated, because its parts are counted from its first message.

@@ -1,7 +1,7 @@
 """Finds and deletes the streams that the catalog does not name, and never will.
 
 Invariant: a stream counts as unused only if, after a barrier of the catalog, neither the list nor
-a period names it, and it was recorded before or its key has expired.
+a period names it, and the stream was recorded before or its key has expired.
 """
 
 from __future__ import annotations

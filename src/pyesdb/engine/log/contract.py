@@ -1,6 +1,6 @@
 """The interface of a replicated log, as a store needs it.
 
-A store outside a cluster does not need it, because its file is its log.
+A store outside a cluster does not need this interface, because its file is its log.
 """
 
 from collections.abc import Callable, Sequence
@@ -69,7 +69,7 @@ class LogStatus(NamedTuple):
 
 
 class Log(Protocol):
-    """Orders the commands of one store, for all nodes that have a replica of it."""
+    """Orders the commands of one store, for all nodes that have a replica."""
 
     def start(self, applied: int, clock: int, deliver: Deliver) -> None:
         """Deliver the entries after number `applied`: in order, without gaps, at least once.
@@ -77,9 +77,9 @@ class Log(Protocol):
         `clock`: the machine's time (us) after entry `applied`, which no earlier entry exceeds.
 
         Entries are never delivered by two threads at once. `deliver` may take long, or raise
-        `NotYetError`. It gets an empty sequence, on any thread, when the status has changed, or a
-        batch has expired before it was settled.
-        `start` may be called again, even from within `deliver`, to resume after another entry.
+        `NotYetError`. `deliver` gets an empty sequence, on any thread, when the status has changed,
+        or a batch has expired before it was settled. `start` may be called again, even from within
+        `deliver`, to resume after another entry.
         """
         ...
 
@@ -101,5 +101,5 @@ class Log(Protocol):
         ...
 
     def close(self) -> None:
-        """Stop deliveries, and wait for a running delivery unless called from within it."""
+        """Stop deliveries, and wait for a running delivery unless called from that delivery."""
         ...

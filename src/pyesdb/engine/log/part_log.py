@@ -48,7 +48,7 @@ class Carrier(Transport, Protocol):
 
 
 class PartLogs:
-    """The logs of a node in one shared stream. Its methods run on the stream's thread."""
+    """The logs of a node in one shared stream. All methods run on the stream's thread."""
 
     def __init__(self, carrier: Carrier) -> None:
         self.carrier = carrier
@@ -189,8 +189,8 @@ class PartLog:
     def decide(self, examined: Progress, state: State, error: PyesdbError | None = None) -> None:
         """Set the state of a held log, unless its progress has changed since it was `examined`.
 
-        OPEN releases it. BEHIND and DIVERGED last until the next `start`. An error is not replaced
-        by UNCONFIRMED.
+        OPEN releases the log. BEHIND and DIVERGED last until the next `start`. An error is not
+        replaced by UNCONFIRMED.
         """
         logs = self._logs
         with logs.mutex:

@@ -101,7 +101,7 @@ class PartSender:
         with self._mutex:
             if self._origins.get(batch) is origin:
                 return
-            self._forget(batch)  # it may have been proposed in the store's previous period
+            self._forget(batch)  # the batch may have been proposed in the store's previous period
             self._origins[batch] = origin
             self._unsettled.setdefault(origin, {})[batch] = body
             must_flush = not origin.is_held and self._enqueue(batch, len(body))

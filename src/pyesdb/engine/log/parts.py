@@ -3,8 +3,8 @@
 A message has *parts*. Each part is one batch for one period of one store. A message also names
 the *prefix* of the stream that its sender had indexed.
 
-Invariant: the nth part of a period, counted from message 1, is the period's entry `after` + n. It
-has the time of its message.
+Invariant: the nth part of a period, counted from message 1, is the period's entry `after` + n. The
+entry has the time of its message.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def encode_message(mark: int, parts: Sequence[Part], prefix: Prefix = _EMPTY) ->
 
 
 def decode_prefix(body: bytes) -> Prefix:
-    """Return what the sender of a message had indexed; an empty prefix if it is malformed."""
+    """Return what the sender of a message had indexed; an empty prefix for malformed input."""
     try:
         return _decode_without_parts(body)[2]
     except msgspec.DecodeError:
@@ -144,12 +144,12 @@ class PartIndex:
         return reduce(_extend_checksum, times, self._checksums[indexed_count]) == prefix.checksum
 
     def restore(self, number: int, time: int, body: bytes) -> None:
-        """Cache a message that was read again, unless another one was indexed under its number."""
+        """Cache a message that was read again, unless a different message has its number."""
         if number <= self.messages and time == self.time_of(number):
             self._reread.add(number, _decode(body)[1])
 
     def last_entry(self, period: PeriodKey) -> int:
-        """The number of a period's last part. Parts after its `Close` count, too."""
+        """The number of a period's last part. Parts after the period's `Close` count, too."""
         return period[1] + len(self._locations.get(period, ()))
 
     def locate(self, period: PeriodKey, entry: int) -> Location:

@@ -1,6 +1,6 @@
 """A store's log as a series of periods, each in a stream of its own or in a shared stream.
 
-The first `Close` of a period ends it. The catalog records which stream comes next, and the store
+A period ends at its first `Close`. The catalog records which stream comes next, and the store
 *sleeps* until there is one.
 
 Invariants:
@@ -111,8 +111,8 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
     def period_after(self, applied: int, closed: int) -> Period | None:
         """The period with the entry that follows `applied`, for a file with a `Close` at `closed`.
 
-        After a power cut, this record may be older than the file. Its open period has then ended,
-        and the later messages of that stream are not entries.
+        After a power cut, this record may be older than the file. The record's open period has then
+        ended, and the later messages of that stream are not entries.
         """
         begun = [period for period in self.periods if period.after <= applied]
         if not begun or begun[-1].after < closed:
@@ -130,7 +130,7 @@ class PeriodSource(Protocol):
     """What the log of one store needs from its node. No method waits for other nodes."""
 
     def record(self) -> LogRecord:
-        """The newest record that this node knows. The node calls `advance` when it changes."""
+        """The newest record that this node knows. The node calls `advance` after a change."""
         ...
 
     def end(self) -> End:
@@ -276,7 +276,7 @@ class PeriodLog:
     # -- periods
 
     def end_period(self, successor: str = "", *, after: int | None = None) -> None:
-        """Send `Close` to the open stream, if there is one. It is never sent to a later stream.
+        """Send `Close` to the open stream, if there is one. No later stream gets this `Close`.
 
         With `after`, only the period that began after that entry is ended.
         """
@@ -369,7 +369,7 @@ class PeriodLog:
         starts = self._starts
         try:
             deliver(new_entries)
-        except BaseException:  # the stream delivers them again
+        except BaseException:  # the stream delivers the entries again
             if starts == self._starts:
                 self._applied, self._clock, self.end = before
             raise

@@ -10,7 +10,7 @@ import msgspec
 SHARED_SINCE = 4
 """The first machine version of a catalog whose nodes can all read shared streams."""
 PERIODS_MAX = 1_000
-"""A shared stream accepts at most this many stores, because retiring it closes their periods."""
+"""A shared stream accepts at most this many stores, because retirement closes all their periods."""
 OWN_STORES_MAX = 200
 """With `raft_group = "auto"`, a cluster shares streams only above this number of stores."""
 

@@ -1,7 +1,7 @@
 """Appending: all checks first, then the write. After the first write nothing can be refused.
 
 Most appends add one event to an active stream without retention. `append_one` is a fast path for
-them, with the same results as `append`. A test compares the two.
+those appends, with the same results as `append`. A test compares the two.
 """
 
 from collections.abc import Sequence
@@ -40,7 +40,7 @@ from pyesdb.model.traceparents import traceparent_in, with_traceparent
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 _NESTED_MAX = 200
-"""The maximum depth of indexed JSON. It is far below the recursion limit of any interpreter."""
+"""The maximum depth of indexed JSON. This is far below the recursion limit of any interpreter."""
 _PLACE = Layout(">qqqqq")
 
 
@@ -142,7 +142,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         elif part.events:
             has_new_events = True
         else:
-            earlier.append(_write_events(tx, part))  # no events: it only returns the result
+            earlier.append(_write_events(tx, part))  # no events: only return the result
     if has_duplicate and not has_new_events:
         results = earlier if joined is parts else split_results(tx, parts, joined, earlier)
         return Appended(tuple(results), command.many, duplicate=True)
@@ -254,7 +254,7 @@ def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str
 
 
 def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> Refused | None:
-    """Check each part against the version that its stream has after the parts before it."""
+    """Check each part against the version that its stream has after the earlier parts."""
     last_versions: dict[str, int] = {}
     for part in parts:
         name, last = part.stream, last_versions.get(part.stream)
@@ -308,7 +308,7 @@ def _content(
     """The columns of `stored_content` for an event, without the version.
 
     Values that were redacted in the stored event count as equal, so a repetition stores nothing.
-    Any writer can set the mark, so it counts only in a store that has had a redaction.
+    Any writer can set the mark, so the mark counts only in a store that has had a redaction.
     """
     kind, _, time, content_type, data, metadata, tags = event
     stored = stored_data, stored_metadata
@@ -448,7 +448,7 @@ def payload_rows(paths: tuple[str, ...], data: bytes, position: int) -> list[tup
     try:
         document = decode_json(data, "data")
     except InvalidEvent:
-        return []  # the writer declared it as JSON, but it is not: no path has a value
+        return []  # the writer wrongly declared the data as JSON: no path has a value
     values = ((path, payload_value(document, path)) for path in paths)
     return [(path, value, position) for path, value in values if value is not None]
 

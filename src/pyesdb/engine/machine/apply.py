@@ -43,7 +43,7 @@ _ENTRY = Layout(">qq")
 def apply(tx: Tx, entry: c.Entry) -> list[Outcome]:
     """Apply an entry inside the open transaction of `tx`. The caller commits and publishes.
 
-    `entry.seq` must follow the last one. The outcomes are in the order of the commands.
+    `entry.seq` must follow the last entry. The outcomes are in the order of the commands.
     """
     tx.begin(entry.seq, entry.time)
     position = tx.state.position

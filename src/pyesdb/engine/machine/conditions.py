@@ -57,7 +57,7 @@ def _may_match(tx: Tx, clause: Clause, after: int) -> bool:
 
 
 def _may_match_buffered(tx: Tx, clause: Clause) -> bool:
-    """Whether a buffered event has every tag of the clause, and so may match it.
+    """Whether a buffered event has every tag of the clause, and so may match the clause.
 
     Commands of one entry seldom share tags, so their rows can usually stay in one buffer.
     """

@@ -90,7 +90,7 @@ def store_in(meta: Mapping[str, Any]) -> tuple[object, object]:
 
 
 def previous_incarnations(meta: Mapping[str, Any]) -> tuple[int, ...]:
-    """Previous incarnations of a restored store, whose history this one continues."""
+    """Previous incarnations of a restored store, whose history this store continues."""
     return tuple(map(int, str(meta.get(PREVIOUS, "")).split()))
 
 

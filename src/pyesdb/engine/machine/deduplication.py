@@ -24,7 +24,7 @@ _END = b"\xff" * 17, b""
 
 
 def load_outcomes(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> RecordMap:
-    """Read the recorded outcomes of commands. `recent`: also scan the recent events for them."""
+    """Read the recorded outcomes of commands. `recent`: also search the recent events."""
     records: RecordMap = {}
     for id_, digest, outcome in tx.find("records" if recent else "indexed_records", ids):
         records.setdefault(id_, []).append((digest, outcome))
@@ -32,7 +32,7 @@ def load_outcomes(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> Recor
 
 
 def recall_outcome(records: RecordMap, command: Command) -> Outcome | None:
-    """The recorded outcome of a command, or None if it is new."""
+    """The recorded outcome of a command, or None if the command is new."""
     rows = records.get(command.id)
     if not rows:
         return None

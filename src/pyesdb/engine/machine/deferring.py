@@ -17,7 +17,7 @@ REASON = "deferred"
 
 
 def defer(subscription: Subscription, position: int, stream: int, until: int) -> None:
-    """Defer an event in flight without counting its attempt. Drop it if it was deleted."""
+    """Defer an event in flight without counting its attempt. Drop a deleted event instead."""
     tx = subscription.tx
     tx.flush()  # this entry may have deleted the stream
     if tx.all("stream_state", stream)[0][0] == ACTIVE and not _precedes_revival(

@@ -74,7 +74,7 @@ class Deliveries:
     # -- settling and releasing
 
     def settle(self, consumer: bytes, acks: tuple[int, ...], nacks: tuple[c.Nack, ...]) -> int:
-        """Apply acks and nacks of a consumer. Returns how many of the events it held."""
+        """Apply acks and nacks of a consumer. Returns how many of the events the consumer held."""
         held_acks = [p for p in acks if p in self.in_flight and self.in_flight[p][1] == consumer]
         if held_acks:
             self.tx.find("drop_owed", held_acks, self.subscription.id)
@@ -256,7 +256,7 @@ class ClaimHandler(Deliveries):
         self.free -= len(rows)
 
     def _deliver_following(self, stream: int) -> None:
-        """Deliver the events that wait for the one just delivered, up to the first obstacle."""
+        """Deliver the events that wait for the event just delivered, up to the first obstacle."""
         if not self.free:
             return
         barrier = earliest(*self.subscription.queue(stream)[2:])
@@ -326,8 +326,8 @@ def claim(tx: Tx, command: c.Claim) -> Done | Refused:
 
     The outcome has the epoch, the cursor, the number of settled events, [position, attempt, reason]
     of each redelivery, the number of accepted positions, which of these were not delivered, and
-    whether the next due event must be delivered alone. It omits the delivered positions, because it
-    is stored for `dedup_window`.
+    whether the next due event must be delivered alone. The outcome omits the delivered positions,
+    because it is stored for `dedup_window`.
     """
     positions = command.positions
     if refusal := _check_claim_size(positions):
@@ -383,7 +383,7 @@ def settle(tx: Tx, command: c.Settle) -> Done | Refused:
 
 
 def release_consumer(tx: Tx, command: c.Gone) -> Done | Refused:
-    """Release the events of a consumer that left. Attempts count unless it left cleanly."""
+    """Release the events of a consumer that left. Attempts count only after an unclean exit."""
     subscription = find_by_number(tx, command.subscription)
     if isinstance(subscription, Refused):
         return subscription

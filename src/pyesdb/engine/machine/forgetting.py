@@ -2,7 +2,7 @@
 
 A scavenge removes events. Related data stays: unused names of streams, types and tags, custom
 metadata, and recorded outcomes that quote a name or a reason. The proposer of the command looked
-them up; each is checked again here, because it may be in use by now.
+these items up; each is checked again here, because it may be in use by now.
 
 Invariant: an id of a stream, type or tag is never reused, because readers in every process cache
 the names of ids. So the row with the highest id stays, without its name.
@@ -44,7 +44,7 @@ def record_rewrite(tx: Tx, command: Cleaned) -> Done:
 
 
 def record_removals(tx: Tx, count: int) -> None:
-    """Record that the file holds erased data, so that the next scavenge rewrites it."""
+    """Record that the file holds erased data, so that the next scavenge rewrites the file."""
     tx.set_meta(FORGOTTEN, tx.meta.get(FORGOTTEN, 0) + count)
 
 
@@ -62,7 +62,7 @@ def _erase_stream_name(tx: Tx, id_: int, key: bytes) -> bool:
     if duplicates:
         tx.run("rename_stream", f"{digest}-{duplicates[0][0]}", duplicates[0][0])
     tx.run("erase_stream", digest, duplicates[0][1] if duplicates else rows[0][1], id_)
-    if name in tx.streams:  # a later command of this entry may revive it
+    if name in tx.streams:  # a later command of this entry may revive the stream
         tx.streams[name].erased = True
     return True
 

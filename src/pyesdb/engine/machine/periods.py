@@ -29,7 +29,7 @@ def last_close(meta: Mapping[str, Any]) -> tuple[int, str]:
     """The number and the successor of a file's last `Close`; 0 if its log has had none.
 
     A restored or copied store begins another log. `Adopt` cannot drop these rows instead, because
-    an earlier release may restore a file of machine version 2 that has them.
+    an earlier release may restore a file of machine version 2 that has the rows.
     """
     is_own = meta.get(_CLOSED_AS) == _store_identity(meta)
     return (meta[_CLOSED], meta[_SUCCESSOR]) if is_own else (0, "")

@@ -1,6 +1,6 @@
 """The previous names of subscriptions, which a program of an earlier deploy must not create again.
 
-Each is a row of `meta` with the id of the subscription that has replaced it. Invariant: that
+Each is a row of `meta` with the id of the subscription that has replaced that name. Invariant: that
 subscription exists, and no subscription has a retired name.
 """
 
@@ -17,7 +17,7 @@ _CONFLICT = "subscription_already_exists"
 
 
 def find_previous(tx: Tx, command: SaveSubscription) -> Subscription | Refused | None:
-    """Check the names of a command, and return the subscription that it continues, if any."""
+    """Check the names of a command, and return the subscription to be continued, if any."""
     if successor := _find_successor(tx, command.name):
         return refuse(_CONFLICT, name=command.name, replaced_by=successor)
     if not command.replaces:

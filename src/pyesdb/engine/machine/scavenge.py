@@ -5,8 +5,8 @@ stays in the table `pruned`, with a digest of the remaining events. Events that 
 subscriptions still need are kept (`still_needed`). Unused names are erased in the next step
 (`forgetting`).
 
-A needed event also keeps the later events of its stream, unless it is deferred. So the hidden
-versions of a stream may have gaps, and `swept` stays at its first remaining event.
+A needed event also keeps the later events of its stream, unless that event is deferred. So the
+hidden versions of a stream may have gaps, and `swept` stays at its first remaining event.
 """
 
 from typing import NamedTuple

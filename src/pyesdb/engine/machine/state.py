@@ -10,7 +10,7 @@ MACHINE_VERSION = 4
 """The newest machine version that this release implements. DESIGN.md says which rules came with
 which version.
 
-Files of older versions are readable. The first new entry raises them: to this version outside a
+Files of older versions are readable. The first new entry upgrades a file: to this version outside a
 cluster, and to the cluster's version inside one.
 """
 DEFERS_SINCE = 3
@@ -95,7 +95,7 @@ def newest_state(
 ) -> State:
     """The state after the last entry of a store; `ask` returns the rows of a named statement.
 
-    An entry stores its state in the row of its last event. Without events, it uses a table.
+    An entry stores its state in the row of its last event. An entry without events uses a table.
     """
     rows = [*ask("last_state"), *ask("last_event_state")]
     states = [decode(row[0]) for row in rows if row[0]]

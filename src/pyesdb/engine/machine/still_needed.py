@@ -1,7 +1,7 @@
 """Finds the hidden events that a scavenge must keep for persistent subscriptions.
 
-A subscription needs each delivered event that is not acknowledged, parked and deferred ones
-included, and each event after its cursor that it selects.
+A subscription needs every delivered event until the ack, even if the event is parked or deferred. A
+subscription also needs every event that is past its cursor and matches its selector.
 """
 
 from collections.abc import Callable

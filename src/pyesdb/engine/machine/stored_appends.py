@@ -50,7 +50,7 @@ def record_of(row: Row) -> Record:
 
 
 def array_header_bytes(count: int) -> int:
-    """The size of msgpack's array header. It counts for each append, even after a scavenge."""
+    """The size of msgpack's array header. Counted for each append, even after a scavenge."""
     return 1 if count < 16 else 3 if count < 1 << 16 else 5
 
 

@@ -109,7 +109,7 @@ def truncate(tx: Tx, command: TruncateStream) -> Done | Refused:
 
 
 def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
-    """Return the stream whose metadata may be changed. A missing one is added after all checks."""
+    """Return the stream whose metadata may be changed. Add a missing stream after all checks."""
     name, stream = command.stream, tx.stream(command.stream)
     lookup = get_active(tx, name)
     if isinstance(lookup, Refused) and (

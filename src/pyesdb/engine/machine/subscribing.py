@@ -36,7 +36,7 @@ def _parse_rules(settings: dict[str, Any]) -> Rules | Refused:
 
 
 def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
-    """Create a subscription, or continue one under a new name. An identical one changes nothing."""
+    """Create a subscription, or continue one under a new name. An exact repeat changes nothing."""
     rules = _parse_rules(command.settings)
     if isinstance(rules, Refused):
         return rules

@@ -118,7 +118,7 @@ def find_by_name(tx: Tx, name: str) -> Subscription | Refused:
 
 
 def find_by_number(tx: Tx, number: int) -> Subscription | Refused:
-    """Find a subscription by its number, or by the number of one that it has replaced."""
+    """Find a subscription by its number, or by the number of a replaced predecessor."""
     row_id = number % GENERATION if tx.meta["machine"] >= REPLACING_SINCE else number
     rows = tx.all("subscription_at", row_id)
     if rows:

@@ -26,7 +26,7 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.outcomes import Done, Refused
 
 STEP = 1024
-"""The budget of one entry, in rows deleted or KiB read. It takes a few milliseconds."""
+"""The budget of one entry, in rows deleted or KiB read. A step takes a few milliseconds."""
 _EVENT_COST = 4
 """The cost of indexing one event or reordering one stream's queue, in the units of STEP."""
 _EVENTS = 64
@@ -158,7 +158,7 @@ def drop_deliveries(tx: Tx, number: int) -> None:
 
 
 def start_reordering(tx: Tx, number: int, state: int | None) -> None:
-    """Start to reorder a subscription. Queued deliveries get `state`, unless it is None."""
+    """Start to reorder a subscription. Queued deliveries get `state`, unless `state` is None."""
     pending = tx.meta.get(f"{_ORDER}{number}")
     if is_dropping(tx, number):
         return
@@ -202,7 +202,7 @@ def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
     for number in sorted({number for number, _ in rows}):
         tx.find("drop_owed", [position for owner, position in rows if owner == number], number)
         subscription = find_by_number(tx, number)
-        # later events may have waited for an overdue one
+        # later events may have waited for an overdue event
         if isinstance(subscription, Subscription):
             subscription.set_heads([stream])
     if len(rows) < budget:
@@ -215,7 +215,7 @@ def _order_step(tx: Tx, key: str, budget: int) -> int:
         find_by_number(tx, int(key.removeprefix(_ORDER))),
         _order_work(tx.meta[key]),
     )
-    if isinstance(subscription, Refused):  # it was removed
+    if isinstance(subscription, Refused):  # the subscription was removed
         tx.drop_meta(key)
         return 1
     if task.state is None:

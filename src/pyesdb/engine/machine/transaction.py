@@ -5,9 +5,9 @@ cached between entries and change with the commands. A rollback clears the cache
 again. So only committed data stays in the cache for longer than an entry.
 
 From format 3 on, events are usually written as *recent*: they enter small indexes of streams
-and tags instead of the large ones, so a commit changes few pages. An *index run* moves them to the
-large indexes. Statements find both kinds through views (sqlite/formats.sql), so no outcome depends
-on which events are recent.
+and tags instead of the large ones, so a commit changes few pages. An *index run* moves the events
+to the large indexes. Statements find both kinds through views (sqlite/formats.sql), so no outcome
+depends on which events are recent.
 """
 
 from collections.abc import Iterable, Sequence
@@ -69,10 +69,10 @@ class Tx:
         self.newest: dict[int, int] = {}
         """For each cached tag, the position of its newest event, buffered ones included; 0: none.
 
-        Outcomes depend on it, so it must be exact (`reload_newest_position`).
+        Outcomes depend on this cache, so it must be exact (`reload_newest_position`).
         """
         self.parameters_max = PARAMETERS_MAX
-        """A statement that binds more bytes is not cached, because it would retain a copy."""
+        """A statement that binds more bytes is not cached, as the cache would retain a copy."""
         self.now = 0
         self.has_recent = True
         """Whether the file's format supports recent events."""
@@ -130,7 +130,7 @@ class Tx:
         """The ids of the records that recent events carry. None: unknown until the next run."""
         self._flushed_bytes = self.state.bytes
         self._cache_misses = self._start_position = 0
-        """How many streams this entry has read or created, and the position before it."""
+        """How many streams this entry has read or created, and the position before the entry."""
         self.ids = list(self.all("dictionary_ids")[0])
         self.newest_record: bytes = self.all("newest_record")[0][0] or b""
         self._clear_buffers()
@@ -224,7 +224,7 @@ class Tx:
         for row in self.find("streams_by_name", list(missing)):
             stored, id_, state, first, swept, age, count, last, last_id, position = row
             version = swept - 1 if last is None else last
-            if version < first - 1:  # a scavenge has removed the events past a deferred one
+            if version < first - 1:  # a scavenge has removed the events past a deferred event
                 version, last_id, position = first - 1, None, None
             name = missing[stored]
             numbers = id_, state, first, swept, age, count, version

@@ -84,7 +84,7 @@ class Context(ABC):
 
     @abstractmethod
     def seal_shared(self, record: Record, deadline: float) -> None:
-        """Seal a removed store on all nodes, through its log; returns when it is sealed here."""
+        """Seal a removed store on all nodes, through its log; returns after the local seal."""
 
     def running(self, store_id: str) -> StoreRuntime | None:
         """Return a store's runtime if it has a handle or open files, and has not ended."""
@@ -97,7 +97,7 @@ class Context(ABC):
             return live_values(self._runtimes)
 
     def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
-        """Close a store with `error` or StoreRemoved. A newer store with its id stays open."""
+        """Close a store with `error` or StoreRemoved. A newer store with that id stays open."""
         store_id = record.store_id
         with self._mutex:
             runtime = self._runtimes.get(store_id)
@@ -134,8 +134,8 @@ class Context(ABC):
     def initial_control(self, store_id: str, data: dict[str, Any]) -> Control:
         """The settings and the freeze that the file of a new store begins with.
 
-        `data` is the data of its StoreCreated, so every node creates the same file. Limits that are
-        not set are omitted.
+        `data` is the data of the store's StoreCreated, so every node creates the same file. Limits
+        that are not set are omitted.
         """
         template = self.catalog.template(data["template"]) if "template" in data else None
         inherited = template.settings if template else {}

@@ -40,10 +40,10 @@ FORMAT = 4
 """The format of a directory. The machine version of its stores is at most this number."""
 CLUSTERED = 102
 """The format of the directory of a cluster's node. Programs that open directories, also older ones,
-refuse it: their writes would bypass the replicated logs.
+refuse this format: their writes would bypass the replicated logs.
 
-It does not change with `FORMAT`, so that a node can return to the previous release. After `pyesdb
-cluster upgrade`, the catalog's machine version keeps that release out."""
+The value does not change with `FORMAT`, so that a node can return to the previous release. After
+`pyesdb cluster upgrade`, the catalog's machine version keeps that release out."""
 CLUSTER_FILES = NODE_FILE, "log"
 """What a cluster keeps in the directory of its node, besides the stores."""
 REBUILD = (
@@ -71,7 +71,7 @@ class Holder(msgspec.Struct):
     host: str
     command: str
     upgrading: bool = False
-    """True if the process needs the exclusive lock only for an upgrade, then shares it."""
+    """True if the process needs the exclusive lock only for an upgrade, then a shared lock."""
 
 
 def this_process(*, upgrading: bool = False) -> Holder:
@@ -120,7 +120,7 @@ def _child_path(folder: Path, name: str) -> Path:
 def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     """Read the marker of a database; create the database if it is missing and `create` is set.
 
-    `clustered`: for the node of a cluster, which is the only one that may use its directory.
+    `clustered`: for the node of a cluster, which is the only process that may use its directory.
     """
     try:
         marker = read_marker(base)
@@ -215,7 +215,7 @@ def _marker_bytes(base: Path) -> bytes | None:
 
 
 def is_database(base: Path) -> bool:
-    """Whether the directory has the marker of a database, even if nothing else is left of it."""
+    """Whether the directory has the marker of a database, even if all other files are gone."""
     return os.path.exists(base / MARKER)  # also False without permission: `prepare` reports that
 
 

@@ -37,7 +37,7 @@ T = TypeVar("T")
 RESERVE_BYTES = 1 << 20
 RESERVE = ".pyesdb.reserve"
 _FREE_SPACE_FACTOR = 2
-"""The reserve is created when the free space is at least this multiple of its size."""
+"""The reserve is created when the free space is at least this multiple of the reserve."""
 _OTHER_LOGS_MAX = 64
 """Before a call fails, the WALs of at most this many other stores are emptied, largest first."""
 _QUIET_S = 2.0
@@ -72,7 +72,7 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
 
 @contextmanager
 def using_reserve(layout: Layout) -> Generator[None]:
-    """Release the reserve on a full disk for a call that frees space, and refill it afterwards.
+    """Release the reserve on a full disk for a call that frees space, and refill the reserve.
 
     Refilling at once keeps the room for the next call, even if another program fills the disk.
     """
@@ -147,7 +147,7 @@ def _stores_by_wal_size(node: Context) -> list[StoreRuntime]:
     for store_id in ready_ids[:_OTHER_LOGS_MAX]:
         try:
             runtimes.append(node.runtime(store_id))
-        except PyesdbError:  # it is being moved, or failed: skip its WAL
+        except PyesdbError:  # the store is being moved, or failed: skip its WAL
             continue
     return runtimes
 

@@ -41,7 +41,7 @@ class Keyring:
                 )
 
     def drop(self, source: KeySource | None) -> None:
-        """Drop the source of a closed handle, unless another handle has the same one."""
+        """Drop the source of a closed handle, unless another handle has the same source."""
         with self._mutex:
             if source not in self._sources:
                 return
@@ -75,7 +75,7 @@ class Keyring:
         return lambda: self.keys_for(*store_ids)
 
     def for_new(self, store_id: str) -> Key | None:
-        """The key that a store is created with; raises AccessDenied if one is required."""
+        """The key that a store is created with; raises AccessDenied if a key is required."""
         for source in self._sources:
             key = source.for_new(store_id)
             if key is not None:

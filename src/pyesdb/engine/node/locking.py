@@ -64,7 +64,7 @@ class _LockRequest:
     """One acquisition of a lock file. This object is the lock's owner.
 
     If a caller only tried the lock, it would never find a busy store free. So a thread waits in the
-    queue for it: signals do not interrupt that thread, and the caller may give up earlier.
+    queue for the lock: signals do not interrupt that thread, and the caller may give up earlier.
     """
 
     def __init__(self, lock: LockFile) -> None:
@@ -95,7 +95,7 @@ class _LockRequest:
         self._acquired = True  # last: from now on only the caller releases the lock
 
     def end(self) -> None:
-        """Release the lock. If the thread still waits for it, the thread releases it instead."""
+        """Release the lock. If the thread still waits, the thread releases the lock instead."""
         if not self._queued or not self._end_guard.acquire(blocking=False):
             self.lock.release_and_close(self)
 

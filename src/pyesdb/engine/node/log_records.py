@@ -1,8 +1,8 @@
 """Caches and updates the catalog's log records (`log.periods.LogRecord`) on this node.
 
-Invariants:
-- `refresh` runs after each entry of the catalog, before the entry's calls are answered.
-- A shared stream with bytes of a store is in that store's periods or traces, or nothing names it.
+Invariants: `refresh` runs after each catalog entry, before the entry's calls are answered. If a
+shared stream contains a store's data, the store's record lists the stream in its periods or traces,
+unless the catalog no longer references the stream.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ ONLY_FIRST = LogRecord(periods=(FIRST,), last=None)
 """The logs of stores without a record: created without a stream, and created with one."""
 
 OnWritten = Callable[[bool | PyesdbError], None]
-"""Called with True if a record was replaced, and with False if the catalog has a newer one."""
+"""Called with True if a record was replaced, and with False if the catalog has a newer record."""
 
 _decode = msgspec.msgpack.Decoder(LogRecord).decode
 _decode_list = msgspec.msgpack.Decoder(SharedList).decode
@@ -77,17 +77,17 @@ class LogRecords:
         self.abandoned: set[str] = set()
         """The streams from which this process applies no more entries (`replicas.abandoning`)."""
         self.listeners: list[Callable[[set[int]], None]] = []
-        """Callbacks that receive the changed incarnations. They must not wait for other nodes."""
+        """Callbacks that receive the changed incarnations, and must not wait for other nodes."""
 
     def of(self, incarnation: int) -> LogRecord:
-        """The record of a store's log. It does not block."""
+        """The record of a store's log. Never blocks."""
         if incarnation == 0:
             return to_log_record(self._system.applier.end)
         record = self._records.get(incarnation)
         return record or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
 
     def owner(self, stream: str) -> tuple[int, Period] | None:
-        """The incarnation and the period of a stream that is not shared. It does not block."""
+        """The incarnation and the period of a stream that is not shared. Never blocks."""
         catalog = period_of(self._system.applier.end)
         return (0, catalog) if stream == catalog.stream else self._owners.get(stream)
 
@@ -102,7 +102,7 @@ class LogRecords:
             return set(self._needing_upkeep)
 
     def shared_streams(self) -> frozenset[str]:
-        """The shared streams that the list or a period names. It does not block."""
+        """The shared streams that the list or a period names. Never blocks."""
         return self._shared
 
     def stores_in(self, key: str) -> set[int]:
@@ -111,7 +111,7 @@ class LogRecords:
             return set(self._stores.get(key, ()))
 
     def count_stores(self, key: str) -> int:
-        """How many stores have a period in a shared stream. It does not block."""
+        """How many stores have a period in a shared stream. Never blocks."""
         return len(self._stores.get(key, ()))
 
     def count_steps(self, key: str) -> int:
@@ -120,7 +120,7 @@ class LogRecords:
         return len(periods) + sum(period.stream == key for period in periods if period)
 
     def has_room(self, key: str) -> bool:
-        """Whether a shared stream may take another store. It does not block."""
+        """Whether a shared stream may take another store. Never blocks."""
         return self.count_stores(key) < sharing.PERIODS_MAX
 
     def traced_streams(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:

@@ -1,6 +1,6 @@
 """The node: one database directory in this process, shared by all its handles (node.registry).
 
-It owns the lock files, the runtimes of the stores, the catalog and small pools of threads.
+The node owns the lock files, the runtimes of the stores, the catalog and small pools of threads.
 """
 
 import time
@@ -106,7 +106,7 @@ class Node(Context):
         self.erasure: Erasure | None = None
         """Set when the node has joined its cluster."""
         self.has_removed_tokens = False
-        """Whether its catalog is stuck with access tokens that other nodes no longer have."""
+        """Whether the local catalog is stuck with access tokens that other nodes no longer have."""
         self._refreshed_position = 0
         """The position of the catalog up to which `refresh` has succeeded."""
         self._logged_missing: set[int] = set()
@@ -161,7 +161,7 @@ class Node(Context):
         return self.reconciler.unsettled() if self.reconciler else []
 
     def machine(self) -> int:
-        """The machine version of the catalog. In a cluster no store has a later one."""
+        """The machine version of the catalog. In a cluster no store has a later version."""
         return self.system.applier.machine
 
     @property
@@ -193,7 +193,7 @@ class Node(Context):
                 self.apply_record(runtime, record)
                 runtime.catalog_position = position
             except PyesdbError as error:
-                # only this store is affected: its next command applies them
+                # only this store is affected: its next command applies the changes
                 logger.warning(
                     "Store %s has not applied its settings yet: %s", runtime.store_id, error
                 )
@@ -280,7 +280,7 @@ class Node(Context):
             listener(store_id)
 
     def _configure(self, runtime: StoreRuntime) -> None:
-        """Pass the catalog's settings to a store. Its next command records them."""
+        """Pass the catalog's settings to a store. The store's next command records them."""
         position = self.catalog.count()[1]
         if position != runtime.catalog_position and (record := self._existing_record(runtime)):
             runtime.configure(*self.desired_state(record))
@@ -323,7 +323,7 @@ class Node(Context):
             if record is not None and record.ready and record.incarnation == runtime.incarnation:
                 replica_files.unseal(self, runtime, record)
                 return runtime
-            self._moved_error(runtime)  # another process removed it
+            self._moved_error(runtime)  # another process removed the store
         if record is not None and record.exists and not reconcile.matches(self, record):
             record = self._wait_until_ready(record, wait_s)
         if record is None or not record.ready:
@@ -335,7 +335,7 @@ class Node(Context):
         try:
             reconcile.check_present(self, record)
         except StoreFailed as error:
-            replica_files.check_here(self, record)  # it may have left this node a moment ago
+            replica_files.check_here(self, record)  # the store may have left this node a moment ago
             # The file was here a moment ago, so another node's replica is replacing it.
             is_replaced = (
                 self.replication and not is_new_replica and not replica_files.is_here(self, record)
@@ -345,7 +345,7 @@ class Node(Context):
                     self._logged_missing.add(record.incarnation)
                     logger.error("%s", error)
                 raise
-            return self.runtime(store_id, wait_s)  # it was removed meanwhile, or is being recovered
+            return self.runtime(store_id, wait_s)  # the store was removed, or is being recovered
         with self._mutex:
             self.check()
             runtime = self._runtimes.get(store_id)
@@ -368,7 +368,7 @@ class Node(Context):
         with self._mutex:
             runtime = self.running(record.store_id)
             if runtime is not None and runtime.incarnation != record.incarnation:
-                return  # a newer store has its id
+                return  # a newer store has this id
             if runtime is None:
                 runtime = self._create_runtime(
                     record.store_id, record.incarnation, *self.desired_state(record)
@@ -461,7 +461,7 @@ class Node(Context):
         return error
 
     def _is_in_place(self, runtime: StoreRuntime) -> bool:
-        """Whether the file at a runtime's path belongs to its store."""
+        """Whether the file at a runtime's path belongs to that runtime's store."""
         keys = self.keys.of(runtime.store_id)
         return commit.incarnation_of(runtime.path, keys, self.database) == runtime.incarnation
 

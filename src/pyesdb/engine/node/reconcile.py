@@ -69,7 +69,7 @@ def hook(step: str) -> None:
 
 
 def reconcile(node: Context, store_id: str, deadline: float) -> None:
-    """Reconcile one store id. `deadline` (monotonic) limits the wait for its lock file."""
+    """Reconcile one store id. `deadline` (monotonic) limits the wait for the store's lock file."""
     for _ in range(4):
         record = node.catalog.get(store_id)
         moving = replace_directory.is_pending(node.layout.folder(store_id))
@@ -127,7 +127,7 @@ def trash_folder(node: Context, record: c.Record) -> Path:
 
 
 def _reconcile_step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
-    """Under the lock: do what the catalog requires; returns the event to append to it."""
+    """Under the lock: do what the catalog requires; returns the catalog event to append."""
     record = node.catalog.get(store_id)
     if record is None:
         return None
@@ -223,7 +223,7 @@ def _install_draft(node: Context, record: c.Record) -> bool:
 
 
 def install_replica(node: Context, store_id: str, draft: Path) -> None:
-    """Under the lock: move a file fetched from another node into place, replacing an older one.
+    """Under the lock: move a file fetched from another node into place, replacing an older file.
 
     After a crash in between, the replica is missing and is fetched again.
     """
@@ -255,8 +255,8 @@ def make_file(
 ) -> None:
     """Create a store's directory with its file, complete and durable. Under the store's lock.
 
-    The file has no entry yet, unless its positions must begin after `begins`. Everything in it
-    follows from the arguments, so it is the same on all nodes.
+    The file has no entry yet, unless its positions must begin after `begins`. Everything in the
+    file follows from the arguments, so it is the same on all nodes.
     """
     folder = layout.folder(str(identity["store"]))
     draft = layout.stores / f".{folder.name}.{identity['incarnation']}.new"
@@ -318,7 +318,7 @@ def move_to_trash(node: Context, record: c.Record) -> None:
         set_aside(layout, store_id)
         return
     try:
-        if not node.replication:  # else an entry of the shared log has sealed it
+        if not node.replication:  # else an entry of the shared log has sealed the file
             _seal(node, record, layout.file(store_id), keys, record.removal)
     except (PyesdbError, MovedError) as error:
         logger.warning("Store %s is moved to the trash without a seal: %r", store_id, error)
@@ -344,7 +344,7 @@ def _seal(
 
 
 def _move_from_trash(node: Context, record: c.Record) -> None:
-    """Unseal the file, then move its directory back: in its place it must be writable."""
+    """Unseal the file, then move its directory back: a file in place must be writable."""
     layout, folder = node.layout, node.layout.folder(record.store_id)
     source = trash_folder(node, record)
     keys = node.keys.of(record.store_id, record.trashed_as)
@@ -370,7 +370,7 @@ def _move_from_trash(node: Context, record: c.Record) -> None:
 
 
 def erase(node: Context, record: c.Record, deadline: float) -> None:
-    """Erase a store in the trash: first record it in the catalog, then delete the files."""
+    """Erase a store in the trash: first note the erasure in the catalog, then delete the files."""
     append_event(node, record, c.ERASED, _event_data(node, record, c.ERASED))
     hook("noted StoreErased")
     run_locked(node, record.store_id, deadline, lambda: _delete_erased(node, record))
@@ -422,19 +422,19 @@ def delete_folder(layout: Layout, place: Path) -> None:
     try:
         shutil.rmtree(place)
     except FileNotFoundError:
-        return  # another process has deleted it
+        return  # another process has deleted the folder
     files.sync(layout.trash)
 
 
 def move_other_store(node: Context, store_id: str) -> None:
-    """Under the lock: move away the directory of an id, because it belongs to another store."""
+    """Under the lock: move away an id's directory that belongs to another store."""
     _vacate_folder(
         node, store_id, commit.incarnation_of(node.layout.file(store_id), node.keys.of(store_id))
     )
 
 
 def _vacate_folder(node: Context, store_id: str, incarnation: int | None) -> None:
-    """Make room for a store. The old directory may belong to a store that it has replaced."""
+    """Make room for a store. The old directory may belong to a replaced store."""
     for removed in node.catalog.trash(store_id):
         if removed.incarnation == incarnation:
             return move_to_trash(node, removed)
@@ -452,7 +452,7 @@ def _vacate_folder(node: Context, store_id: str, incarnation: int | None) -> Non
 def _check_unknown(node: Context, store_id: str, incarnation: int | None) -> None:
     """Raise StoreStarting if the catalog may still learn whose files these are.
 
-    In a cluster it may lack its last entries after a power cut, until its log answers.
+    In a cluster the catalog may lack its last entries after a power cut, until its log answers.
     """
     if node.replication and incarnation and incarnation > node.system.peek(answers.head):
         path, keys = node.layout.file(store_id), node.keys.of(store_id)

@@ -32,7 +32,7 @@ STEP_EVENTS = 64
 def redact(
     node: Node, runtime: StoreRuntime, job: Redaction, on_step: Callable[[int, int], None]
 ) -> RedactionResult:
-    """Run a redaction. `on_step` gets the progress, and may raise an error to stop it."""
+    """Run a redaction. `on_step` gets the progress, and may raise an error to abort."""
     job.check()
     timeout_s = runtime.config.timeout
     node.system.catch_up(timeout_s)

@@ -97,7 +97,7 @@ def open_memory(keys: KeySource | None = None) -> Node:
 
 
 def release(node: Node, keys: KeySource | None = None) -> None:
-    """Release one handle and the `keys` that it was opened with; the last one closes the node."""
+    """Release one handle and the `keys` that came with it; the last handle closes the node."""
     detect_fork()
     if isinstance(node.ended, Forked):
         return  # the node belongs to the parent

@@ -15,7 +15,7 @@ from pyesdb.model.results import CopyState
 
 
 class StoreElsewhere(StoreStarting):
-    """Other nodes host the store, and this one has no replica. Nothing was done."""
+    """Other nodes host the store, and this node has no replica. Nothing was done."""
 
     incarnation: int = 0
 
@@ -32,7 +32,7 @@ class PlacementRules(NamedTuple):
     zones: Mapping[str, str] = MappingProxyType({})
     """The zone of each node that has one."""
     replicas: Mapping[int, int] = MappingProxyType({})
-    """The setting `replicas` of each store that has it, by incarnation."""
+    """The setting `replicas` of each store that sets it, by incarnation."""
     raft_groups: Mapping[int, str] = MappingProxyType({})
     """Each store's `raft_group`. The catalog updates this in place, so do not iterate over it."""
 
@@ -86,7 +86,7 @@ class Replication(Protocol):
         ...
 
     def create(self, store_id: str, incarnation: int, after: int = 0) -> None:
-        """Create a store's log, starting at entry `after` + 1, unless it exists."""
+        """Create a store's log, starting at entry `after` + 1, unless the log exists."""
         ...
 
     def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
@@ -104,14 +104,14 @@ class Replication(Protocol):
     def new_stream(
         self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
     ) -> None:
-        """Pass an empty stream to `on_created`. It does not block.
+        """Pass an empty stream to `on_created`. Never blocks.
 
         The stream `previous` is reused unless it no longer works, as after a loss of the logs.
         """
         ...
 
     def discard_stream(self, key: str) -> None:
-        """Delete a new stream that the catalog has refused to record. It does not block."""
+        """Delete a new stream that the catalog has refused to record. Never blocks."""
         ...
 
     def log_replicas(self, incarnation: int) -> int:
@@ -119,11 +119,11 @@ class Replication(Protocol):
         ...
 
     def raft_group(self, incarnation: int) -> str | None:
-        """A store's setting `raft_group`, if it has one. With one replica, it is always "own"."""
+        """A store's setting `raft_group`, if it has one. With one replica, always "own"."""
         ...
 
     def place_by(self, rules: PlacementRules) -> None:
-        """Place the stores by these rules from now on. It does not block."""
+        """Place the stores by these rules from now on. Never blocks."""
         ...
 
     def keeps(self, incarnation: int) -> bool:
@@ -143,7 +143,7 @@ class Replication(Protocol):
         ...
 
     def last_entry(self, incarnation: int) -> int:
-        """The newest known entry of a store's log, even without a replica. It does not block."""
+        """The newest known entry of a store's log, even without a replica. Never blocks."""
         ...
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
@@ -153,7 +153,7 @@ class Replication(Protocol):
     def indexed_since(self, key: str) -> float | None:
         """Since when this node has had all messages of a shared stream's leader (monotonic).
 
-        While it is None, `last_entry` may be far too low. It does not block.
+        While the result is None, `last_entry` may be far too low. Never blocks.
         """
         ...
 
@@ -167,7 +167,7 @@ class Replication(Protocol):
     def catalog_closes(self, after: int) -> list[int]:
         """The last `Close` in the catalog of each other node that answers.
 
-        It may be empty if no period has ended after the entry `after`. Raises Unavailable.
+        The result may be empty if no period has ended after the entry `after`. Raises Unavailable.
         """
         ...
 
@@ -182,7 +182,7 @@ class Replication(Protocol):
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
         """Wait until a majority of a store's nodes have a replica. Raises Unavailable.
 
-        If this node is one of them, it must have its replica already.
+        If this node is one of the store's hosts, it must have its replica already.
         """
         ...
 

@@ -60,7 +60,7 @@ def scavenge(
 ) -> ScavengeResult:
     """Remove hidden events from a store and its files; `check_cancelled` runs between steps.
 
-    `rewrite`: whether to rewrite the file; None: only if at most `REWRITE_BYTES` are left in it.
+    `rewrite`: whether to rewrite the file; None: only if at most `REWRITE_BYTES` remain.
     """
 
     def submit(command: Command, limit: float) -> Outcome:
@@ -127,7 +127,7 @@ def clean_replicas(node: Node) -> None:
 
 
 def clean_replica(node: Node, runtime: StoreRuntime) -> bool:
-    """Erase from a replica what another node has scavenged. Returns whether it is clean.
+    """Erase from a replica what another node has scavenged. Returns whether the replica is clean.
 
     The entries of a scavenge are replicated, but the rewrite of the file is not. A marker file
     beside the store records how far this node has cleaned.
@@ -214,7 +214,7 @@ class _FileCleaner:
             self._removed = self._runtime.ask(leftovers.removal_state)[0]
             file.rewrite(draft.file)
             hook("written anew")
-            file.empty_wal()  # before new entries are written to it
+            file.empty_wal()  # before new entries are written to the WAL
             return True
 
         try:

@@ -144,7 +144,7 @@ class StoreSampler:
 
 
 def _is_here(node: Node, record: Record) -> bool:
-    """Whether the store is assigned to this node, or has a folder on it."""
+    """Whether the store is assigned to this node, or has a folder here."""
     is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
     return is_assigned or node.layout.folder(record.store_id).exists()
 
@@ -173,7 +173,7 @@ def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample
     """Read a store, and close it again if only this read has opened it."""
     path = node.layout.file(record.store_id)
     if node.replication and node.running(record.store_id) is None and path.exists():
-        # Read the file directly: a runtime follows the log, and only a faulty replica needs one.
+        # Read the file directly: a runtime follows the log, so only faulty replicas need a runtime.
         with suppress(PyesdbError), open_file(path) as reader:
             if identity_of(reader.connection).get("incarnation") == record.incarnation:
                 return _read(reader, record.store_id, status)

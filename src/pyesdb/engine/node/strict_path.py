@@ -21,11 +21,11 @@ class StrictPath(PosixPath):
         return self._mode(follow_symlinks=follow_symlinks) != 0
 
     def is_dir(self, *, follow_symlinks: bool = True) -> bool:
-        """Whether it is a directory. Raises OSError if that is unknown."""
+        """Whether the path is a directory. Raises OSError if that is unknown."""
         return stat.S_ISDIR(self._mode(follow_symlinks=follow_symlinks))
 
     def is_file(self, *, follow_symlinks: bool = True) -> bool:
-        """Whether it is a regular file. Raises OSError if that is unknown."""
+        """Whether the path is a regular file. Raises OSError if that is unknown."""
         return stat.S_ISREG(self._mode(follow_symlinks=follow_symlinks))
 
     def _mode(self, *, follow_symlinks: bool) -> int:

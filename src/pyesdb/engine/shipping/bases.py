@@ -77,7 +77,7 @@ def write_base(
 
 
 def _back_up(node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None]) -> int:
-    """Write a backup. Returns a time just after its snapshot, and so after all its entries."""
+    """Write a backup. Returns a time just after its snapshot, and so after all entries in it."""
     store_id, times = order.store.record.store_id, list[int]()
 
     def on_progress(_: int, __: int) -> None:

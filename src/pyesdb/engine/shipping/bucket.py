@@ -28,7 +28,7 @@ _S3_KEYS = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"
 
 
 class DamagedObjectError(Exception):
-    """An object is missing, or its content is invalid. The argument is its name."""
+    """An object is missing, or its content is invalid. The argument is the object's name."""
 
 
 class Bucket(Protocol):
@@ -68,7 +68,7 @@ def open_bucket(url: str, folder: str = "") -> Bucket:
 
 
 class DirectoryBucket:
-    """A `Bucket` in a directory. Unlike obstore's, it syncs, and it lists unfinished uploads."""
+    """A `Bucket` in a directory. Unlike obstore's, this syncs, and it lists unfinished uploads."""
 
     def __init__(self, root: Path) -> None:
         self._root = root

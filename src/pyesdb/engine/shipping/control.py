@@ -85,7 +85,7 @@ def switch_off(node: Node) -> None:
 
 
 def save_report(node: Node, report: Report) -> None:
-    """Publish a report. If that fails, readers see that the previous one is overdue."""
+    """Publish a report. If that fails, readers see that the previous report is overdue."""
     staged = node.base / f"{REPORT}-new"
     with suppress(OSError):
         with open(staged, "wb", opener=partial(os.open, mode=0o600)) as file:

@@ -1,4 +1,4 @@
-"""A fold: sorts the packs' entries by store, writes the next index, and deletes what it replaces.
+"""A fold: sorts the packs' entries by store, writes the next index, and deletes replaced objects.
 
 Invariant: nothing is deleted before an index that does not need it is stored. Of concurrent folds,
 only one creates that index.

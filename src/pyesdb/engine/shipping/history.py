@@ -12,7 +12,7 @@ from pyesdb.model.continuous_backup import BackupWindow
 from pyesdb.model.durations import to_datetime
 
 PURGED = 2**63 - 1
-"""The erasure number of a purged store. No base can follow it."""
+"""The erasure number of a purged store. No base can follow a purge."""
 
 
 class Point(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -70,7 +70,7 @@ class Description(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The entries of a span after number `after`, up to `end`. It may be empty."""
+    """The entries of a span after number `after`, up to `end`. A part may be empty."""
 
     incarnation: int
     span: str
@@ -130,7 +130,7 @@ class History(msgspec.Struct, omit_defaults=True):
                 span.size = 0
 
     def extend(self, part: Part) -> bool:
-        """Apply a part. Returns whether it has added entries."""
+        """Apply a part. Returns whether entries were added."""
         self.redacted = max(self.redacted, part.redacted)
         span = self.find(part.span)
         if span is None or not part.after <= span.end.seq <= part.end.seq:
@@ -170,7 +170,7 @@ class History(msgspec.Struct, omit_defaults=True):
         return record.created <= time and not 0 < record.removed <= time
 
     def may_be_redacted(self) -> bool:
-        """Whether the store's settings mention redaction, even if they no longer allow it."""
+        """Whether the store's settings mention redaction, even if redaction is now forbidden."""
         return any(
             "allow_redaction" in record.settings.get(layer, ())
             for record in self.descriptions

@@ -1,7 +1,7 @@
 """Finds the local stores that have changed, and reads their journals for the shipper.
 
 Invariant: a store stays active until the bucket has its committed state, and each later commit
-makes it active again.
+makes the store active again.
 """
 
 import os
@@ -47,7 +47,7 @@ class LocalStore:
     """An entry that the bucket lacks, and the time up to which the bucket has all changes."""
     error: str = ""
     retry_at: float = 0.0
-    """After a failed base: when to order the next one (monotonic seconds)."""
+    """After a failed base: when to order the next base (monotonic seconds)."""
     unlinked_rounds: int = 0
     """The number of rounds in which the journal lacked the bucket's next entry."""
     stamp: tuple[int, ...] = ()
@@ -57,7 +57,7 @@ class LocalStore:
     cursor: tuple[int, int] = (-1, 0)
     """The last entry that was read, and the file offset after its record."""
     trimmed_to: int = -1
-    """An entry up to which the journal has no closed file, so that rounds need not list them."""
+    """An entry up to which the journal has no closed file, so that rounds need not list files."""
     missing_link: bytes = b""
     """A chain hash with no successor in the journal, cached so that later rounds skip the read."""
 
@@ -212,7 +212,7 @@ class LocalStores:
         (self.active.discard if store.read_stamp() == store.stamp else self.active.add)(store)
 
     def read_state(self, store: LocalStore) -> Point | None:
-        """The committed state of a store, without its time; None if it has no file here."""
+        """The committed state of a store, without its time; None if the store has no file here."""
         node, record = self._node, store.record
         if not record.ready:
             return self._read_trashed_state(store)

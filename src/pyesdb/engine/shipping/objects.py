@@ -60,7 +60,7 @@ class Index(msgspec.Struct):
     """When the newest pack was written."""
     packs: dict[str, int] = {}
     sessions: dict[str, str] = {}
-    """By node: the session that wrote its last pack."""
+    """By node: the session that wrote the node's last pack."""
     catalog: CatalogState | None = None
     stores: dict[int, History] = {}
     to_sweep: set[int] = set()

@@ -151,7 +151,7 @@ class RestoreSource:
     ) -> Generator[RebuiltBackup]:
         """Write a backup for the duration of a block. `keys_of(*ids)` provides the store's keys.
 
-        `live_chain` is the original store's chain. It can prove that the bucket lacks nothing.
+        `live_chain` is the original store's chain, which can prove that the bucket lacks nothing.
         """
         history = self._stores[incarnation]
         record = history.described_at(self._at)
@@ -159,7 +159,7 @@ class RestoreSource:
         keys = keys_of(*(description.store_id for description in history.descriptions))
         usable = [base for base in span.bases if self._at is None or base.point.time <= self._at]
         failures: list[tuple[int, str]] = []
-        for base in reversed(usable):  # an older base can replace a damaged one
+        for base in reversed(usable):  # an older base can replace a damaged base
             with TemporaryDirectory(dir=self._scratch) as folder:
                 replay = _Replay(Path(folder), base, on_progress or (lambda _, __: None))
                 try:

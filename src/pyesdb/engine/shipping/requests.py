@@ -70,7 +70,7 @@ def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> Restor
 
 
 def _read_live_chain(node: Node, store_id: str) -> bytes | None:
-    """The current chain of a store; None if it is missing, damaged or unavailable."""
+    """The current chain of a store; None if the store is missing, damaged or unavailable."""
     with suppress(PyesdbError, OSError):
         runtime = node.runtime(store_id, _LIVE_STORE_WAIT_S)
         runtime.catch_up(_LIVE_STORE_WAIT_S)
@@ -112,7 +112,7 @@ def _erasures(node: Node, store_id: str) -> dict[int, int]:
 
 
 def finish_erasure(context: RequestContext, store_id: str) -> bool:
-    """Wait briefly for the erasures of an id. Returns whether the bucket has completed them."""
+    """Wait briefly for the erasures of an id. Returns whether the bucket is done."""
     url = control.bucket_url(context.node)
     if not (url and (erasures := _erasures(context.node, store_id))):
         return True

@@ -103,7 +103,7 @@ class RoundRunner:
         return [gap for record in failed if record.ready for gap in self._gap(record.incarnation)]
 
     def _gap(self, incarnation: int) -> list[Change]:
-        """The change that marks a gap after the newest span, unless it is marked already."""
+        """The change that marks a gap after the newest span, unless the gap is marked already."""
         span = self._view.newest_span(incarnation)
         if span is None or span.has_gap:
             return []
@@ -121,7 +121,7 @@ class RoundRunner:
                 store.error = f"Store {store.record.store_id} is not backed up: {error}"
 
     def _detect_change(self, store: LocalStore) -> bool:
-        """Read a store's state. Returns whether the bucket lacks any of its changes."""
+        """Read a store's state. Returns whether the bucket lacks any of the store's changes."""
         self.stores.active.add(store)
         with self._isolating_failure(store):
             store.state, store.key = self.stores.read_state(store), store.read_key()
@@ -135,7 +135,7 @@ class RoundRunner:
         return False
 
     def _usable_span(self, store: LocalStore) -> Span | None:
-        """The newest span, unless an erasure or a new key has ended it."""
+        """The newest span, unless an erasure or a new key has ended the span."""
         incarnation = store.record.incarnation
         span = self._view.newest_span(incarnation)
         is_erased = self._newest_erasure(incarnation) > self._view.erasure_of(incarnation)
@@ -218,7 +218,7 @@ class RoundRunner:
             if order.erasure < self._view.erasure_of(key):
                 self._view.bucket.delete([base.name])
             elif now_us() - base.point.time > folding.ORPHAN_US // 2:
-                pass  # a fold may be about to delete it
+                pass  # a fold may be about to delete the base
             elif not order.span:
                 self.packer.changes.append(change)
             elif span and span is self._usable_span(order.store) and span.id == order.span:
@@ -279,7 +279,7 @@ class RoundRunner:
         return True
 
     def _add_entries(self, store: LocalStore, span: Span, state: Point) -> bool:
-        """Add a store's entries up to `state`. Returns False if its journal lacks one."""
+        """Add a store's entries up to `state`. Returns False if the journal lacks an entry."""
         key, end = store.record.incarnation, span.end
         if end.chain == state.chain:
             self.packer.add(key, span, ())

@@ -22,7 +22,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 FOLD_EVERY_US = 3_600_000_000
 FOLD_BYTES = 256 << 20
-"""Packs are folded earlier at this size, because each restore downloads all of them."""
+"""Packs are folded earlier at this size, because each restore downloads every pack."""
 STOP_S = 60.0
 """How long an orderly stop waits for the last round."""
 _BASE_THREADS = 2
@@ -174,7 +174,7 @@ class Shipper:
             result = bases.write_base(
                 self._node, self._view.bucket, order, rounds.packer.session, check
             )
-        except Exception as error:  # noqa: BLE001  (the next round orders it again)
+        except Exception as error:  # noqa: BLE001  (the next round orders the base again)
             if not isinstance(error, (_Stopped, Ended, StoreNotFound)):
                 if self._has_threads:
                     order.store.retry_at = time.monotonic() + self._back_off_s(began)
@@ -198,7 +198,7 @@ class Shipper:
 
     @contextmanager
     def _record_errors(self, step: str) -> Generator[None]:
-        """Keep a step's error for the status. In the background, log it when it changes."""
+        """Keep a step's error for the status. In the background, log each new error."""
         try:
             yield
         except _Stopped:
@@ -236,7 +236,7 @@ class Shipper:
     def flush(self, incarnation: int, timeout_s: float) -> None:
         """See `node.context.Shipper`."""
         if not self._has_threads:
-            with suppress(PyesdbError):  # the status shows it
+            with suppress(PyesdbError):  # the status shows the error
                 self.ship()
         elif "round" not in self._errors:
             self._flushes.append((incarnation, done := threading.Event()))
@@ -271,7 +271,7 @@ class Shipper:
         while not self._stop.is_set():
             began = time.monotonic()
             flushes = [self._flushes.pop() for _ in range(len(self._flushes))]
-            with suppress(Exception):  # `_record_errors` has logged it
+            with suppress(Exception):  # `_record_errors` has logged the error
                 self._run_round({incarnation for incarnation, _ in flushes})
             for _, done in flushes:
                 done.set()
@@ -291,5 +291,5 @@ class Shipper:
                 began = time.monotonic()
                 try:
                     self.fold()
-                except Exception:  # noqa: BLE001  (`_record_errors` has logged it)
+                except Exception:  # noqa: BLE001  (`_record_errors` has logged the error)
                     self._stop.wait(self._back_off_s(began))

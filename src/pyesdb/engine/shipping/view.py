@@ -51,7 +51,7 @@ class EntrySpool:
         self._file.write(frame)
 
     def frames(self, incarnation: int, span: str) -> Iterator[bytes]:
-        """Yield the frames of a span. They may overlap."""
+        """Yield the frames of a span. Frames may overlap."""
         places = self._places[incarnation, span]
         for offset, size in zip(places[::2], places[1::2], strict=True):
             self._file.seek(offset)
@@ -59,7 +59,7 @@ class EntrySpool:
 
 
 class BucketView:
-    """The state of a database's folder in the bucket. Without `spool`, it reads no entries."""
+    """The state of a database's folder in the bucket. Without `spool`, no entries are read."""
 
     def __init__(self, bucket: Bucket, spool: EntrySpool | None = None) -> None:
         self.bucket = bucket
@@ -78,7 +78,7 @@ class BucketView:
         self.lost: list[str] = []
         """The missing and damaged packs."""
         self.intact_until = 0
-        """The time of the pack before the first lost one."""
+        """The time of the pack before the first lost pack."""
         self.erased: set[int] = set()
         """The incarnations whose erased data stays in the bucket until the next fold."""
         self.oldest: int | None = None

@@ -37,7 +37,7 @@ _NUMBERS = Layout(">IQ")
 _CHUNK = 1 << 20
 MANIFEST_FORMAT = 1
 """The `format` of a manifest. It does not follow the format of the file, because older clients
-refuse to transfer a backup with a higher one. A newer file is refused when it is opened.
+refuse to transfer a backup with a higher value. A newer file is refused when it is opened.
 """
 _SQLITE = b"SQLite format 3\x00"
 _MANIFEST_MAX = 64 << 20
@@ -108,7 +108,7 @@ def append_manifest(
 ) -> None:
     """Append manifest and trailer to a store's file, which makes it a backup.
 
-    `digest` covers the store's file before the call, and the whole backup after it.
+    `digest` covers the store's file before the call, and the whole backup afterwards.
     """
     encoded = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
     trailer = _TRAILER.pack(MAGIC, VERSION, len(encoded), _trailer_hash(VERSION, encoded))
@@ -130,7 +130,7 @@ def read_manifest(path: Path) -> Manifest:
         raise RequestError(f"{path} is a directory. Specify the backup file.")
     if not path.exists():
         raise RequestError(f"There is no file {path}: check the path of the backup.")
-    if is_open(path):  # reading it would drop SQLite's locks on it
+    if is_open(path):  # reading the file would drop SQLite's locks
         raise RequestError(
             f"{path} is not a backup, but the file of an open store: back the store up "
             "(backup_store), or copy it (copy_store)."

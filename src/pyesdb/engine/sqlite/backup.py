@@ -1,8 +1,8 @@
 """Copies a snapshot of a store's file page by page, while others write to it.
 
 A read transaction stays open from the first page to the last, so all pages belong to one snapshot.
-Without it, SQLite's online backup would restart at every commit of another process. Meanwhile the
-write-ahead log cannot be reused, so it grows by what is written during the copy.
+Without that transaction, SQLite's online backup would restart at every commit of another process.
+Meanwhile the write-ahead log cannot be reused, so it grows by what is written during the copy.
 
 Invariants: a copy has pages of one snapshot only, and no later commits; each page has its checksum.
 """
@@ -59,7 +59,7 @@ class FileSnapshot:
     def copy(self, target: Path) -> Steps:
         """Copy the snapshot into a new file, step by step; raises DiskFull, Corrupt.
 
-        The copy has the same key and needs no write-ahead log. It is not synced.
+        The copy has the same key and needs no write-ahead log. The copy is not synced.
         """
         errno = 0
         try:

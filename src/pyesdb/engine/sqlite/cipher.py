@@ -148,7 +148,7 @@ def key_for(check: KeyCheck, keys: Keys | None, path: Path) -> Key:
 
 
 def open_with_key(path: Path, keys: Keys | None, open_with: Callable[[Key | None], T]) -> T:
-    """Open a store file by calling `open_with` with its key, or with None if it is not encrypted.
+    """Open a store file by calling `open_with` with its key, or with None if the file is plain.
 
     Tries again if the file was replaced by one with another key after its key check was read.
     """
@@ -171,7 +171,7 @@ def connect(
         name, flags=flags | apsw.SQLITE_OPEN_URI, vfs=VFS, statementcachesize=statements
     )
     try:
-        if connection.open_vfs != VFS:  # it would accept the key without encrypting
+        if connection.open_vfs != VFS:  # SQLite would accept the key without encrypting
             raise AccessDenied(f"{path} was opened with the VFS {connection.open_vfs}, not {VFS}.")
         connection.execute(f"PRAGMA cipher='{CIPHER}'", can_cache=False).fetchall()
         statement = f'PRAGMA key="raw:{key.material.hex()}"'

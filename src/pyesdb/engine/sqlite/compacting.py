@@ -2,9 +2,9 @@
 
 SQLite leaves removed rows in free pages, between the rows of other pages, and in the write-ahead
 log. So the file is rewritten: `VACUUM INTO` writes a compact temporary copy, and SQLite's online
-backup writes its pages over those of the store in one transaction. Readers keep their snapshot, a
-crash leaves the old or the new content, and every process keeps its open file, whatever its
-version. Writers wait.
+backup writes the copy's pages over those of the store in one transaction. Readers keep their
+snapshot, a crash leaves the old or the new content, and every process keeps its open file, whatever
+its version. Writers wait.
 
 Free pages can also be released in small steps (`PRAGMA incremental_vacuum`). New files support
 that, at a small cost for each append. Files of older versions support it after their first rewrite.

@@ -27,14 +27,14 @@ _VACUUM_RESTARTS = 3
 _BACKUP_STEP_PAGES = 1000
 
 _unusable_files: set[tuple[int, int]] = set()
-"""Files that this process must not open, because SQLite assumes that it holds their locks."""
+"""Files that this process must not open, because SQLite assumes that their locks are held."""
 
 
 def is_open(path: Path) -> bool:
     """Whether this process has a connection to a file.
 
-    Then it must not be opened in another way: closing any descriptor of a file drops all locks of
-    the process on it.
+    Then the file must not be opened in another way: closing any descriptor of a file drops all
+    locks of the process on that file.
     """
     stat = os.stat(path)
     return descriptor_locks.in_use((stat.st_dev, stat.st_ino))
@@ -175,7 +175,7 @@ class Connection(apsw.Connection):
         return descriptor_locks.lock_files(self.file, self.filename)
 
     def vacuum_into(self, target: Path, name: str = "") -> None:
-        """Write the database into the empty file `target`. `name` is its URI, if it needs one.
+        """Write the database into the empty file `target`. `name` is the target's URI, if needed.
 
         A fork interrupts the statement, which then restarts. After a few restarts it is no longer
         interrupted, and the child cannot open this file.

@@ -7,7 +7,7 @@ deleted file. Therefore an open store holds two more locks, which belong to a de
 (F_OFD_SETLK): one on the bytes that every reader of the file locks, and one on the byte that every
 user of the WAL index locks (sqlite.org/src/file/src/os_unix.c).
 
-Their descriptors are closed only when the process has no other connection to the file, because
+These descriptors are closed only when the process has no other connection to the file, because
 closing them drops SQLite's own locks. Invariant: no lock outlives the connections.
 """
 
@@ -37,7 +37,7 @@ class _OpenFile:
     def __init__(self) -> None:
         self.connections: WeakConnections[InheritedConnection] = WeakConnections()
         self.descriptors: dict[str, int] = {}
-        """Descriptors by file name. They may be unlocked: see `unregister`."""
+        """Descriptors by file name. The files may be unlocked: see `unregister`."""
         self.held = False
         """Whether `lock_files` was called since the last `unregister` that released the locks."""
         self.locked = False
@@ -76,7 +76,7 @@ def lock_files(key: Key, path: str) -> bool:
             index = _get_descriptor(file, f"{path}-shm")
             file.held = True
             # A read-only connection reads an index without a lock if no process uses it, because a
-            # crash may have left it. A lock held here would make SQLite treat it as valid.
+            # crash may have left it. A lock held here would make SQLite treat the index as valid.
             index_in_use = _is_locked(index, _INDEX_IN_USE_BYTE)
             if index_in_use:
                 _lock(index, fcntl.F_RDLCK, _INDEX_IN_USE_BYTE, 1)
@@ -124,7 +124,7 @@ def _lock(descriptor: int, kind: int, first: int, count: int) -> None:
 
 
 def _is_locked(descriptor: int, byte: int) -> bool:
-    """Whether a byte is locked by any process, including SQLite in this one."""
+    """Whether a byte is locked by any process, including SQLite in this process."""
     command: int = fcntl.F_OFD_GETLK
     flock = fcntl.fcntl(descriptor, command, _pack_flock(fcntl.F_WRLCK, byte, 1))
     return struct.unpack_from("20xh" if _IS_MACOS else "h", flock)[0] != fcntl.F_UNLCK

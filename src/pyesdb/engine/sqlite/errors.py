@@ -120,7 +120,7 @@ _SYNC_ERRORS = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
 
 
 def _disk_full_errno(error: BaseException, system_errno: int) -> int:
-    """Return the error's key in `_DISK_FULL`, or 0 if it has none."""
+    """Return the error's key in `_DISK_FULL`, or 0 if there is none."""
     match error:
         case apsw.FullError():
             return ENOSPC

@@ -35,7 +35,7 @@ from pyesdb.model.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
 
 MACHINE = 2
-"""The machine version of a new file if the catalog records none. Older files get it at once.
+"""The machine version of a new file if the catalog records none. Older files upgrade at once.
 
 Later releases must not change this value, because nodes of all releases must create the same file.
 `Applier.required_commands` upgrades the file: to the newest version outside a cluster, and
@@ -137,8 +137,8 @@ def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
 def ensure_wal_mode(connection: Connection, path: Path) -> None:
     """Restore the write-ahead log mode of a file, if another program has changed it.
 
-    Without it, readers and the writer wait for each other. If the file is in use, this is tried
-    again later.
+    Without that mode, readers and the writer wait for each other. If the file is in use, this is
+    tried again later.
     """
     if connection.execute("PRAGMA journal_mode").get == "wal":
         return
@@ -169,8 +169,8 @@ def open_reader(
 def never_written(path: Path) -> bool:
     """Whether a file was never opened for writing since its creation: its WAL has no index.
 
-    If SQLite may not create the index, it reads such a file as one that never changes. It takes no
-    lock, does not see later writes, and may read inconsistent pages when a checkpoint
+    If SQLite may not create the index, it reads such a file as one that never changes. SQLite then
+    takes no lock, does not see later writes, and may read inconsistent pages when a checkpoint
     replaces them.
     """
     return not Path(f"{path}-shm").exists()
@@ -304,7 +304,7 @@ def open_new(path: Path) -> Connection:
 def template() -> bytes:
     """The content of an empty store file. Copying it is faster than creating tables.
 
-    It has no write-ahead log yet: writes to a copy go directly into the file.
+    The template has no write-ahead log yet: writes to a copy go directly into the file.
     """
     with TemporaryDirectory(prefix="pyesdb-template-") as folder:
         path = Path(folder, "template.db")
@@ -318,7 +318,7 @@ def template() -> bytes:
 
 @lru_cache(maxsize=2)
 def _migrate_template(content: bytes, format_: int) -> bytes:
-    """Convert the template to a format. Copying it is faster than migrating each new file."""
+    """Convert the template to a format. Copying is faster than migrating each new file."""
     if format_ == FIRST_FORMAT:
         return content
     with TemporaryDirectory(prefix="pyesdb-template-") as folder:
@@ -350,7 +350,7 @@ def _make_tables(connection: Connection) -> None:
 def create(path: Path, identity: Mapping[str, int | str], key: Key | None = None) -> None:
     """Write a new store file with its identity and sync it. An existing file is overwritten.
 
-    With `key` it is encrypted from its first byte, and its key check is written beside it.
+    With `key` the file is encrypted from its first byte, and its key check is written beside it.
     """
     with typed_errors(path):
         connection = create_staging(path, identity, key)
@@ -401,7 +401,7 @@ def create_staging(
 
 
 def finish_staging(connection: Connection) -> None:
-    """Move everything into the staging file, so that no WAL is left when it is closed."""
+    """Move everything into the staging file, so that no WAL is left when the file is closed."""
     if connection.execute("PRAGMA journal_mode").get == "wal":
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     else:
@@ -409,7 +409,7 @@ def finish_staging(connection: Connection) -> None:
 
 
 def _make_encrypted(path: Path, key: Key) -> None:
-    """Create tables and key check of an encrypted file, and check that it is encrypted."""
+    """Create tables and key check of an encrypted file, and check that the file is encrypted."""
     connection = cipher.open_new(path, key)
     connection.execute("PRAGMA journal_mode=WAL").fetchall()
     _make_tables(connection)

@@ -13,7 +13,7 @@ def flush(descriptor: int) -> None:
     if _FULLFSYNC is not None:
         try:
             fcntl.fcntl(descriptor, _FULLFSYNC)
-        except OSError:  # not every file system supports it
+        except OSError:  # not every file system supports a full flush
             pass
         else:
             return

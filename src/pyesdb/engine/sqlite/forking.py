@@ -1,15 +1,15 @@
 """Keeps SQLite correct across a fork.
 
 SQLite has one table of its file locks per process. A fork copies the table, but the child holds
-none of these locks: a connection that it opens to such a file would read and write as if it held
-them, while other processes checkpoint and truncate the WAL. So the child must drop everything in
-this table before it opens a file:
+none of these locks: a connection that the child opens to such a file would read and write as if it
+held them, while other processes checkpoint and truncate the WAL. So the child must drop everything
+in this table before it opens a file:
 
 - Each thread holds a lock of its own while it is inside SQLite (`in_sqlite`). A fork takes the
   locks of all threads first, so no call and no commit is in progress in the copied memory.
 - The child closes all inherited connections before it does anything else. Such a close only closes
-  descriptors, unmaps memory and releases locks that the child does not have. It writes no file,
-  because it must not checkpoint (NO_CKPT_ON_CLOSE). The parent is not affected.
+  descriptors, unmaps memory and releases locks that the child does not have. The close writes no
+  file, because it must not checkpoint (NO_CKPT_ON_CLOSE). The parent is not affected.
 
 A connection that is in the middle of a write or of a long statement cannot be closed: then the
 child does not open that file. If a thread stays inside SQLite for longer than a fork waits, the
@@ -46,7 +46,7 @@ seconds, and after a timeout the child can never use SQLite. Long statements pau
 of this time."""
 _FIRST_WAIT_S = 0.01
 """A fork lets the threads continue after this time, then after twice as long, and so on, because a
-thread inside SQLite may wait for another one that the fork blocks."""
+thread inside SQLite may wait for another thread that the fork blocks."""
 
 _NO_HOOKS = (
     "Python's fork hooks were not called: configure the server to call them (uWSGI: "
@@ -133,7 +133,7 @@ def _register_thread() -> threading.RLock:
 def register_child_hook(function: Callable[[Forked], None]) -> None:
     """Call `function` in every child, before its inherited connections are closed.
 
-    Its argument is the error that inherited handles raise from then on.
+    The function's argument is the error that inherited handles raise from then on.
     """
     _child_callbacks.append(function)
 
@@ -174,7 +174,7 @@ def _unblock_threads() -> None:
 
 
 def _release_fully(lock: threading.RLock) -> None:
-    with suppress(RuntimeError):  # this thread does not hold it (any more)
+    with suppress(RuntimeError):  # this thread does not hold the lock (any more)
         while True:
             lock.release()
 
@@ -226,7 +226,7 @@ def _wait_for_fork() -> None:
     if lock is not None and lock._is_owned():
         depth = lock._release_save()
         try:
-            with _entry_lock:  # the fork holds it
+            with _entry_lock:  # the fork holds the lock
                 pass
         finally:
             lock._acquire_restore(depth)
@@ -236,7 +236,7 @@ def _wait_for_fork() -> None:
 
 
 def detect_fork() -> None:
-    """In a child: do what the fork hook would have done, if the fork did not call it."""
+    """In a child: do what the fork hook would have done, if the fork did not call the hook."""
     if not _mark[0]:
         with _detection_lock:
             if not _mark[0] and not _is_resetting:

@@ -14,7 +14,7 @@ from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.statements import statement
 
 FIRST_FORMAT = 1
-"""The format of a new file, unless the catalog records a machine version for it."""
+"""The format of a new file, unless the catalog records the store's machine version."""
 FORMAT = 4
 """The newest format. From 3 on, a file gets a format together with that machine version."""
 _MIGRATIONS = {3: "format_3", 4: "format_4"}

@@ -144,8 +144,8 @@ class LockFile:
     def close_if_unused(self) -> None:
         """Close the descriptor unless a thread of this process holds the lock or waits for it.
 
-        The thread that holds it or waits for another process is the owner, so closing drops no
-        lock.
+        The thread that holds the lock or waits for another process is the owner, so closing drops
+        no lock.
         """
         with self._mutex:
             if self._owner is None:
@@ -191,7 +191,7 @@ class LockFile:
         return self._conflicting_pid(fcntl.F_WRLCK)
 
     def exclusive_holder(self) -> int | None:
-        """The pid of another process that holds the lock exclusively; 0 if it is unknown."""
+        """The pid of another process that holds the lock exclusively; 0 if the pid is unknown."""
         return self._conflicting_pid(fcntl.F_RDLCK)
 
     def _conflicting_pid(self, lock_type: int) -> int | None:
@@ -201,7 +201,7 @@ class LockFile:
         values = (lock_type, os.SEEK_SET, _LOCK, 1, 0)
         if not is_linux:
             values = (_LOCK, 1, 0, lock_type, os.SEEK_SET)
-        with self._mutex:  # so that it is not closed meanwhile
+        with self._mutex:  # so that the file is not closed meanwhile
             flock = fcntl.fcntl(self._open(), fcntl.F_GETLK, struct.pack(layout, *values))
         fields = struct.unpack(layout, flock)
         kind, pid = (fields[0], fields[4]) if is_linux else (fields[3], fields[2])
@@ -268,7 +268,7 @@ _lock_files: WeakSet[LockFile] = WeakSet()
 
 
 def _close_in_child(_: object) -> None:
-    """In a child: close all descriptors before it takes a lock, which a later close would drop.
+    """In a child: close all descriptors before taking a lock, which a later close would drop.
 
     The parent keeps its locks.
     """
@@ -282,7 +282,7 @@ register_child_hook(_close_in_child)
 def command_of(pid: int) -> str:
     """The command line of a process as one line; "unknown" if it cannot be read.
 
-    If it has more than 80 characters, paths lose their folders, so that the program can be
+    If the line has more than 80 characters, paths lose their folders, so that the program can be
     recognized however deep it is installed, and then the line is truncated.
     """
     try:

@@ -1,4 +1,4 @@
-"""Creates a file at a user-supplied path. It appears complete and durable, or not at all.
+"""Creates a file at a user-supplied path. The file appears complete and durable, or not at all.
 
 Invariant: no file is overwritten.
 """

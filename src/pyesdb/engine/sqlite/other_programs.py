@@ -227,7 +227,7 @@ def _digest(content: bytes) -> bytes:
 
 
 def _parse_rowid(page: bytes, cell: int) -> int:
-    """The rowid of a cell. It follows the size of the content; both are SQLite varints."""
+    """The rowid of a cell. The rowid follows the size of the content; both are SQLite varints."""
     offset = int.from_bytes(page[8 + 2 * cell : 10 + 2 * cell])
     while page[offset] & 0x80:
         offset += 1

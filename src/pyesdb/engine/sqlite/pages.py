@@ -66,7 +66,7 @@ def _recheck(
     if suspects or file.xFileSize() < total * size:
         checkpoint()
     for _ in range(_TRIES):
-        size, total = read_sizes(file)  # a scavenge may have shortened it
+        size, total = read_sizes(file)  # a scavenge may have shortened the file
         problems = [
             (n, problem)
             for n in suspects

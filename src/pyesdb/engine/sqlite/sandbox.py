@@ -45,7 +45,7 @@ class Request(msgspec.Struct, frozen=True):
     path: bytes
     key: bytes | None
     identity: dict[str, int]
-    """The identity that the file must have, because another store may have replaced it."""
+    """The identity that the file must have, because another store may have replaced the file."""
     sql: str
     parameters: Parameters
     cpu_s: float
@@ -116,8 +116,8 @@ def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
     """Compile the statement in a database that has nothing but two empty views.
 
     A statement that compiles there names no internal table. SQLite's authorizer cannot ensure that,
-    because it is not asked about the columns of USING or NATURAL JOIN, and a common table
-    expression can take the name of a trusted view. Returns the column names.
+    because the authorizer is not asked about the columns of USING or NATURAL JOIN, and a common
+    table expression can take the name of a trusted view. Returns the column names.
     """
     connection = apsw.Connection(":memory:")
     for view, names in VIEWS.items():
@@ -129,7 +129,7 @@ def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
     def on_compiled(cursor: apsw.Cursor, first_statement: str, _: object) -> bool:
         if not cursor.is_explain and _NO_STATEMENT.fullmatch(sql, len(first_statement)):
             columns.extend(name for name, _ in cursor.get_description())
-        return False  # do not run it
+        return False  # do not run the statement
 
     connection.exec_trace = on_compiled
     try:

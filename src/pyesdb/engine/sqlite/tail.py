@@ -30,7 +30,7 @@ from pyesdb.model.errors import Corrupt
 _HEADER, _FRAME = 32, 24
 _LITTLE, _BIG = 0x377F0682, 0x377F0683
 _MAX_GAP_FRAMES = 8
-"""Search at most this many frames for a recognizable one, starting at a damaged frame."""
+"""Search at most this many frames for a recognizable frame, starting at a damaged frame."""
 _CHUNK = 1 << 20
 _ZERO_BYTES = 256 << 10
 _ZEROS = bytes(4096)
@@ -78,7 +78,7 @@ def check(connection: apsw.Connection, path: Path) -> None:
 
 
 def check_unused(path: Path) -> None:
-    """Like `check`, for a WAL that no process uses. It reads the whole WAL.
+    """Like `check`, for a WAL that no process uses. Reads the whole WAL.
 
     SQLite does not tell a read-only connection where the WAL ends.
     """
@@ -149,13 +149,13 @@ def write_zeros(log: str, size: int) -> int:
     """Write zeros past the end of a WAL of `size` bytes; returns its new size.
 
     A file that grows is synced twice: its content, then its size. After this, COMMITs overwrite
-    zeros until they are used up. SQLite treats the zeros as the end of the WAL. Call this only
+    zeros until the zeros are used up. SQLite treats the zeros as the end of the WAL. Call this only
     within a write transaction, because otherwise another program may write at the same offset.
     """
     descriptor = os.open(log, os.O_RDWR | os.O_CLOEXEC)
     try:
         # Write page by page. Linux may cache a large write as one unit, and then counts the whole
-        # unit as written at each later COMMIT into it.
+        # unit as written at each later COMMIT into that unit.
         for offset in range(size, size + _ZERO_BYTES, len(_ZEROS)):
             os.pwrite(descriptor, _ZEROS, offset)
         return size + _ZERO_BYTES
@@ -212,7 +212,7 @@ def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
 
 
 def _is_damaged(path: Path, end: int) -> bool:
-    try:  # closing it drops no lock: SQLite has none on a WAL
+    try:  # closing the file drops no lock: SQLite has none on a WAL
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
         return False
@@ -256,7 +256,7 @@ def _correct_header(header: bytes) -> bytes | None:
     """A header that matches its checksum, possibly after correcting one bit; else None.
 
     Its sequence number (bytes 12-15) is not corrected: there a partially written header differs
-    from the one before it.
+    from the previous header.
     """
     if len(header) < _HEADER or _is_valid_header(header):
         return header if len(header) == _HEADER else None
@@ -276,7 +276,7 @@ def _is_valid_header(header: bytes) -> bool:
 
 
 def _checksum(content: bytes, order: str, before: bytes) -> bytes:
-    """Continue SQLite's checksum of a WAL from the value `before`; it is stored big-endian."""
+    """Continue SQLite's checksum of a WAL from the value `before`; checksums are big-endian."""
     first, second = struct.unpack(">II", before)
     words = struct.unpack(f"{order}{len(content) // 4}I", content)
     for even_word, odd_word in zip(words[::2], words[1::2], strict=True):

@@ -2,8 +2,8 @@
 
 `WeakSet` cannot be used for connections of apsw: it gives its references a callback. The destructor
 of a connection calls the callbacks while the garbage collector can still find the connection. If
-the collector runs then, as it can since Python 3.12, it destroys the connection a second time, and
-the process crashes. The references here have no callback.
+the collector runs then, as it can since Python 3.12, the collector destroys the connection a second
+time, and the process crashes. The references here have no callback.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ class BarrierRun:
         """The entry and the chain of this replica's last backup."""
 
     def on_applied(self, entry: Entry) -> None:
-        """Extend or start the run if the entry has only barriers. Any other entry ends it."""
+        """Extend or start the run if the entry has only barriers. Any other entry ends the run."""
         for command in entry.commands:
             if not isinstance(command, Barrier):
                 return

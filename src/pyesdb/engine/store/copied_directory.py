@@ -2,9 +2,9 @@
 
 `cp` and `rsync` read one file after the other. If a checkpoint runs in between, the copy has the
 old file and the new write-ahead log. SQLite opens such a copy without an error, although events or
-index rows are missing. So the lock file of a store records the inodes of its files. If they differ
-and the write-ahead log is not empty, the store was copied in use, or restored from a snapshot of a
-file system. It is then verified once, and refused if it is inconsistent.
+index rows are missing. So the lock file of a store records the inodes of its files. If the inodes
+differ and the write-ahead log is not empty, the store was copied in use, or restored from a
+snapshot of a file system. The store is then verified once, and refused if it is inconsistent.
 
 Invariant: a consistent copy is never refused.
 """

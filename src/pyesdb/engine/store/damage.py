@@ -1,8 +1,8 @@
 """Reports damage in a store's file to other processes, through a note file next to it.
 
 Only a process that reads a damaged page notices the damage. The note has the inode of the file, so
-it does not apply to a file that replaces the damaged one. It is information for people: no call
-depends on it.
+it does not apply to a file that replaces the damaged one. The note is information for people: no
+call depends on it.
 """
 
 import os

@@ -1,7 +1,7 @@
 """Finds what a scavenge leaves: unused names, texts in recorded answers, and events that a
 subscription still needs.
 
-This module only reads. The machine checks each item again before it erases it.
+This module only reads. The machine checks each item again before erasing the item.
 """
 
 from pathlib import Path
@@ -84,7 +84,7 @@ def removal_state(reader: Reader) -> tuple[int, bool]:
 
 
 def blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
-    """The subscriptions that still need hidden events, so that a scavenge keeps them."""
+    """The subscriptions that still need hidden events, so that a scavenge keeps the events."""
     names: dict[str, None] = {}
     with reader.transaction():
         needed = NeededEvents(reader.all)

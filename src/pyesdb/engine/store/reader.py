@@ -29,7 +29,7 @@ class Reader:
         held: bool = False,
         connection: files.Connection | None = None,
     ) -> None:
-        """`held`: its users are always `in_sqlite`. `connection`: use one that is already open."""
+        """`held`: callers are always `in_sqlite`. `connection`: use one that is already open."""
         # checked before opening, because another process may open the file meanwhile
         self.immutable = read_only and files.never_written(path)
         """Whether SQLite treats the file as immutable. Then this connection never sees a change."""
@@ -53,7 +53,7 @@ class Reader:
         return self.immutable and not files.never_written(path)
 
     def run_nowait(self, question: Callable[["Reader"], T], value_bytes: int) -> T:
-        """Run a query without blocking. It fails on a lock, or on a value above `value_bytes`."""
+        """Run a query without blocking. Fails on a lock, or on a value above `value_bytes`."""
         previous_limit = self.connection.set_nonblocking(value_bytes)
         try:
             return question(self)
@@ -77,7 +77,7 @@ class Reader:
         return result
 
     def erased_rows(self, name: str, stream: str) -> list[tuple[Any, ...]]:
-        """Run a named statement for a stream whose name was erased. Its id and its end remain."""
+        """Run a named statement for a stream whose name was erased. The id and the end remain."""
         placeholder = erased_name(stream, dict(self.all("meta")))
         return [] if placeholder is None else self.all(name, placeholder)
 

@@ -66,7 +66,7 @@ class StoreRuntime:
 
     `on_moved(runtime)` returns the error for a file that is gone or replaced. `on_open(runtime)` is
     called when files are opened, `on_wait(runtime)` when a waiter begins to wait. With `log` its
-    commands go through that log, which other nodes share; without it the file is the log.
+    commands go through that log, which other nodes share; without `log` the file is the log.
     """
 
     def __init__(  # noqa: PLR0915  (one statement for each attribute)
@@ -191,7 +191,7 @@ class StoreRuntime:
         self._copy_check.check()
 
     def configure(self, config: StoreConfig, control: Control) -> bool:
-        """Adopt newer catalog settings, or return False. The next command stores them."""
+        """Adopt newer catalog settings, or return False. The next command stores the settings."""
         with self._config_mutex:
             current = self.applier.control
             if current is not None and current.revision >= control.revision:
@@ -300,7 +300,7 @@ class StoreRuntime:
             self._queue_tidy_step()
 
     def _queue_tidy_step(self) -> None:
-        """As the leader, queue the next `Tidy` step. Applying it triggers the following one."""
+        """As the leader, queue the next `Tidy` step. Each applied step triggers the next."""
         self._tidy_call = call = PostedCall(with_digest(Tidy, uuid7_bytes()), self._on_tidied)
         try:
             self.queue.post(call)
@@ -362,11 +362,11 @@ class StoreRuntime:
         """Commit a command; returns its outcome, or raises its refusal."""
         self.used = time.monotonic()
         if not self.applier.open and self.end_error is None:
-            self._on_open(self)  # now, because it may close other stores, which no leader may do
+            self._on_open(self)  # now, because this may close other stores, which no leader may do
         return self.queue.submit(command, timeout_s)
 
     def post(self, call: PostedCall | RemoteCall) -> None:
-        """Queue a command without waiting for its outcome; `call.on_done` gets it."""
+        """Queue a command without waiting for its outcome; `call.on_done` gets the outcome."""
         if not self.applier.open and self.end_error is None:
             self._on_open(self)
         self.queue.post(call)
@@ -441,7 +441,7 @@ class StoreRuntime:
             raise
 
     def peek(self, question: Callable[[Reader], T], *, is_brief: bool = False) -> T:
-        """Like `ask` or `ask_short`, but it does not keep an idle store open."""
+        """Like `ask` or `ask_short`, but does not keep an idle store open."""
         lend = self._read_with_writer if is_brief and self.sizes is SMALL else None
         try:
             return self.readers.read(question, lend)
@@ -604,7 +604,7 @@ class StoreRuntime:
         self.applier.must_resize = True
 
     def apply_sizes(self) -> bool:
-        """Limit and measure the writer's caches if that is due; returns whether it ran."""
+        """Limit and measure the writer's caches if that is due; returns whether it was due."""
         applier = self.applier
         return applier.must_resize and applier.open and self.queue.run_if_idle(applier.resize)
 
@@ -665,7 +665,7 @@ class StoreRuntime:
         """As the leader: set `has_max_age`, so that expiry need not open the store for that."""
         if self.has_max_age or not self.open:
             return
-        self.has_max_age = None  # if it cannot be read now, expiry must check
+        self.has_max_age = None  # if the file cannot be read now, expiry must check
         if self.config.max_age is not None:
             return
         with suppress(WouldBlockError, PyesdbError, *FAILURES), in_sqlite():
@@ -678,7 +678,7 @@ class StoreRuntime:
         """As the leader: do the syncs of a close first, without holding the interpreter lock.
 
         Only replicas and small stores do this. Others leave the checkpoint to the close, which
-        skips it if another process has the file open.
+        skips that step if another process has the file open.
         """
         lock = self._lock or NoLockFile()
         try:

@@ -79,7 +79,7 @@ class ConsumerGroup:
             return live_values(self._members)
 
     def enter(self, waiter: Waiter) -> bool:
-        """Return True if `waiter` gets the turn. Otherwise it is woken when the turn is free."""
+        """True if `waiter` gets the turn. Otherwise `waiter` is woken when the turn is free."""
         with self._mutex:
             turn = self._turns.setdefault(_loop_of(waiter), _Turn())
             turn.queue[waiter] = None  # enqueue first, so a concurrent `leave` sees the waiter
@@ -175,7 +175,7 @@ class ConsumerGroups:
 def close_members(groups: Iterable[ConsumerGroups], *, of_all: bool = False) -> None:
     """Make consumers release their events before their database closes, and wait briefly.
 
-    `of_all` includes the consumers of open databases. It is used when the process exits.
+    `of_all` includes the consumers of open databases. Used when the process exits.
     """
     if sys.is_finalizing():  # other threads cannot run during interpreter shutdown
         return

@@ -59,7 +59,7 @@ class Cancellable:
 
 
 class BoundLoop:
-    """The event loop of a database: the one that first uses it."""
+    """The event loop of a database: the first loop that uses the database."""
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None

@@ -37,7 +37,7 @@ class _Task:
     level: int
     due: float
     thread: int = 0
-    """The ident of the thread that is running it, or 0."""
+    """The ident of the thread that is running the task, or 0."""
 
     def run(self) -> None:
         try:
@@ -95,7 +95,7 @@ class PeriodicTasks:
         stop: threading.Event | None = None,
         level: int = logging.DEBUG,
     ) -> Generator[None]:
-        """Add a task for the duration of a block. Its end sets `stop`, to interrupt a long run."""
+        """Add a task during a block. The block's end sets `stop`, to interrupt a long run."""
         self.add(name, function, pause_s, level)
         try:
             yield

@@ -1,8 +1,8 @@
 """Runs many short jobs on one thread, and on further threads while jobs block.
 
 Threads that compete for the interpreter slow each other down, so normally only the thread that has
-the *turn* takes jobs. A watching thread passes the turn on if that thread makes no progress. It
-starts twice as many threads each time, so n blocked jobs delay the others by log n steps.
+the *turn* takes jobs. A watching thread passes the turn on if that thread makes no progress. The
+watcher starts twice as many threads each time, so n blocked jobs delay the others by log n steps.
 
 Invariants:
 - Jobs begin in the order of their submission. They may overlap.
@@ -37,9 +37,9 @@ SLOW_PER_S, SLOW_CPU = 200, 0.2
 The duration of a job does not show that, because each further thread makes all jobs take longer.
 """
 LATE_S = 0.1
-"""If slow jobs delay another job for this long, further threads share them."""
+"""If slow jobs delay another job for this long, further threads share the jobs."""
 SLOW_THREADS_MAX = 32
-"""The thread limit for slow jobs. It is below THREADS_MAX, as they may just be starved of CPU."""
+"""The thread limit for slow jobs. Below THREADS_MAX, as the jobs may just be starved of CPU."""
 THREADS_MAX = 512
 """The thread limit. If this many jobs are blocked, the whole disk has probably stalled."""
 GATHERED_JOBS_MAX = 64

@@ -19,7 +19,7 @@ def run_into_future(future: Future[T], function: Callable[[], T]) -> None:
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(function())
-        except BaseException as error:  # noqa: BLE001  (the future's owner gets it)
+        except BaseException as error:  # noqa: BLE001  (the future's owner gets the error)
             future.set_exception(error)
 
 

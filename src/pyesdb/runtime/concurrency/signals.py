@@ -107,7 +107,7 @@ class Signal:
         self.waiting: dict[Waiter, None] = {}
 
     def add(self, waiter: Waiter) -> None:
-        """Wake `waiter` at the next notification. It must read the store once more, then wait."""
+        """Wake `waiter` at the next notification. The waiter must reread the store, then wait."""
         with self._mutex:
             self.waiting[waiter] = None
         self._on_wait()
@@ -139,14 +139,14 @@ def _wake(waiters: Iterable[Waiter]) -> None:
             continue
         try:
             waiter.wake()
-        except Exception:  # noqa: BLE001  (it must not reach the notifier or stop the others)
+        except Exception:  # noqa: BLE001  (errors must not reach the notifier or stop the others)
             logger.exception("Waking a waiter.")
     for loop, loop_waiters in by_loop.items():
         _wake_on(loop, loop_waiters)
 
 
 class HeadSignal(Signal):
-    """The last position of a store known to this process. Notifies waiters when it advances."""
+    """The last position of a store known to this process. Notifies waiters of each advance."""
 
     def __init__(self, on_wait: Callable[[], None] = lambda: None) -> None:
         super().__init__(on_wait)

@@ -50,5 +50,5 @@ def run_despite_signals(step: Callable[[], object]) -> None:
             raise
         except Exception:
             raise
-        except BaseException as error:  # noqa: BLE001  (the caller raises the first one)
+        except BaseException as error:  # noqa: BLE001  (the caller raises the first error)
             logger.debug("Interrupted again while recovering from an interrupt: %r", error)

@@ -5,7 +5,7 @@ It sends acknowledgements while a handler runs, and times a node's retries. Peri
 
 Invariants:
 - The thread does not wait for a store.
-- It ends when no function is left.
+- The thread ends when no function is left.
 - If no thread can be started, `Timer.at` returns False.
 """
 

@@ -97,7 +97,7 @@ def is_in_span() -> bool:
 def call_span(request: object, store_id: str = "") -> SpanBlock:
     """Return the span of a command, query, job or administrative request.
 
-    Only a change starts a trace. Otherwise each poll of an idle worker would start one.
+    Only a change starts a trace. Otherwise each poll of an idle worker would start a trace.
     """
     if OPENTELEMETRY not in sys.modules or relayed.get() is not None:
         return NO_SPAN
@@ -129,7 +129,7 @@ def _operation_name(class_name: str) -> str:
 
 
 def webhook_span(host: str, port: int) -> SpanBlock:
-    """Return the span of a webhook's request. It omits the URL's path, which may be secret."""
+    """Return the span of a webhook's request. Omits the URL's path, which may be secret."""
     if (tracer := _tracer()) is None:
         return NO_SPAN
     from opentelemetry.trace import SpanKind

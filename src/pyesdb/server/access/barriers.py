@@ -14,7 +14,7 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.telemetry.log import logger
 
 WAIT_S = 3.0
-"""How long a request waits. It is short, because its connection is not authenticated."""
+"""How long a request waits. The wait is short, because its connection is not authenticated."""
 PAUSE_S = 0.2
 """The pause between two barriers. Each is an entry that a majority of the nodes must sync."""
 

@@ -60,7 +60,7 @@ class PathRedactor:
         return Part(part.public)
 
     def _redact_quoted_causes(self, error: BaseException, identity: Identity | None) -> Message:
-        """Hide the private values of an error's causes, in case it quotes them without marks."""
+        """Hide private values of an error's causes, in case the error quotes them without marks."""
         message, causes = message_of(error), [error]
         while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
             causes.append(cause)

@@ -14,7 +14,7 @@ from pyesdb.model.names import SYSTEM
 
 
 class Identity(NamedTuple):
-    """A client's name, the patterns of the stores that it may use, and its rights on them."""
+    """A client's name, the patterns of the stores that it may use, and its rights on those."""
 
     name: str
     stores: tuple[str, ...] = ("*",)
@@ -45,7 +45,7 @@ class Identity(NamedTuple):
         return "read" in self.rights and "*" in self.stores
 
     def check(self, needs: Iterable[Need]) -> None:
-        """Raise AccessDenied if a right is missing, without revealing whether its store exists."""
+        """Raise AccessDenied if a right is missing, without revealing whether the store exists."""
         for right, store_id in needs:
             if not self.may(right, store_id):
                 needs_admin = store_id == SYSTEM or right == "admin"

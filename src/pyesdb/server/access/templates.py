@@ -1,4 +1,4 @@
-"""Hides a template from a client if only the stores of other clients use it."""
+"""Hides a template from a client if only the stores of other clients use the template."""
 
 from __future__ import annotations
 

@@ -200,7 +200,7 @@ def check_browser(headers: dict[bytes, bytes], names: Collection[str] | None, sc
 
     The Origin header identifies the page. The Host header reveals DNS rebinding, where the page's
     own name resolves to this machine: only `names`, localhost and IP addresses are accepted.
-    An https page is accepted on any `scheme`, because a proxy may end TLS without reporting it.
+    An https page is accepted on any `scheme`, because a proxy may end TLS without reporting that.
     """
     host = headers.get(b"host", b"").decode("latin-1").lower()
     origin = headers.get(b"origin")

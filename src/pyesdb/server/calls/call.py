@@ -51,7 +51,7 @@ class Reply(Protocol):
 
     @property
     def is_slow(self) -> bool:
-        """True if the client has too many unread answers. Call `Caller.resume` once it reads."""
+        """True if too many answers are unread. Call `Caller.resume` once the client reads them."""
         ...
 
     @property
@@ -60,7 +60,7 @@ class Reply(Protocol):
         ...
 
     def result(self, call: ClientCall, encoded: bytes, applied: int) -> None:
-        """Receive the answer, and the number of the last log entry that it reflects."""
+        """Receive the answer, and the number of the last log entry that the answer reflects."""
 
     def error(self, call: ClientCall, error: e.PyesdbError) -> None:
         """Receive the error of a call, in the form that the client may see."""
@@ -117,7 +117,7 @@ class ClientState:
         return calls
 
     def post(self, function: Callable[..., None], *arguments: Any) -> None:
-        """From any thread: schedule a function on the loop. A burst of posts wakes it once."""
+        """From any thread: schedule a function on the loop. A burst of posts costs one wake-up."""
         with self._mutex:
             self._posted.append((function, arguments))
             if len(self._posted) > 1:
@@ -223,7 +223,7 @@ class ClientCall:
         self.cancelled = False
         self.pending: PendingWork | None = None
         self.forward: Callable[[ClientCall, BaseException | None], None] | None = None
-        """Passes the call to another node. None if this node must answer it."""
+        """Passes the call to another node. None if this node must answer the call."""
         client.calls.add(self)
         client.bytes += size
 

@@ -105,7 +105,7 @@ class Caller:
         return calls
 
     def _admit_or_delay(self, call: ClientCall) -> bool:
-        """Return True if a call may begin now. Otherwise it begins later, or fails."""
+        """Return True if a call may begin now. Otherwise the call begins later, or fails."""
         try:
             wait_s = self.client.share.reserve_call()
         except RateLimited as error:
@@ -183,7 +183,7 @@ class Caller:
 
     @property
     def is_overloaded(self) -> bool:
-        """True if the client ignores its limits. The protocol must then stop reading from it."""
+        """True if the client ignores its limits. The protocol must then stop reading calls."""
         client = self.client
         return (
             len(client.calls) > 2 * limits.CLIENT_CALLS_MAX
@@ -255,7 +255,7 @@ class Caller:
         self.client.gone |= isinstance(error, (AccessDenied, RequestError))
         if not self.ended.done():
             self.ended.set_exception(error)
-            self.ended.exception()  # mark it as retrieved, so that asyncio does not warn
+            self.ended.exception()  # mark the error as retrieved, so that asyncio does not warn
 
     def close(self) -> None:
         """Disconnect the client. Its queued commands are still stored, unless they time out."""

@@ -116,7 +116,7 @@ class ClientCommands:
         """Off the event loop: close other stores if necessary, so that this store can open."""
         try:
             store.runtime.make_room()
-        finally:  # after an error, the leader retries, and fails the commands with its own error
+        finally:  # queue even after an error: the leader retries, and reports any new failure
             self._client.loop.call_soon_threadsafe(self._queue_all, store)
 
     def _queue_all(self, store: EmbeddedStore) -> None:

@@ -1,4 +1,4 @@
-"""Decides which node of a cluster answers a call, and forwards the call to it.
+"""Decides which node of a cluster answers a call, and forwards the call there.
 
 This node may have no replica of a store, or one that is damaged or stopped. The call is then sent
 unchanged to one node after another until one answers. A command keeps its id and its expiry, so it
@@ -511,7 +511,7 @@ def _id_of(call: m.Call) -> bytes:
     try:
         return _command_id_decoder.decode(call.body).id
     except (msgspec.MsgspecError, ValueError, RecursionError):
-        return b""  # the other node refuses it
+        return b""  # the other node refuses the call
 
 
 def _is_store_elsewhere(error: PyesdbError) -> bool:
@@ -520,7 +520,7 @@ def _is_store_elsewhere(error: PyesdbError) -> bool:
 
 
 def _no_replica_error(store_id: str) -> LeaderUnavailable:
-    """Return the error for a store with no reachable replica. Followers keep waiting after it."""
+    """Return the error for a store with no reachable replica. Followers keep waiting anyway."""
     return LeaderUnavailable(
         f"No node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
         "again later.",

@@ -36,7 +36,7 @@ class HistoryCheck:
         self._waiting: dict[_Key, list[ClientCall]] = {}
 
     def defer_call(self, call: ClientCall) -> bool:
-        """Return True if the call must wait for a check. It is then resumed or failed later."""
+        """True if the call must wait for a check. The call is then resumed or failed later."""
         sent = call.message
         key = sent.store, sent.incarnation
         if key in self._waiting:
@@ -57,7 +57,7 @@ class HistoryCheck:
                 self._confirmed.add(key)
         except HistoryChanged as error:
             history_error = error
-        except PyesdbError as error:  # each call reports it, or is forwarded to another node
+        except PyesdbError as error:  # each call reports the error, or is forwarded to another node
             logger.debug("The history of store %s cannot be checked now: %s", key[0], error)
         finally:
             if not loop.is_closed():

@@ -1,4 +1,4 @@
-"""An event loop whose thread can leave it for a moment, to do blocking work itself.
+"""An event loop whose thread can leave the loop for a moment, to do blocking work itself.
 
 A lone call then needs no change of threads. If the work takes long, a standby thread runs the
 loop until the work has ended, so a stalled disk delays other clients by `AWAY_S` at most.
@@ -42,7 +42,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         self._loop_released = threading.Semaphore(0)
         self._is_recalled = False
         self._failure: BaseException | None = None
-        """An exception that escaped from the loop while the standby thread ran it."""
+        """An exception that escaped from the loop while the standby thread ran the loop."""
 
     def can_run_outside(self) -> bool:
         """On the loop: return True if `run_outside` may be called now."""
@@ -120,7 +120,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
             time.sleep(max(0.0, left_at + AWAY_S - time.monotonic()))
             if self._left_at != left_at:
                 continue
-            self._standby_needed.clear()  # before the check, so that new work sets it again
+            self._standby_needed.clear()  # before the check, so that new work sets the flag again
             with self._mutex:
                 is_late = self._absent_thread_id is not None and self._left_at == left_at
                 if is_late:
@@ -131,12 +131,12 @@ class StandbyLoop(asyncio.SelectorEventLoop):
                 self._standby_needed.set()
 
     def _take_over(self) -> None:
-        """Run the loop until its own thread has finished the work."""
+        """Run the loop until the loop's own thread has finished the work."""
         self._is_recalled = False
         while not self._is_recalled:
             try:
                 super().run_forever()
-            except BaseException as error:  # noqa: BLE001  (the loop's own thread raises it)
+            except BaseException as error:  # noqa: BLE001  (the loop's own thread raises the error)
                 self._failure = error
         self._loop_released.release()
 

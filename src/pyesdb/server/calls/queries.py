@@ -36,7 +36,7 @@ from pyesdb.wire import messages as m
 VALUE_BYTES = 8 << 10
 """The largest event data, snapshot or other value that a quick query reads.
 
-SQLite fails the query at a larger value or at a lock, and a thread then repeats it.
+SQLite fails the query at a larger value or at a lock, and a thread then repeats the query.
 """
 SLOW_S, PAUSE_FACTOR = 0.001, 20
 """A quick query that exceeds SLOW_S suspends quick queries for PAUSE_FACTOR times its duration."""

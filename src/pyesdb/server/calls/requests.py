@@ -1,10 +1,10 @@
 """Runs jobs and administrative requests. A mutating request takes effect only once.
 
 A client that lost its connection resends a request under the same id, and gets the answer to the
-first attempt, even if that is still running. If it resends to another node, either attempt may win.
-Only one attempt changes the catalog, unless the catalog gains KEPT_MAX events between the two. A
-refused or no-op request leaves no event, so the other node evaluates the request again, unless it
-is `keyed`.
+first attempt, even if that is still running. If the client resends to another node, either attempt
+may win. Only one attempt changes the catalog, unless the catalog gains KEPT_MAX events between the
+two. A refused or no-op request leaves no event, so the other node evaluates the request again,
+unless it is `keyed`.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class RequestRunner:
             call.run_on_thread(self._run, request, running)
 
     def _run(self, call: ClientCall, request: a.Request[Any], running: RunningRequest) -> None:
-        """On a thread: run a request, even if its client disconnects, since it may reconnect."""
+        """On a thread: run a request, even if its client disconnects: the client may reconnect."""
         sent, shared, identity = call.message, call.client.shared, call.client.identity
 
         def on_step(done: int, total: int) -> None:
@@ -249,7 +249,7 @@ class RecordedRequests:
 def _answer(database: EmbeddedDatabase, request: a.Request[Any], event: RequestEvent) -> Any:
     if event.refusal:
         raise keyed.repeated_refusal(event.refusal)
-    if isinstance(request, files.RestoreSent):  # `transfers` ran it as a RestoreBackup
+    if isinstance(request, files.RestoreSent):  # `transfers` ran the request as a RestoreBackup
         request = a.RestoreBackup(request.name, request.as_)
     handler = database.handlers.get(type(request))
     return handler and handler.resume and handler.resume(database.node, validate(request), event)
@@ -318,7 +318,7 @@ class RecentRequests:
                 earlier = None
             if earlier is not None and not earlier.is_postponed:
                 return earlier, False
-            self._by_id.pop((client, id_), None)  # so that it is reinserted as the newest
+            self._by_id.pop((client, id_), None)  # so that the request is reinserted as the newest
             self._evict_answered()
             request = self._by_id[client, id_] = RunningRequest()
             return request, True

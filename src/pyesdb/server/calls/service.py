@@ -61,7 +61,7 @@ class Service:
     async def identify_request(self, scope: Scope, digest: bytes | None) -> Identity:
         """Like `identify`, for the HTTP API and the console. For `digest`, see `Authenticator`.
 
-        It reads the catalog only if the tokens may have changed. It refuses other origins even with
+        Reads the catalog only if the tokens may have changed. Refuses other origins even with
         an application's `authenticate`, which may accept cookies.
         """
         return await self._identify(scope, digest, is_request=True)

@@ -117,7 +117,7 @@ class SharedState:
         return not replication.hosts_only_replica(call.incarnation or 0)
 
     def needs_halted_catalog(self, call: Call) -> bool:
-        """Whether the catalog is halted, and a call may need it to find its store's period.
+        """Whether the catalog is halted, and a call may need the catalog to find a store's period.
 
         False if only this node hosts the store, because no other node could answer.
         """

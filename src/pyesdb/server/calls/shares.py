@@ -87,7 +87,7 @@ class _WorkQueue:
             raise
 
     def _start_once(self, work: Work) -> None:
-        """Start work, or raise RuntimeError and never run it.
+        """Start work, or raise RuntimeError and never run the work.
 
         An executor that cannot start a thread raises, but keeps the work for its other threads.
         """
@@ -103,7 +103,7 @@ class _WorkQueue:
         while next_work is not None:
             try:
                 next_work()
-            except Exception:  # noqa: BLE001  (an executor would hide it)
+            except Exception:  # noqa: BLE001  (an executor would hide the error)
                 logger.exception("Work on a server thread failed.")
             finally:
                 next_work = self._start_next()
@@ -197,7 +197,7 @@ class Share:
     def is_lone(self) -> bool:
         """True if no other token is active, and this one's latest calls cannot run in parallel.
 
-        They came one at a time, or they were all commands for one store. Such commands wait
+        The calls came one at a time, or they were all commands for one store. Such commands wait
         for each other's commits anyway.
         """
         return max(self._serial_calls, self._writes) > LONE_CALLS and self._recent.is_alone(self)

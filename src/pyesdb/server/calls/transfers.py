@@ -69,7 +69,7 @@ class Transfer:
     def __init__(self, node: Node, client: TransferClient) -> None:
         self.mutex = threading.Lock()
         self.used = time.monotonic()
-        """When its client last made a call, or lost its connection."""
+        """When the transfer's client last made a call, or lost its connection."""
         self.client = client
         self.over = False
         """True if the file is deleted, or will be once it is no longer in use."""
@@ -255,7 +255,7 @@ class Transfers:
     # -- lifecycle
 
     def _begin(self, client: TransferClient, request: files.TransferRequest) -> None:
-        """Create a transfer, unless its client has already begun it."""
+        """Create a transfer, unless its client has already begun the transfer."""
         key = client.identity.name, request.transfer
         with self._mutex:
             if key in self._transfers:
@@ -288,7 +288,7 @@ class Transfers:
         return _abandoned_error() if error is None else _copy_error(error)
 
     def _end(self, key: tuple[str, bytes]) -> None:
-        """Delete the file of a transfer, once it is no longer in use."""
+        """Delete the file of a transfer, once the file is no longer in use."""
         transfer = self._transfers.get(key)
         if transfer is None:
             return

@@ -118,7 +118,7 @@ class ClientWatches:
 
 
 class _AllStoresWatcher:
-    """Notifies a client of a change in any store that it may read, without naming the store."""
+    """Notifies a client of a change in any readable store, without naming the store."""
 
     def __init__(self, client: ClientState) -> None:
         self._client = client
@@ -126,7 +126,7 @@ class _AllStoresWatcher:
         self._pending = False
 
     def switch(self, reply: Reply | None) -> None:
-        """Send notices to `reply`, beginning with one now. None ends the watch."""
+        """Send notices to `reply`, beginning with a notice now. None ends the watch."""
         self._reply, self._pending = reply, False
         listeners = self._client.shared.database.node.watch.listeners
         if reply is None:
@@ -212,7 +212,7 @@ class Watcher:
         ]
         for group in self._groups:
             group.join(self)
-        # reentrant: garbage collection may end a consumer while this thread holds it
+        # reentrant: garbage collection may end a consumer while this thread holds the lock
         self._mutex = threading.RLock()
         self._reset = False
         self._woken: set[_Waiter] = set()

@@ -161,7 +161,7 @@ class Console:
             visit.handle = self._handles.use(visit.request.scope, local_handle.identity)
         submit = partial(visit.handle.run, partial(_submit, visit, action, form, self._allowance))
         try:
-            # An upload ends with its request, so a repetition cannot wait for its result.
+            # An upload ends with its request, so a repetition cannot wait for the result.
             result = await (submit() if form.file else self._submissions.run_once(form.key, submit))
         except e.Unauthenticated:
             raise
@@ -183,7 +183,7 @@ def load_pages() -> None:
 
 
 def _with_prefix(scope: Scope) -> Scope:
-    """Restore the prefix that a proxy has removed from the path, so that links contain it."""
+    """Restore the prefix that a proxy has removed from the path, so that links are complete."""
     prefix = forwarded_prefix(scope)
     return {**scope, **{name: prefix + scope.get(name, "") for name in ("root_path", "path")}}
 

@@ -76,7 +76,7 @@ async def record_action(visit: Visit, done: ActionResult) -> ActionResult:
 
 
 async def resolve_names(visit: Visit, entries: list[RecordedEvent]) -> dict[int, tuple[str, str]]:
-    """Map each entry's position to the kind and name of its object, if the store still has it."""
+    """Map each entry's position to the kind and name of its object, if that object exists."""
     actions = [entry for entry in entries if entry.stream == ACTION_PREFIX + visit.store_id]
     if not actions:
         return {}

@@ -68,7 +68,7 @@ def check_started_here(visit: Visit) -> None:
 
 
 async def target_digest(visit: Visit, question: ActionForm) -> str:
-    """Return a digest of the action's target. The form echoes it, so that changes are detected."""
+    """Return a digest of the action's target. The form echoes the digest to reveal changes."""
     incarnation = None
     if visit.store_id and visit.may("read"):  # DescribeStore works even on a failed store
         incarnation = (await visit.handle.administer(DescribeStore(visit.store_id))).incarnation

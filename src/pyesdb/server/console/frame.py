@@ -34,7 +34,7 @@ def set_flash_message(visit: Visit, done: ActionResult) -> None:
 
 
 async def build_frame(visit: Visit, view: View) -> Frame:
-    """Return a page's frame, or an empty one for a live update, which does not redraw it."""
+    """Return a page's frame, or an empty one for a live update, which keeps the old frame."""
     if visit.is_poll:
         return Frame([], [])
     message = visit.cookies.get("message")

@@ -1,4 +1,4 @@
-"""Explains which events a retention change would hide, and asks the user to confirm it."""
+"""Explains which events a retention change would hide, and asks the user to confirm."""
 
 from __future__ import annotations
 

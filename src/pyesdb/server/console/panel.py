@@ -42,7 +42,7 @@ async def read_event_at(visit: Visit, position: int) -> RecordedEvent:
 
 
 async def load_panel(visit: Visit, position: int, listed: Sequence[int] = ()) -> EventPanel:
-    """Load an event. `listed` are the positions of the list around it. Raises NotFound."""
+    """Load an event. `listed` are the positions of the list around the event. Raises NotFound."""
     event = await read_event_at(visit, position)
     query = b.Previews(after=position - 1, before=position + 1, limit=1, system=True)
     previews, deliveries = await asyncio.gather(

@@ -57,7 +57,7 @@ class Form(InputValues):
 
 
 class ActionResult(NamedTuple):
-    """The result of an action: the page to show next, and a message for it."""
+    """The result of an action: the page to show next, and a message for that page."""
 
     message: str
     url: str
@@ -119,7 +119,7 @@ ACTIONS: dict[str, tuple[Action, Right]] = {}
 
 
 def page(path: str, *, takes_post: bool = False) -> Callable[[P], P]:
-    """Register the handler of a GET request. It must not change anything.
+    """Register the handler of a GET request. The handler must not change anything.
 
     With `takes_post`, the handler also serves POST, for input that is too long for a URL.
     """

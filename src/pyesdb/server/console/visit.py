@@ -95,7 +95,7 @@ def parse_whole_number(text: str) -> int | None:
 
 
 def find_time_zone(name: str) -> tzinfo | None:
-    """Return the time zone with an IANA name, or None if this machine does not know it."""
+    """Return the time zone with an IANA name, or None if this machine does not know the name."""
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
     except (KeyError, ValueError, OSError):
@@ -116,7 +116,7 @@ class Visit(InputValues):
     """One request. The methods of `InputValues` read its query parameters."""
 
     handle: Handle
-    """Set once the user is authenticated, so only the login page lacks it."""
+    """Set once the user is authenticated, so only the login page lacks a handle."""
 
     def __init__(self, request: Request, cookies: Cookies, options: ServiceOptions) -> None:
         zone = find_time_zone("".join(cookies.get("zone")) or "UTC")
@@ -169,7 +169,7 @@ class Visit(InputValues):
     def may(self, right: Right, store_id: str | None = None) -> bool:
         """True if the user has a right on a store, by default the current one.
 
-        On a page without a store, it is True if the user has the right on any store.
+        On a page without a store, the result is True if the user has the right on any store.
         """
         identity, store_id = self.handle.identity, store_id or self.store_id
         return identity.may(right, store_id) if store_id else right in identity.rights

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyesdb.server.gateway.handles import Handle
 
 _SIZE_MAX = 1 << 60
-"""Content-Length is capped at this value to stay encodable. The server still refuses it."""
+"""Content-Length is capped at this value to stay encodable. Such an upload still fails."""
 _cleanup_tasks: set[asyncio.Task[None]] = set()
 """Strong references to file cleanup tasks, which outlive their requests."""
 
@@ -91,7 +91,7 @@ async def download(scope: Scope, handle: Handle, store_id: str) -> StreamedRespo
         for offset in range(0, info.bytes, files.PART_BYTES):
             yield files.check_part(await handle.administer(files.FetchPart(transfer, offset)))
 
-    if info.stale:  # flag it in the file name, because browsers do not show headers
+    if info.stale:  # flag staleness in the file name, because browsers do not show headers
         name = f"{store_id}.stale.backup"
     headers = {
         "backup-stale": "true" if info.stale else "false",

@@ -80,7 +80,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         """Makes unauthenticated connections resume parsing one at a time."""
         self._exchange: Exchange | None = None
         self.backlog = 0
-        """An upper bound on the received bytes that no request has used. Requests reduce it.
+        """An upper bound on the received bytes that no request has used. Requests reduce this.
 
         Tracked because uvicorn does not limit its read-ahead for pipelined requests.
         """
@@ -102,7 +102,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         self._abort_after(HEAD_S)
 
     def continue_with(self, protocol: asyncio.Protocol, received: bytes) -> None:
-        """Replace the protocol, and give the new one the bytes that have arrived so far."""
+        """Replace the protocol, and give the new protocol the bytes that have arrived so far."""
         self.protocol = protocol
         protocol.connection_made(self._transport)
         protocol.data_received(received)
@@ -184,7 +184,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._traffic = None
 
     def admit(self, traffic: Traffic) -> None:
-        """Count the connection for a token from now on. Raises Unavailable if it has too many."""
+        """Count the connection. Raises Unavailable if the token has too many connections."""
         if traffic is self._traffic or self._lost.is_set():
             return
         traffic.join()

@@ -17,7 +17,7 @@ def with_cors(origins: frozenset[str], application: Application) -> Application:
     allowed = {(b"origin", origin.encode()) for origin in origins}
 
     async def without_origin(scope: Scope, receive: Receive, send: Send) -> None:
-        # Strip an allowed Origin header, so that `check_browser` does not refuse it.
+        # Strip an allowed Origin header, so that `check_browser` does not refuse the request.
         headers = [header for header in scope["headers"] if tuple(header) not in allowed]
         await application({**scope, "headers": headers}, receive, send)
 

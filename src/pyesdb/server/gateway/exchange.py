@@ -28,13 +28,13 @@ EXCHANGE: ContextVar[Callable[[], BaseExchange | None]] = ContextVar("pyesdb.exc
 SCOPE_KEY = "pyesdb.exchange"
 """The ASGI scope key that holds the request's exchange."""
 PART_BYTES = 64 << 10
-"""A response is sent in parts of this size. A client must read one in `CLIENT_READ_MAX_S`."""
+"""A response is sent in parts of this size. A client must read each in `CLIENT_READ_MAX_S`."""
 BACKLOG_BYTES_MAX = 128 << 10
 """A connection is closed once its client has sent this much ahead of the responses."""
 STALLED_S = 2.0
 """How long a client may take to read a part while its token has too many unsent bytes.
 
-It is short, because a stalled client then delays all requests of its token.
+The limit is short, because a stalled client then delays all requests of its token.
 """
 
 
@@ -75,10 +75,10 @@ class BaseExchange(ABC):
 
     @abstractmethod
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
-        """Charge a query result's size to the token. Raises RateLimited if it does not fit."""
+        """Charge a query result's size to the token. Raises RateLimited if over budget."""
 
     def hold(self, size: int) -> None:
-        """Charge `size` bytes to the token's memory budget. Raises RateLimited if it is full.
+        """Charge `size` bytes to the token's memory budget. Raises RateLimited if over budget.
 
         Waiting instead could deadlock, because all waiting requests would keep their memory.
         """
@@ -214,7 +214,7 @@ class Exchange(BaseExchange):
         body, traffic = message.get("body", b""), self.traffic
         is_last = not message.get("more_body")
         ends_response = is_last and not self._must_linger
-        # A streamed response also keeps its page of events while it waits for the client.
+        # A streamed response also keeps its page of events while waiting for the client.
         size = len(body) + (0 if is_last else ANSWER_BYTES)
         self.release(self._held - len(self.body or b""))
         if traffic is not None:
@@ -239,7 +239,7 @@ class Exchange(BaseExchange):
     def _with_connection_header(self, message: Message) -> Message:
         """Keep the connection open only if the client has a token and has nothing more to send.
 
-        During an outage it is closed, so that a load balancer can choose another node.
+        During an outage the connection is closed, so that a load balancer can choose another node.
         """
         connection = self._connection
         is_pipelining = connection is not None and connection.backlog > BACKLOG_BYTES_MAX

@@ -57,7 +57,7 @@ class Handle:
         self.exchanges: set[BaseExchange] = set()
         """The requests that use this handle."""
         self.ended: asyncio.Future[PyesdbError] = asyncio.get_running_loop().create_future()
-        """Completes with an error when the token is removed or the server stops. Calls raise it.
+        """Completes with an error when the token is removed or the server stops. Calls then fail.
 
         Requests share this future, so wait for it with `asyncio.wait`, which does not cancel it.
         """
@@ -137,7 +137,7 @@ class Handle:
             try:
                 record_user_action(node, self.identity, stream, kind, data)
                 future.set_result(None)
-            except Exception as error:  # noqa: BLE001  (the request raises it)
+            except Exception as error:  # noqa: BLE001  (the request raises the error)
                 future.set_exception(error)
 
         future.set_running_or_notify_cancel()  # a cancelled request must not drop the entry
@@ -174,7 +174,7 @@ class Handle:
             if future.set_running_or_notify_cancel():
                 try:
                     future.set_result(run_in_steps(share, decode))
-                except Exception as error:  # noqa: BLE001  (the request raises it)
+                except Exception as error:  # noqa: BLE001  (the request raises the error)
                     future.set_exception(error)
 
         share.queries.put(work)
@@ -238,7 +238,7 @@ class HandlePool:
         return self.use(scope, await self.identify(scope, digest), linearizable=linearizable)
 
     def use(self, scope: Scope, identity: Identity, *, linearizable: bool = True) -> Handle:
-        """Return the handle for a result of `identify`. It is held until the response has ended.
+        """Return the handle for a result of `identify`. Held until the response has ended.
 
         If `linearizable` is False, a node answers reads from its own replica, which may lag.
         Raises Unavailable if the server is stopping, or the token has too many connections.

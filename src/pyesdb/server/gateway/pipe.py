@@ -29,7 +29,7 @@ _ADDRESS = Address((("this-server", 0),), Secret(""), None, tls=False, tls_ca=No
 
 
 def connect(session: Session, traffic: Traffic, *, linearizable: bool) -> AsyncRemoteDatabase:
-    """Return a database backend whose calls go to `session`. Closing it ends the session."""
+    """Return a database backend whose calls go to `session`. Its `close` ends the session."""
     loop = BoundLoop()
     address = _ADDRESS._replace(linearizable=linearizable)
     pipe = partial(_Pipe, session, traffic)

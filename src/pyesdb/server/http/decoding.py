@@ -46,7 +46,7 @@ def _union_members(kind: inspect.Type) -> Iterator[inspect.Type]:
 
 
 def _explain_error(error: Exception) -> str:
-    """Return msgspec's message with the type names of JSON. It may quote a long input."""
+    """Return msgspec's message with the type names of JSON. The message may quote a long input."""
     message, separator, location = str(error).removesuffix(" - at `key` in `$`").partition(" - at ")
     if message.startswith("Expected"):
         message = _PYTHON_TYPE_NAMES.sub(lambda match: _JSON_TYPE_NAMES[match[0]], message)
@@ -307,9 +307,9 @@ def _without_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> Any:
 def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
     """Decode a JSON body. Raises RequestError.
 
-    Many serializers write null for an unset field, so it counts as omitted. In a patch it asks for
-    a reset, so a field that cannot be reset refuses it. Nulls are removed only after decoding has
-    failed, so other bodies cost nothing extra.
+    Many serializers write null for an unset field, so null counts as omitted. In a patch it asks
+    for a reset, so a field that cannot be reset refuses null. Nulls are removed only after decoding
+    has failed, so other bodies cost nothing extra.
     """
     if not body:
         raise RequestError("The body is empty, but this route needs JSON.")

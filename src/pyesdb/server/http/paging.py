@@ -1,7 +1,7 @@
 """The parameters `limit` and `page`, and the opaque cursor that a page returns as `next`.
 
-A cursor holds all the state of a read, so it works on any node. It is not secret: a client that
-forges one can read only what it could read with ordinary parameters.
+A cursor holds all the state of a read, so it works on any node. A cursor is not secret: a client
+that forges one can read only what it could read with ordinary parameters.
 """
 
 from base64 import b64decode, urlsafe_b64encode
@@ -45,7 +45,7 @@ def encode_cursor(read: object, state: Any) -> str:
 
 
 def try_decode_cursor(read: object, text: str, kind: type[T]) -> T | None:
-    """Return the state in a cursor, or None unless it belongs to the same `read`."""
+    """Return the state in a cursor, or None unless the cursor belongs to the same `read`."""
     try:
         cursor = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
         if cursor[:_CHECKSUM_BYTES] == _checksum(read, cursor[_CHECKSUM_BYTES:]):
@@ -56,7 +56,7 @@ def try_decode_cursor(read: object, text: str, kind: type[T]) -> T | None:
 
 
 def decode_cursor(read: object, text: str, kind: type[T]) -> T:
-    """Return the state in a cursor. Raises RequestError unless it belongs to the same `read`."""
+    """Return the state in a cursor. Raises RequestError unless the cursor is for this `read`."""
     state = try_decode_cursor(read, text, kind)
     if state is None:
         raise RequestError(

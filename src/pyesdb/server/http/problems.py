@@ -85,7 +85,7 @@ _SIZE_LIMITS = frozenset(
         "command_bytes",
     )
 )
-"""The limits on request size. Exceeding one results in status 413."""
+"""The limits on request size. Exceeding a limit results in status 413."""
 
 
 def usual_status(kind: type[e.PyesdbError]) -> int:

@@ -163,7 +163,7 @@ class Request:
     async def read(self, convert: Callable[[bytes], T]) -> T:
         """Read the body, and return `convert(body)`. A large body is converted on a thread."""
         body = await read_body(self.scope)
-        if body.startswith(BOM_UTF8) and is_json(self.media_type):  # RFC 8259 allows ignoring it
+        if body.startswith(BOM_UTF8) and is_json(self.media_type):  # RFC 8259 allows ignoring a BOM
             body = body.removeprefix(BOM_UTF8)
         return await self.handle.decode(body, convert)
 

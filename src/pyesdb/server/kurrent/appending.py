@@ -137,7 +137,7 @@ class _Batch:
             if self._error is None:
                 self._events = await self._proposed.decode(_decode_event)
                 await request.handle.run(lambda: request.handle.backend(request.store_id))
-        except Exception as error:  # noqa: BLE001  (the response has it)
+        except Exception as error:  # noqa: BLE001  (the response has the error)
             self._error = error
 
     @property
@@ -150,12 +150,12 @@ class _Batch:
         request, target = self._request, self._head.target
         response = m.BatchResponse(correlation=self._head.correlation, stream=target.stream)
         try:
-            if earlier is not None:  # also after an error: the next batch waits only for this one
+            if earlier is not None:  # also after an error: the next batch waits only for this batch
                 await asyncio.wait([earlier])
             if self._error is not None:
                 raise self._error
             response.success.CopyFrom(await self._store_before_deadline())
-        except Exception as error:  # noqa: BLE001  (the response has it)
+        except Exception as error:  # noqa: BLE001  (the response has the error)
             if not request.handle.is_open:  # the status of the call has the reason
                 return
             response.error.CopyFrom(_to_batch_status(error, target.stream))

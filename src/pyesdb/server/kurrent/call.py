@@ -32,7 +32,7 @@ REQUEST_BYTES_MAX = 64 << 10
 WINDOW_BYTES = 1 << 20
 """The flow control window: a client may send this many unread bytes per call."""
 CALL_BYTES = 16 << 10
-"""The memory that an open call charges to its token's share. It bounds the number of calls."""
+"""The memory that an open call charges to its token's share. This bounds the number of calls."""
 _PAGES_BYTES_MAX = limits.TOKEN_BYTES_MAX * 3 // 4
 """Pages are refused once a token uses this much memory, to leave room for its other calls."""
 _CROWDED_BYTES, _CROWDED_S = limits.TOKEN_BYTES_MAX // 4, 0.1
@@ -43,7 +43,7 @@ _PREFIX_BYTES = 5
 """A message begins with a flag for compression, and four bytes for its length."""
 _RECEIVES_PER_TURN = 100
 _GRACE_S = 0.1
-"""How long a handler may continue after its handle has ended. It only has to send its answers."""
+"""How long a handler may continue after its handle has ended. Only sending answers remains."""
 _TRAILER_CHARACTERS_MAX = 1600
 """Trailer values are truncated to this length, because clients refuse trailers above 8 KiB."""
 _TIMEOUT = re.compile(rb"([0-9]{1,9})([HMSmun])")
@@ -111,7 +111,7 @@ class Call(BaseExchange):
                 if timeout := self.headers.get(b"grpc-timeout"):
                     super().cancel(_parse_grpc_timeout(timeout))
                 await handler(self)
-        except Exception as error:  # noqa: BLE001  (the status has it)
+        except Exception as error:  # noqa: BLE001  (the status has the error)
             failure = self._cancellation_status() if self._limit.expired() else to_failure(error)
         finally:
             self._end()
@@ -145,7 +145,7 @@ class Call(BaseExchange):
         self._needs_no_token = True
 
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
-        """Charge a query's answer to the token, replacing the previous one. Raises RateLimited."""
+        """Charge a query's answer to the token, replacing the last charge. Raises RateLimited."""
         if not (self._is_over or self._is_paused) and size > SMALL_BYTES:
             if (
                 self.can_pause

@@ -64,7 +64,7 @@ class _H2(H2Connection):
 class _FrameCounter:
     """Checks the headers of a client's frames before h2 gets them.
 
-    h2 would buffer a frame of 16 MiB before it refuses it, and it reports only some frames.
+    h2 would buffer a frame of 16 MiB before refusing it, and reports only some frames.
     It would also end the open calls at a client's GOAWAY, so that frame gets an unknown type.
     """
 

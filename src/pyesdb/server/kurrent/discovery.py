@@ -17,7 +17,7 @@ from pyesdb.server.kurrent.request import Request
 from pyesdb.server.kurrent.status import Code, Failure
 
 VERSION = "26.1.0"
-"""The release of KurrentDB whose protocol is served. Node's client checks it."""
+"""The release of KurrentDB whose protocol is served. Node's client checks the value."""
 _HEALTH_S = 0.5
 """Timeout for the health check, as clients give up quickly. A slow server counts as healthy."""
 _LEADER = 8
@@ -54,7 +54,7 @@ async def answer_gossip(call: Call, health: HealthMonitor) -> None:
         state=_LEADER,
         is_alive=True,
         endpoint={
-            "host": f"[{host}]" if ":" in host else host,  # clients append the port to it
+            "host": f"[{host}]" if ":" in host else host,  # clients append the port to this
             "port": port or (443 if uses_tls(call.headers, scheme) else 80),
         },
     )

@@ -114,7 +114,7 @@ class ResponseEncoder:
         return self._encode_response(self._link_to(event), None, event.position, retries)
 
     def sent_id(self, event: RecordedEvent) -> bytes:
-        """Return the id by which a client acknowledges an event. A virtual link has its own."""
+        """Return the id by which a client acknowledges an event. A virtual link has its own id."""
         if self._virtual_stream is None:
             return event._id
         mask = int.from_bytes(self._virtual_stream[:4].encode())

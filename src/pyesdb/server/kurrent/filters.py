@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 REGEX_CHARACTERS_MAX = 16 << 10
 REGEX_BYTES_MAX = 256 << 10
-"""The memory limit for a compiled regex. It also bounds the time to match one name."""
+"""The memory limit for a compiled regex. This also bounds the time to match one name."""
 LOOK_AHEADS_MAX = 4
 UNICODE_CLASSES_MAX, REPETITIONS_MAX = 20, 2000
 """RE2 expands \\p classes and counted repetitions before it checks its memory, which is slow."""
@@ -52,7 +52,7 @@ class Selection(NamedTuple):
             return select.event_type(*self.prefixes)
         if not self.prefixes:
             return None
-        # A selector has no escape for *, so it gets the text before the first one.
+        # A selector has no escape for *, so it gets the text before the first *.
         patterns = {prefix.partition("*")[0] + "*" for prefix in self.prefixes}
         selectors = [select.pattern(**{self.field: pattern}) for pattern in sorted(patterns)]
         return Selector(tuple(clause for selector in selectors for clause in selector.clauses))
@@ -107,7 +107,7 @@ def selection_of_stream(stream: str) -> Selection | None:
 
 @lru_cache(128)
 def _compile_matcher(regex: str) -> Callable[[str], bool]:
-    """Compile a regex into a predicate. Only this cache retains it, which bounds memory."""
+    """Compile a regex into a predicate. Only this cache retains the regex, which bounds memory."""
     if (
         len(regex) > REGEX_CHARACTERS_MAX
         or regex.lower().count("\\p") > UNICODE_CLASSES_MAX

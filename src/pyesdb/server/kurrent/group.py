@@ -63,7 +63,7 @@ class Group(msgspec.Struct, frozen=True):
     """The first revision or position, or END."""
     settings: Settings
     selection: Selection
-    """The events of `$all` or of a virtual stream. For another stream, it selects every event."""
+    """The events of `$all` or of a virtual stream. For another stream, this selects every event."""
     generation: str
     """A random id that changes with each update, so that all nodes detect the update."""
     after: _Position = 0
@@ -73,7 +73,7 @@ class Group(msgspec.Struct, frozen=True):
     live_after: _Position | None = None
     """The store's head when the group was created. Later events are delivered even if hidden.
 
-    It is None for a group that an import or an earlier release has created.
+    None for a group that an import or an earlier release has created.
     """
 
     @property
@@ -117,7 +117,7 @@ class Group(msgspec.Struct, frozen=True):
 
 
 def subscription_name(source: str, group: str) -> str:
-    """Return the name of a group's subscription. Clients expect it in the confirmation."""
+    """Return the name of a group's subscription. Clients expect this name in the confirmation."""
     return f"{source}::{group}"
 
 

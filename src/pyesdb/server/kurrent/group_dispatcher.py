@@ -54,7 +54,7 @@ Action = Literal["ack", "retry", "park", "skip"]
 CHECK_S = 1.0
 """How often timeouts are checked. Clients send acks in batches, and rely on this delay."""
 RELOAD_S = 5.0
-"""How often the group is read again, because another node may have updated it."""
+"""How often the group is read again, because another node may have updated the group."""
 QUEUED_S = 2.0
 """An event unsent for this long is requeued, before its lease nears expiry."""
 QUEUED_BYTES_MAX = 4 << 20
@@ -67,7 +67,7 @@ _KEY_CHARACTERS_MAX = limits.STREAM_NAME_BYTES_MAX
 class GroupDispatcher(BaseExchange):
     """Consumes one group for one token, until the last member leaves.
 
-    It outlives the call that has started it, so it holds the token's handle like a request.
+    A dispatcher outlives the call that started it, and so holds the token's handle like a request.
     """
 
     def __init__(
@@ -118,7 +118,7 @@ class GroupDispatcher(BaseExchange):
         self.traffic = traffic
 
     def charge_answer_bytes(self, size: int, *, is_poll: bool) -> None:
-        """Charge a query's answer to the token, replacing the previous one. Raises RateLimited."""
+        """Charge a query's answer to the token, replacing the last charge. Raises RateLimited."""
         self.release(self._answer_bytes)
         self._answer_bytes = 0
         if size > SMALL_BYTES and not self._is_over:
@@ -134,7 +134,7 @@ class GroupDispatcher(BaseExchange):
         self.distribute()
 
     def leave(self, member: Member) -> None:
-        """Remove a member. The events that were sent to it count as retried, but are not parked."""
+        """Remove a member. The events sent to that member count as retried, but are not parked."""
         self.members.remove(member)
         self.sent_before += member.sent_total
         for position in list(member.queued.deliveries):
@@ -176,7 +176,7 @@ class GroupDispatcher(BaseExchange):
         late, position = member.pop_late(sent_id), member.position_of(sent_id)
         if position is not None:
             self._settle(position, action, reason)
-        elif late is not None and action != "retry":  # its timeout was the retry
+        elif late is not None and action != "retry":  # the event's timeout was the retry
             self._settle_late(late, action, reason)
 
     def _settle(self, position: int, action: Action, reason: str) -> None:
@@ -194,7 +194,7 @@ class GroupDispatcher(BaseExchange):
             self._remember_ack(event)
 
     def _settle_late(self, event: DeliveredEvent, action: Action, reason: str) -> None:
-        """Settle an event after its timeout. It may be with any member or node, or parked.
+        """Settle an event after its timeout. The event may be with any member or node, or parked.
 
         The engine ignores some acks of requeued events, so a redelivered event is acked again.
         """
@@ -252,7 +252,7 @@ class GroupDispatcher(BaseExchange):
                     if self.group.source != ALL and self.group.live_after is not None:
                         self._steps.shows_after = self.group.live_after
                     await self._deliver()
-        except Exception as error:  # noqa: BLE001  (the members' status has it)
+        except Exception as error:  # noqa: BLE001  (the members' status has the error)
             self._fail(error)
         finally:
             check_task.cancel()
@@ -303,7 +303,7 @@ class GroupDispatcher(BaseExchange):
     def _enqueue(self, event: DeliveredEvent, key: str) -> None:
         position = event.position
         self._reservations.cancel(position)
-        if self._has_delivery(position):  # the engine has redelivered it
+        if self._has_delivery(position):  # the engine has redelivered the event
             if self._is_being_handled(event):
                 return
             self._pop_delivery(position)
@@ -345,7 +345,7 @@ class GroupDispatcher(BaseExchange):
         self._changed.set()
 
     def _requeue_blocked(self) -> None:
-        """Requeue unsent events that follow a requeued one: their stream may change nodes."""
+        """Requeue unsent events that follow a requeued event: their stream may change nodes."""
         for queue in self._queues():
             for position, delivery in list(queue.deliveries.items()):
                 if position > self._blocked.get(delivery.event.stream, position):

@@ -125,7 +125,7 @@ class Member:
                     on_sent()
                     if self.queued.first:
                         await request.handle.yield_to_others()
-        except Exception as error:  # noqa: BLE001  (the status has it)
+        except Exception as error:  # noqa: BLE001  (the status has the error)
             request.call.fail(to_failure(error))
 
     def _take_batch(self) -> list[DeliveredEvent]:

@@ -17,7 +17,7 @@ RESERVED_CHECKS = 3
 
 
 class Delivery(NamedTuple):
-    """A claimed event. `key` pins it, and `since` is when it was queued or sent."""
+    """A claimed event. `key` pins the event, and `since` is when it was queued or sent."""
 
     event: DeliveredEvent
     key: str
@@ -92,7 +92,7 @@ class SlotReservations:
         queue.reserve(position)
 
     def move(self, key: str, queue: EventQueue) -> None:
-        """Move the reservations of a key, if it is now pinned to another queue."""
+        """Move the reservations of a key, if the key is now pinned to another queue."""
         previous, positions = self._by_key.get(key) or (queue, set[int]())
         if previous is not queue:
             self._by_key[key] = queue, positions

@@ -346,7 +346,7 @@ async def _read_progress(request: Request, group: Group) -> tuple[int | None, in
     """Return the last revision or position of the source, and the group's checkpoint.
 
     The checkpoint precedes every unacknowledged event that is not parked, so an import can
-    continue after it.
+    continue after the checkpoint.
     """
     try:
         page = await request.handle.ask(request.store_id, SubscriptionStates(group.name))

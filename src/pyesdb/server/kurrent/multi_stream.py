@@ -198,7 +198,7 @@ async def append_records(request: Request) -> None:
         try:
             await _append(request, events, checks)
         except e.StreamTombstoned:
-            # For a check alone, a tombstone means "no stream". It is final, so reading it is safe.
+            # For a check alone, a tombstone means "no stream". That is final, so a read is safe.
             remaining = checks.copy()
             for stream in checks.keys() - written.keys():
                 if checks[stream] is not StreamState.EXISTS and code_of(checks[stream]) < 0:
@@ -263,7 +263,7 @@ async def _append(request: Request, events: Events, checks: Checks) -> None:
 async def _find_violations(
     request: Request, checks: Checks, written: set[str]
 ) -> list[m.Violation]:
-    """Find the failed checks by reading their streams: a store reports only the first one."""
+    """Find the failed checks by reading their streams: a store reports only the first failure."""
     violations: list[m.Violation] = []
     size = 0
     for index, (stream, expected) in enumerate(checks.items() if request.may_read else ()):

@@ -203,7 +203,7 @@ class _StreamReader(_Reader):
     _position = 0
     """The position after which a forward read or a subscription continues."""
     _head = 0
-    """The store's head when a subscription began. A read with a limit does not report it."""
+    """The store's head when a subscription began. A read with a limit does not report the head."""
     _last_version: int | None = None
     """The stream's last version when the read began."""
 

@@ -94,8 +94,8 @@ async def _store_with_command_id(
 def _derive_command_id(parts: Sequence[Append]) -> UUID:
     """Derive an id from the streams, their expected revisions, and the event ids.
 
-    It begins with a zero byte. A store skips its look-up for an id above all recorded ones, so a
-    random high id would slow down the appends of all other clients.
+    The id begins with a zero byte. A store skips its look-up for an id above all recorded ones, so
+    a random high id would slow down the appends of all other clients.
     """
     digest = blake2b(digest_size=15)
     for part in parts:

@@ -59,7 +59,7 @@ class Request:
         return self.handle.store(self.store_id)
 
     async def run(self, work: Callable[[], Awaitable[T]]) -> T:
-        """Run work on `store`. If the cached store was replaced, run it on the new one.
+        """Run work on `store`. If the cached store was replaced, rerun the work on the new store.
 
         A response that has begun is never continued with the events of another store.
         """
@@ -93,7 +93,7 @@ class Request:
         return self.handle.identity.may("read", self.store_id)
 
     async def head(self) -> int:
-        """Return the position of the store's last event, or 0 if the token may not read it."""
+        """Return the position of the store's last event, or 0 without the right to read."""
         return await self.handle.ask(self.store_id, q.Head()) if self.may_read else 0
 
     async def is_past_head(self, position: int) -> bool:
@@ -105,7 +105,7 @@ class Request:
         return position > await store.ask(q.Head())
 
     async def stream_info(self, stream: str) -> StreamInfo | None:
-        """Return the state of a stream, or None if the store has never had it."""
+        """Return the state of a stream, or None if the store has never had the stream."""
         try:
             return await self.store.stream_info(stream)
         except StreamNotFound:

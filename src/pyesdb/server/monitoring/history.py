@@ -20,7 +20,7 @@ PERIODS: dict[Period, tuple[int, int]] = {"15m": (15, 60), "1h": (60, 60), "24h"
 RINGS_MAX = 10_000
 """At most this many ring buffers are kept. Each takes about 2 KiB."""
 KEPT_S = 900.0
-"""A ring that changed this recently is not dropped for a new one.
+"""A ring that changed this recently is not dropped for a new ring.
 
 Otherwise each sample would replace all rings when more than RINGS_MAX series keep changing.
 """

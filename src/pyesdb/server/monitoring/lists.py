@@ -155,7 +155,7 @@ class MonitoringQueries:
     def _window(
         self, store: SampledStore, key: tuple[object, ...], value: float | None, period: m.Period
     ) -> SeriesWindow:
-        """Return one series of a store. `value` is None if it has no history yet."""
+        """Return one series of a store. `value` is None if the series has no history yet."""
         since = float("inf") if value is None else store.since
         series = [((store.record.incarnation, *key), value or 0)]
         return self._sampler.history.window(series, period, since=since)

@@ -45,7 +45,7 @@ STORE_SERIES = ("position", "events", "file_bytes")
 """The fields of `StoreFigures` that have a history. The growth of `position` is the rate."""
 
 Outcome = Literal["idle", "changed", "backlog"]
-"""The result of a sampling pass. "backlog": it read some new stores, and more remain."""
+"""The result of a sampling pass. "backlog": the pass read some new stores, and more remain."""
 OtherNodes = Callable[[float], Iterable["StoreSample"]]
 """Returns the samples of the other nodes of a cluster. The argument is `first_reads_s`."""
 
@@ -217,7 +217,7 @@ class Sampler:
                 self._changes[name] += getattr(new, name) - getattr(old, name)
             series = [((record.incarnation, "position"), new.position)]
             store.rate = history.window(series, "15m", since=store.since).last_rate()
-            if store.rate is None and store.recorded is not None:  # it has no ring
+            if store.rate is None and store.recorded is not None:  # the series has no ring
                 store.rate = history.per_minute(new.position - old.position)
         if store.recorded is not None and store.recorded_subscriptions is not store.subscriptions:
             for name, subscription in store.subscriptions.items():

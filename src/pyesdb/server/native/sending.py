@@ -36,7 +36,7 @@ class DirectSocket(Protocol):
         """Offer each message to `take` first. If it returns False, ASGI delivers the message."""
 
     def send_now(self, data: bytes) -> bool:
-        """Send a message, unless earlier data is still buffered. Returns True if it was sent."""
+        """Send a message, unless earlier data is still buffered. Returns True if sent."""
         ...
 
     def unsent_bytes(self) -> int:
@@ -106,7 +106,7 @@ class Sender:
         self._has_output.set()
 
     def flush(self) -> None:
-        """See `Reply`. Small answers bypass the buffer if it is empty."""
+        """See `Reply`. Small answers bypass the buffer if the buffer is empty."""
         messages, self._unflushed = self._unflushed, []
         if not self.may_receive.is_set():
             self.apply_backpressure()

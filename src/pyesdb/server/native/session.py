@@ -53,10 +53,10 @@ class Session(Observer):
         self._protocol: int | None = None
         """The agreed version of the protocol; None before Hello."""
         self._receiving = False
-        """True while `_receive` handles a message. Later messages must wait for it."""
+        """True while `_receive` handles a message. Later messages must wait."""
 
     async def run(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Accept the WebSocket and serve it. If the server ends it, the client gets the reason."""
+        """Accept and serve the WebSocket. If the server disconnects, the client gets the reason."""
         caller, sender = self.caller, self.sender
         tasks: list[asyncio.Task[None]] = []
         try:
@@ -101,7 +101,7 @@ class Session(Observer):
         self._receiving = False
 
     def _handle_directly(self, data: bytes) -> bool:
-        """Handle a small message without a task. Returns False if `_receive` must do it."""
+        """Handle a small message without a task. Returns False if `_receive` is needed."""
         is_small = len(data) <= SMALL_BYTES and m.count(data) <= AT_ONCE
         if self._receiving or not (is_small or data.startswith(_LIST_OF_ONE)):
             return False

@@ -3,7 +3,7 @@
 Invariants:
 - Each event is appended with its revision as `first_version`, so it cannot be stored twice.
 - The tracked position is that of a whole commit, up to which the store has all events, deletions
-  and metadata. It may be one batch before the stored events; the next run skips those.
+  and metadata. That position may be one batch before the stored events; the next run skips those.
 """
 
 from collections import defaultdict
@@ -64,7 +64,7 @@ def import_kurrentdb(
     Raises SourceUnavailable, Unauthenticated, AccessDenied, SourceConflict (the store has imported
     another database), TargetChanged, TrackingConflict (another import is running), and
     LimitExceeded, InvalidEvent or InvalidStreamName for an event that the store refuses. After
-    each of them, a repeated call continues.
+    each of these errors, a repeated call continues.
     """
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
@@ -207,7 +207,7 @@ class _Import:
             self._changed_streams[stream] = None
 
     def _convert_event(self, event: Any) -> SourceEvent:
-        """Convert an event. If the store would refuse it, store the events before it and raise."""
+        """Convert an event. If the store would refuse it, store the earlier events and raise."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         tag, limit = positions.tag_of(self._name, old), self._limits.max_event_bytes
         try:
@@ -271,7 +271,7 @@ class _Import:
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         visible = self._source.event_of(stream, next_revision)
         state = self._states[stream] = self._source.stream(stream)
-        if state.hides(revision - 1):  # it was truncated during this run
+        if state.hides(revision - 1):  # the stream was truncated during this run
             return state
         self._store_batch()
         if visible is None or visible.stream_position < revision:
@@ -322,7 +322,7 @@ class _Import:
             state = self._states[stream] = self._source.stream(stream)
             try:
                 info = self._target.info(stream)
-            except pyesdb.InvalidStreamName:  # it is refused only if it has a visible event
+            except pyesdb.InvalidStreamName:  # refused only if the stream has a visible event
                 continue
             has_revision = info is not None and info.version >= 0
             keeps_revision = state.state == "active" or (state.state == "missing" and has_revision)
@@ -351,7 +351,7 @@ class _Import:
     def _import_groups(self) -> tuple[tuple[ImportedGroup, ...], list[str]]:
         try:
             groups = self._source.groups()
-        except (SourceUnavailable, pyesdb.AccessDenied) as error:  # old releases cannot list them
+        except (SourceUnavailable, pyesdb.AccessDenied) as error:  # old releases cannot list groups
             return (), [f"The persistent subscriptions could not be listed. {error}"]
         included = [group for group in groups if group.event_source not in self._skipped_streams]
         return tuple(import_group(self._store, self._name, group) for group in included), []

@@ -58,7 +58,7 @@ class KurrentSource:
         self._errors: Any = connection.errors
         self.hosts = match["hosts"]
         # The client does not decode the credentials in a URI, and rejects some characters there.
-        # So each call also sends them in a header.
+        # So each call also sends the credentials in a header.
         user, _, password = map(unquote, (match["user"] or "").partition(":"))
         login = ":".join(quote(part, safe="!$&'()*+,;=%") for part in (user, password))
         self._login = f"{login}@" if user else ""
@@ -78,7 +78,7 @@ class KurrentSource:
             return call()
         except expected as error:
             converted = self._convert_error(error)
-        raise converted  # outside `except`, so that it has no context
+        raise converted  # outside `except`, so that the error has no context
 
     def _convert_error(self, error: Exception) -> pyesdb.PyesdbError:
         errors, where = self._errors, f"KurrentDB at {self.hosts}"
@@ -114,7 +114,7 @@ class KurrentSource:
         return first is None or (first.stream_name, first.type) != ("$store", "$StoreCreated")
 
     def event_at(self, position: int) -> Any:
-        """Return the first event at or after a position; None if it points inside an event."""
+        """Return the first event at or after a position; None for a position inside an event."""
         errors = self._errors
         invalid = errors.InvalidCommitPositionError, errors.ExceptionThrownByHandlerError
 

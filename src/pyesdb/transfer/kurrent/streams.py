@@ -27,7 +27,7 @@ class TargetStreams:
         self._store, self._source, self._events_max = store, source, min(events_max, BATCH)
 
     def info(self, stream: str) -> pyesdb.StreamInfo | None:
-        """Return the state of a stream, or None if the store has never had it."""
+        """Return the state of a stream, or None if the store has never had the stream."""
         try:
             return self._store.stream_info(stream)
         except pyesdb.StreamNotFound:
@@ -69,7 +69,7 @@ class TargetStreams:
             self._store.set_stream_metadata(info.stream, **settings, missing_ok=True)
 
     def apply_state(self, stream: str, source: SourceStream, metadata: dict[str, Any]) -> None:
-        """Apply the state of the source's stream, unless the target's stream already has it."""
+        """Apply the state of the source's stream, unless the target already has that state."""
         store, info = self._store, self.info(stream)
         last = -1 if info is None else info.version
         expected = last if last >= 0 else pyesdb.StreamState.NO_STREAM

@@ -55,7 +55,7 @@ _CATALOG = Record(SYSTEM, 0, 0, READY, 0, {}, {})
 
 
 def backup_store(context: RequestContext, request: BackUpStore) -> BackupInfo:
-    """Write a backup of a store as it is now, while other processes may write to it.
+    """Write a backup of a store as it is now, while other processes may keep writing.
 
     Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt (in the store).
     """
@@ -283,7 +283,7 @@ def _build_manifest(
     encrypted: bool,
     removed: Record | None = None,
 ) -> archive.Manifest:
-    """Describe a snapshot whose copy has this size and hash. `removed`: it is in the trash."""
+    """Describe a snapshot whose copy has this size and hash. `removed`: from the trash."""
     record = removed or (_CATALOG if store_id == SYSTEM else node.catalog.get(store_id))
     if record is None:
         raise StoreRemoved(f"Store {store_id!r} was removed.")

@@ -1,4 +1,4 @@
-"""Creates a store from another one: all of it, its state at a past moment, or selected events.
+"""Creates a store from another store: everything, the state at a past moment, or selected events.
 
 Invariants: the source is not changed; the new store appears only when it is complete.
 """

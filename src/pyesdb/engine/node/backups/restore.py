@@ -30,8 +30,8 @@ from pyesdb.runtime.telemetry.log import logger
 def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
     """Create a store from a backup, with a new incarnation; returns its id.
 
-    It replaces the store `default` if that is unused. Raises RequestError, Corrupt, NewerFormat
-    (the file), StoreAlreadyExists, LimitExceeded.
+    The new store replaces the store `default` if that is unused. Raises RequestError, Corrupt,
+    NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
     """
     node, on_progress, as_ = context.node, context.on_progress, request.as_
     check_progress(on_progress)
@@ -62,7 +62,7 @@ def restore_backup(context: RequestContext, request: RestoreBackup) -> str:
 
 
 def _backup_key(node: Node, manifest: Manifest, store_id: str, source: Path) -> Key | None:
-    """The key of an encrypted backup, looked up under its own id and the new one."""
+    """The key of an encrypted backup, looked up under the original store id and the new id."""
     if manifest.key is None:
         return None
     if node.replication is not None:
@@ -83,7 +83,7 @@ def _two_phase_progress(manifest: Manifest, on_progress: Progress | None) -> Pro
 
 
 def _creation_data(node: Node, manifest: Manifest) -> dict[str, Any]:
-    """The store's settings. If its template is unknown here, its values become the store's own."""
+    """The store's settings. The values of a locally unknown template become the store's own."""
     own, server, inherited = _supported_layers(node, manifest)
     data: dict[str, Any] = {"server": server}
     if manifest.frozen:

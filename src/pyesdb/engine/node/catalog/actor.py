@@ -1,4 +1,4 @@
-"""The actor of a catalog change: user, host, process, program. The audit shows it."""
+"""The actor of a catalog change: user, host, process, program. Shown in the audit."""
 
 import getpass
 import os
@@ -61,7 +61,7 @@ def using_value(variable: ContextVar[T], value: T) -> Generator[None]:
 def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Generator[None]:
     """Attribute the catalog events appended in this block to a remote client.
 
-    `request` is the id of the client's request, which it repeats if the response is lost.
+    `request` is the id of the client's request, which the client repeats if the response is lost.
     """
     client = {"user": user, "host": host, "pid": None, "program": program}
     with using_value(_client, client), using_value(_request, request):

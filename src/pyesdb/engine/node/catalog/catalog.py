@@ -77,7 +77,7 @@ class Record(msgspec.Struct, frozen=True):
     version: int
     """The last version of the stream `$store-<id>` in `$system`."""
     last: str
-    """The type of its last life cycle event (not StoreUpdated, StoreFrozen, StoreThawed)."""
+    """The store's last life cycle event type (not StoreUpdated, StoreFrozen, StoreThawed)."""
     created: int
     settings: dict[str, Any]
     server: dict[str, Any]
@@ -90,11 +90,11 @@ class Record(msgspec.Struct, frozen=True):
     """The catalog position of the store's latest change. The store's file may lag behind."""
     frozen: bool = False
     encrypted: bool = False
-    """Whether it was created with a key. The key check beside its file shows the current state."""
+    """Whether the store was created with a key. The key check file shows the current state."""
     reason: str = ""
     removed: int = 0
     removal: int = 0
-    """The position of its StoreRemoved. It orders the trash, independent of the clock."""
+    """The position of the store's StoreRemoved. Orders the trash, independent of the clock."""
     trash_until: int = 0
     purge: bool = False
     recovered: int = 0
@@ -140,7 +140,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class Template(msgspec.Struct, frozen=True):
-    """Settings that stores share. A removed template still applies to the stores that have it."""
+    """Settings that stores share. A removed template still applies to the stores that use it."""
 
     name: str
     version: int
@@ -174,7 +174,7 @@ class CatalogFold:
 
     def __init__(self) -> None:
         self.records: dict[str, Record] = {}
-        """By id: the existing store, else the last one that existed."""
+        """By id: the existing store, else the last store that existed."""
         self.trash: dict[int, Record] = {}
         """By incarnation: stores in the trash that are older than the record of their id."""
         self.erased: set[int] = set()
@@ -202,7 +202,7 @@ class CatalogFold:
         self.ids: dict[int, str] = {}
         """The newest id of each incarnation."""
         self.changes: dict[str, int] = {}
-        """By id, in ascending order: the position at which its record or placement last changed."""
+        """By id, in ascending order: the position of the last change to record or placement."""
         self._rules: PlacementRules | None = None
         self._raft_groups: dict[int, str] = {}
         """Keyed by incarnation. Mutated in place to avoid rebuilding the rules for each store."""
@@ -424,7 +424,7 @@ def append_change(
     read: Callable[[], R | None],
     change: Callable[[R | None], tuple[str, dict[str, Any]] | None],
 ) -> str:
-    """Append the event from `change(read())`, retrying on conflict. Return its type, or ""."""
+    """Append the event from `change(read())`, retrying on conflict. Return the type, or ""."""
     while event := change(record := read()):
         with suppress(WrongExpectedVersion):
             append_to_catalog(system, stream, -1 if record is None else record.version, *event)
@@ -492,7 +492,7 @@ class Catalog:
         self._fold = CatalogFold()
         self._seen = 0
         self.streamless: Collection[int] = self._fold.streamless
-        """See `CatalogFold`. It is complete for every record that was returned."""
+        """See `CatalogFold`. Complete for every record that was returned."""
         self.shipping = self._fold.shipping
         self.logouts = self._fold.logouts
         """The console's ended sessions, as far as the catalog was read."""
@@ -639,7 +639,7 @@ class Catalog:
         return self._read(lambda fold: fold.placement())
 
     def count(self) -> tuple[int, int]:
-        """The number of stores, and the position in `$system` that it is valid for."""
+        """The number of stores, and the position in `$system` at which they were counted."""
         return self._read(lambda fold: (fold.existing, self._seen))
 
     def _read(self, query: Callable[[CatalogFold], T]) -> T:

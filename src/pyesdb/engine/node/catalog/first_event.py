@@ -17,9 +17,9 @@ _check: ContextVar[Callable[[], None] | None] = ContextVar("pyesdb_first_event",
 
 @contextmanager
 def checked_by(check: Callable[[], None]) -> Generator[None]:
-    """Call `check` before each attempt of this block to append, until one has succeeded.
+    """Call `check` before each attempt of this block to append, until an attempt succeeds.
 
-    Until then it is also called for a refusal, whose reason may be the other node's event.
+    Until then `check` is also called for a refusal, whose reason may be the other node's event.
     """
     with using_value(_check, check):
         try:

@@ -1,7 +1,7 @@
 """Avoids collisions between the incarnations of different databases.
 
-An incarnation is a position in the catalog, and cursors and tokens name their history by it alone.
-So the positions of every new catalog begin at a random number.
+An incarnation is a position in the catalog, and cursors and tokens name their history by that
+position alone. So the positions of every new catalog begin at a random number.
 """
 
 from secrets import randbelow
@@ -23,7 +23,7 @@ _SKIPPED_STREAM, _SKIPPED = "$catalog-positions", "PositionSkipped"
 
 
 def random_start_position(after: int = 0) -> int:
-    """The position after which a new catalog begins. `after`: the highest one used before."""
+    """The position after which a new catalog begins. `after`: the highest position used before."""
     return after + _GAP + randbelow((LIMIT - after) // _SHARE)
 
 

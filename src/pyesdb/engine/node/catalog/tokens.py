@@ -4,8 +4,8 @@
 
 `$system` keeps the digests only. Releases without a server ignore these streams.
 
-A database that has ever had a token is *guarded*: no server lets clients in without one. A restored
-or rebuilt catalog that has no token records this as TokenRequired in the stream `$access`.
+A database that has ever had a token is *guarded*: no server lets clients in without a token. A
+restored or rebuilt catalog that has no token records this as TokenRequired in the stream `$access`.
 """
 
 from typing import Any
@@ -21,7 +21,7 @@ ACCESS_STREAM, REQUIRED = "$access", "TokenRequired"
 
 
 class TokenRecord(msgspec.Struct, frozen=True):
-    """The state of a token. A removed one is kept, because its stream continues."""
+    """The state of a token. A removed token is kept, because its stream continues."""
 
     name: str
     version: int

@@ -1,9 +1,9 @@
 """Replaces the default store, which every open creates, as long as it is unused.
 
-Otherwise no backup of it could be restored under its own id, because a restore opens the database
-first. Under the store's lock its file is checked; then StoreRemoved and the events of the new store
-are appended to the catalog in one append; then the old store is sealed and moved to the trash, like
-every removed store.
+Otherwise no backup of the default store could be restored under its own id, because a restore opens
+the database first. Under the store's lock its file is checked; then StoreRemoved and the events of
+the new store are appended to the catalog in one append; then the old store is sealed and moved to
+the trash, like every removed store.
 
 Invariant: a store that was written to is never replaced.
 """
@@ -41,7 +41,7 @@ _UNUSED = StoreStats(events=0, streams=0, bytes=0, position=0, snapshots=0, subs
 
 
 def id_taken_error(store_id: str, default: str) -> StoreAlreadyExists:
-    """The error for an id that is taken; it names a remedy that works for this store."""
+    """The error for an id that is taken, with a remedy that works for this store."""
     if store_id == default:
         return StoreAlreadyExists(
             f"Store {store_id!r} is the default store and has been used or set up, so it is not "
@@ -75,7 +75,7 @@ def is_used(node: Node, record: c.Record) -> bool:
     except Unavailable:
         if node.catalog.get(record.store_id) == record:
             raise
-        return False  # it was replaced meanwhile, so `changes` for this record are refused
+        return False  # the store was replaced meanwhile, so `changes` for this record are refused
     except Corrupt as error:
         raise StoreAlreadyExists(
             f"Store {record.store_id!r} exists and is damaged ({error}): close the database in all "
@@ -90,7 +90,7 @@ def _has_content(reader: Reader) -> bool:
 def replace(
     node: Node, record: c.Record, changes: Sequence[c.Change], timeout_s: float
 ) -> int | None:
-    """Remove an unused store, and append `changes`, which create the one that replaces it.
+    """Remove an unused store, and append `changes`, which create its replacement.
 
     Returns the position of the last event of its stream; None if the store was used. Raises
     WrongExpectedVersion if the catalog has changed; then nothing was stored.
@@ -149,6 +149,6 @@ def _replace_unused(
     try:
         with typed_errors(folder):
             reconcile.move_to_trash(node, msgspec.structs.replace(record, removal=position))
-    except PyesdbError as error:  # reconcile moves it before it creates the new store
+    except PyesdbError as error:  # reconcile moves the old store before creating the new store
         logger.warning("Store %s is not in the trash yet: %s", record.store_id, error)
     return position

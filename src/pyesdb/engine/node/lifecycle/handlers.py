@@ -33,7 +33,7 @@ class Handler(Generic[R]):
     run: Callable[[RequestContext, R], object]
     """Returns the answer to a validated request."""
     resume: Callable[[Node, R, RequestEvent], object] | None = None
-    """Replaces `run` if another attempt has written to the catalog. By default, it answers None."""
+    """Replaces `run` if another attempt has written to the catalog. By default, answers None."""
     skips_barrier: Callable[[RequestContext, R], bool] | None = None
     """Whether a node of a cluster can run this change without catching up with the catalog."""
     precheck: Callable[[R], object] | None = None

@@ -126,7 +126,7 @@ def _system_info(node: Node) -> StoreInfo:
 
 
 def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, StoreInfo]:
-    """The existing stores by id. If the request has tags, a store must have all of them."""
+    """The existing stores by id. If the request has tags, a store must have every tag."""
     node, visible, prefix = context.node, context.visible, request.prefix
     if prefix is not None and not isinstance(prefix, str):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise RequestError(f"prefix must be a str, not {type(prefix).__name__}.")

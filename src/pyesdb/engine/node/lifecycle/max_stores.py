@@ -20,7 +20,7 @@ _STORE_ADDED = (Clause(types=(CREATED, RECOVERED)),)
 def append_new_store(
     node: Context, store_id: str, changes: Sequence[Change], max_stores: int | None
 ) -> int:
-    """Append the events that add a store; returns the last position in the first one's stream.
+    """Append the events that add a store; returns the last position in the first event's stream.
 
     Raises LimitExceeded if there are `max_stores` already (None: no limit), WrongExpectedVersion.
     """

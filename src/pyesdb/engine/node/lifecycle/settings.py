@@ -32,7 +32,7 @@ from pyesdb.model.names import SYSTEM
 
 
 def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig:
-    """Change settings of a store, or its template; None resets one to the layer below.
+    """Change settings of a store, or its template; None resets a setting to the layer below.
 
     When this returns, the store's own log has the change, or a sleeping store gets it with its next
     command. Raises StoreNotFound, InvalidConfig.
@@ -66,7 +66,7 @@ def _resume_change(node: Node, _: object, event: RequestEvent) -> None:
     record = node.catalog.get(event.store_id) if node.replication else None
     if record and record.ready and record.incarnation <= event.position:  # the id was not reused
         replica_files.check_here(node, record)
-        with suppress(StoreNotFound, StoreRemoved):  # it was removed meanwhile
+        with suppress(StoreNotFound, StoreRemoved):  # the store was removed meanwhile
             apply_to_store(node, event.store_id)
 
 
@@ -105,7 +105,7 @@ def apply_to_store(node: Node, store_id: str) -> c.Record:
 
 
 def save_template(context: RequestContext, request: a.SaveTemplate) -> None:
-    """Save a template under a name (spelt like a store id), and apply it to its stores.
+    """Save a template under a name (spelt like a store id), and apply it to the stores using it.
 
     Open stores of this process have the new settings when this returns, the others before their
     next command. Raises InvalidConfig.
@@ -123,7 +123,7 @@ def save_template(context: RequestContext, request: a.SaveTemplate) -> None:
 
 
 def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
-    """Remove a template; stores that use it keep it. Raises InvalidConfig if it is unknown."""
+    """Remove a template; its stores keep their settings. Raises InvalidConfig for unknown names."""
     node, name = context.node, request.name
 
     def change(template: c.Template | None) -> tuple[str, dict[str, Any]]:

@@ -76,7 +76,7 @@ def create_store(context: RequestContext, request: a.CreateStore) -> None:
     data: dict[str, Any] = {"settings": settings, "server": server}
     if template is not None:
         data["template"] = template
-    if node.periods and node.periods.is_on:  # its first command will begin a period
+    if node.periods and node.periods.is_on:  # the store's first command will begin a period
         data["streamless"] = True
     created = _record_creation(node, store_id, data, context.max_stores)
     if isinstance(created, c.Record):
@@ -99,8 +99,8 @@ def _create_local_replica(node: Node, store_id: str) -> None:
 def create_from_draft(context: RequestContext, store_id: str, data: dict[str, Any]) -> None:
     """Create a store from a draft: `data` has the draft's name and the settings.
 
-    It replaces the default store if that is unused. Raises StoreAlreadyExists, LimitExceeded; then
-    nothing was stored.
+    The new store replaces the default store if that is unused. Raises StoreAlreadyExists,
+    LimitExceeded; then nothing was stored.
     """
     node, default = context.node, context.default
     created = _record_creation(node, store_id, data, context.max_stores, default)
@@ -121,7 +121,7 @@ def preserve_default(context: RequestContext) -> Generator[None]:
         if record is not None and record.last == c.CREATE_FAILED:
             try:
                 create_store(context, a.CreateStore(context.default, {}, exist_ok=True))
-            except PyesdbError as error:  # the next open creates it
+            except PyesdbError as error:  # the next open creates the store
                 logger.warning("The default store could not be created: %s", error)
         raise
 
@@ -138,12 +138,12 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
     if record.store_id != default:
         return False
     moving = replace_directory.is_pending(node.layout.folder(default))  # its key is being changed
-    if moving or not reconcile.matches(node, record):  # another process may be creating it
+    if moving or not reconcile.matches(node, record):  # another process may be creating the store
         reconcile.reconcile(node, default, time.monotonic() + _TIMEOUT_S)
     if node.replication is not None:
         latest = node.catalog.get(default)
         if latest is None or latest.incarnation != record.incarnation or not latest.ready:
-            return True  # it was replaced meanwhile, so changes for this record are refused
+            return True  # the store was replaced meanwhile, so changes for this record are refused
         catch_up(node, latest)
     if not is_used(node, record):
         return True
@@ -228,7 +228,7 @@ def _finish_creation(node: Node, store_id: str, incarnation: int) -> None:
 
 
 def _record_failure(node: Node, record: c.Record, error: PyesdbError) -> bool:
-    """Record that a creation failed; False if another process has finished it meanwhile."""
+    """Record that a creation failed; False if another process finished the store meanwhile."""
     try:
         append_event(node, record, c.CREATE_FAILED, {"reason": str(error)})
     except WrongExpectedVersion:
@@ -272,7 +272,7 @@ def _resume_removal(node: Node, request: a.RemoveStore, event: RequestEvent) -> 
 
 
 def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
-    """Remove a store. Returns whether it existed, and the catalog's previous position."""
+    """Remove a store. Returns whether the store existed, and the catalog's previous position."""
     while True:
         record = node.catalog.get(store_id)
         _, position = node.catalog.count()
@@ -286,7 +286,7 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
             except PyesdbError as error:
                 if record.last != c.CREATED:
                     raise
-                if _record_failure(node, record, error):  # otherwise it could never be removed
+                if _record_failure(node, record, error):  # else the store could never be removed
                     return True, position
             continue
         folder = node.layout.folder(store_id)
@@ -346,8 +346,8 @@ def _finish_erasure(context: RequestContext, request: a.FinishErasure) -> bool:
 def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
     """Recover the newest removed store of an id, with its incarnation; returns its id.
 
-    It replaces the default store if that is unused. Raises StoreNotFound (nothing is in the trash),
-    StoreAlreadyExists, LimitExceeded (`max_stores`).
+    The recovered store replaces the default store if that is unused. Raises StoreNotFound (nothing
+    is in the trash), StoreAlreadyExists, LimitExceeded (`max_stores`).
     """
     node, default = context.node, context.default
     store_id, target = request.store_id, request.as_ or request.store_id

@@ -1,7 +1,7 @@
 """Summarizes the catalog for a round of backups, and restores templates and tokens from a summary.
 
 Invariant: a restore changes no template or token whose name the catalog knows, even a removed one.
-So it never undoes the removal or rotation of a token.
+So a restore never undoes the removal or rotation of a token.
 """
 
 from collections.abc import Iterator, Mapping

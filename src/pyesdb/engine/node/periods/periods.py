@@ -107,7 +107,7 @@ class Periods:
             self._has_caught_up = True
 
     def with_streams(self) -> dict[int, LogRecord]:
-        """The logs that may have streams, by incarnation. It does not visit the other logs."""
+        """The logs that may have streams, by incarnation. Other logs are not visited."""
         return self._with_unrecorded(self.records.with_streams)
 
     def due_for_upkeep(self) -> dict[int, LogRecord]:
@@ -142,10 +142,10 @@ class Periods:
                 log_of(runtime).advance()
 
     def end(self, runtime: StoreRuntime, deadline: float) -> int:
-        """End the period that has the store's last applied entry, unless it has ended.
+        """End the period that has the store's last applied entry, unless that period has ended.
 
         Returns the number of the period's last entry, once that is applied here and the catalog
-        has recorded it. Raises Unavailable at the `deadline` (monotonic).
+        has recorded the end. Raises Unavailable at the `deadline` (monotonic).
         """
         entry, log = runtime.peek(progress.last_applied), log_of(runtime)
         answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()

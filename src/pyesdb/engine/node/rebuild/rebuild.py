@@ -137,7 +137,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
     highest = max(
         [old.position, *(max(file.incarnation, file.revision) for file in stores)], default=0
     )
-    draft = layout.stores / f".{SYSTEM}.0.new"  # after a crash the next open deletes it
+    draft = layout.stores / f".{SYSTEM}.0.new"  # after a crash the next open deletes the draft
     shutil.rmtree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)
     try:
@@ -228,14 +228,14 @@ def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, 
     until = record.trash_until if record is not None and record.in_trash else 0
     yield c.REMOVED, {"purge": False, "trash_until": until or now_us() + _KEEP_US}
     if store.incarnation in old.erased:
-        yield c.ERASED, {}  # the next open deletes it
+        yield c.ERASED, {}  # the next open deletes the store's files
 
 
 def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[str, Any]:
     """The record of a store for its first event.
 
-    The newer source wins: the file may have a change whose event was lost, and the old catalog one
-    that had not reached the file.
+    The newer source wins: the file may have a change whose event was lost, and the old catalog a
+    change that had not reached the file.
     """
     data: dict[str, Any] = {
         "created": store.created,

@@ -44,7 +44,7 @@ def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
 
     Raises AccessDenied, NewerFormat, Unavailable, when it is unknown whether the file is damaged.
     Of another database's catalog only the highest position is used, so that new positions come
-    after it.
+    after that position.
     """
     fold = CatalogFold()
     meta, events = _read_catalog(path, keys) if path.exists() else ({}, [])
@@ -102,7 +102,7 @@ def _read_meta(path: Path, reader: Reader) -> dict[str, Any]:
 
 
 def _salvage(reader: Reader, source: OneConnection, name: str, after: int) -> list[RecordedEvent]:
-    """Events of a catalog, read from its start or its end up to the first unreadable one."""
+    """Events of a catalog, read from its start or its end up to the first unreadable event."""
     events: list[RecordedEvent] = []
     low, high, size = after, POSITION_MAX, _PAGE
     while True:

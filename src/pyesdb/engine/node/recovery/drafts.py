@@ -132,7 +132,7 @@ def _clean_up_draft(node: Context, draft: Draft) -> None:
         if draft.name not in _referenced_drafts(node):
             shutil.rmtree(draft.folder, ignore_errors=True)
         draft.lock.path.unlink(missing_ok=True)
-    except (PyesdbError, OSError) as error:  # the next sweep does it
+    except (PyesdbError, OSError) as error:  # the next sweep cleans up
         logger.warning("Draft %s could not be removed: %s", draft.folder, error)
     finally:
         _release(draft.lock.path, draft.lock)
@@ -175,7 +175,7 @@ def _delete_if_orphaned(node: Context, path: Path, name: str) -> None:
 
 
 def sweep_empty(node: Context) -> None:
-    """Delete empty stores whose creation a crash has interrupted, unless it will be finished."""
+    """Delete empty stores whose creation a crash has interrupted, unless creation will resume."""
     with typed_errors(node.layout.stores):
         names = os.listdir(node.layout.stores)
     for match in filter(None, map(_EMPTY.fullmatch, names)):
@@ -183,12 +183,12 @@ def sweep_empty(node: Context) -> None:
         try:
             run_locked(node, match[1], time.monotonic(), sweep_one)
         except PyesdbError as error:
-            # another process may be creating it; the next open tries again
+            # another process may be creating the store; the next open tries again
             logger.info("Leftover files in %s could not be removed: %s", match[0], error)
 
 
 def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
-    """Delete an unfinished store unless the catalog needs it. The caller holds its lock."""
+    """Delete an unfinished store unless the catalog needs it. The caller holds the lock."""
     record = node.catalog.get(store_id)
     if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):
         shutil.rmtree(folder, ignore_errors=True)

@@ -55,7 +55,7 @@ def erase_from_trash(
 ) -> bool:
     """Erase the removed stores of an id, or one incarnation. Return False if none was erased.
 
-    Unlike `purge`, it keeps the directories that were set aside under this id, because they may
+    Unlike `purge`, this keeps the directories that were set aside under this id, because they may
     be copies of a live store. `delete_orphans` deletes those that belong to an erased store.
     """
     erased = [

@@ -25,7 +25,7 @@ _TIMEOUT_S = 15.0
 
 
 def ensure_system_file(node: Context, path: Path, begins: int = 0) -> None:
-    """Create the file unless another process does; raises StoreFailed if it was lost.
+    """Create the file unless another process does; raises StoreFailed if the file was lost.
 
     `begins`: in a cluster, the position after which the catalog begins on all nodes.
     """

@@ -1,9 +1,9 @@
 """Upgrades a directory that an older release wrote, at the first open for writing.
 
 Under the exclusive lock of the directory: first the file of `$system` gets the current machine
-version, then pyesdb.json the current format. An older release refuses both with NewerFormat. It
-reads pyesdb.json only before it takes the lock, so a process that was stopped in between meets the
-newer `$system`. Every other store gets the new version with its first new command
+version, then pyesdb.json the current format. An older release refuses both with NewerFormat. That
+release reads pyesdb.json only before it takes the lock, so a process that was stopped in between
+meets the newer `$system`. Every other store gets the new version with its first new command
 (`store.writing.applier`), so the upgrade takes as long with one store as with ten thousand.
 
 Invariants:
@@ -82,7 +82,7 @@ def _acquire_for_upgrade(node: Context, lock: LockFile) -> bool:
 
 def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
     pids = lock.holders()
-    if not pids:  # it has ended meanwhile
+    if not pids:  # the process has ended meanwhile
         return locked_error(node.base, lock)
     names = ", ".join(f"{pid} ({command_of(pid)})" for pid in pids)
     subject = f"process {names} has" if len(pids) == 1 else f"processes {names} have"

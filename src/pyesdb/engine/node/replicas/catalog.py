@@ -43,7 +43,7 @@ def mark_outdated(node: Context) -> None:
 
 
 def renew_catalog(node: Context, timeout_s: float) -> bool:
-    """Rebuild the catalog's file if this node cannot continue with it.
+    """Rebuild the catalog's file if this node cannot continue with the old file.
 
     Returns whether the stores of this node may be newer than the new file. Raises Unavailable if
     the other nodes do not answer in time.
@@ -127,7 +127,7 @@ def _fetch_unless_replayable(node: Context, replication: Replication, deadline: 
 
 
 def _has_only_leftovers(node: Context) -> bool:
-    """True if the catalog's folder exists without its file. A new folder could not replace it."""
+    """True if the catalog's folder exists without its file. A new folder cannot take its place."""
     return node.layout.folder(SYSTEM).exists() and not node.layout.file(SYSTEM).exists()
 
 

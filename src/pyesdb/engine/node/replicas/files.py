@@ -58,7 +58,7 @@ _MOVED_S = 0.01
 
 
 def check_here(node: Context, record: c.Record) -> None:
-    """Raise StoreElsewhere if only other nodes host a store, and this one has no replica."""
+    """Raise StoreElsewhere if only other nodes host a store, and this node has no replica."""
     is_assigned = node.replication is None or node.replication.keeps(record.incarnation)
     if not is_assigned and not is_here(node, record):
         raise StoreElsewhere(
@@ -77,7 +77,7 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
     if node.replication is None:
         return
     former_ids = node.catalog.previous_ids(record) if record.recovered else []
-    if former_ids:  # this node may still have it under one of them
+    if former_ids:  # this node may still have the store under a previous id
         for store_id in *former_ids, record.store_id:
             reconcile.reconcile(node, store_id, deadline)
         if is_here(node, record):
@@ -194,7 +194,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
             reconcile.delete_replica(node, record.store_id)
 
     run_locked(node, record.store_id, deadline, delete)
-    node.close_removed(record, error)  # a call may have opened it meanwhile
+    node.close_removed(record, error)  # a call may have opened the replica meanwhile
     node.file_states.forget(record.incarnation)
     logger.info("Store %s has moved to other nodes.", record.store_id)
     return True
@@ -246,19 +246,19 @@ def _check_no_gap(node: Context, record: c.Record, first: int, draft: drafts.Dra
 def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float) -> None:
     """Seal a removed store through its log; returns when the entry is applied here.
 
-    Its period ends, too, because a replica in the trash follows no log.
+    The store's period ends, too, because a replica in the trash follows no log.
     """
     store = node.database, record.incarnation
     command = catalog_command(Seal, store, record.removal, sealed=True, revision=record.removal)
     try:
         # Seal only once, because a second seal would wake the store.
         if runtime.peek(answers.seal_revision) < record.removal:
-            with suppress(StoreRemoved):  # another seal was first, and its period has ended
+            with suppress(StoreRemoved):  # another seal was first, and the period has ended
                 runtime.submit(command, max(0.0, deadline - time.monotonic()))
         if node.periods and node.periods.is_on and not record.purge:
             node.periods.end(runtime, deadline)
     except StoreRemoved:
-        pass  # another thread has sealed it, and moves it now
+        pass  # another thread has sealed the store, and moves it now
     except PyesdbError as error:
         is_moved = runtime.end_error is not None or not runtime.path.exists()
         if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
@@ -266,7 +266,7 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
         is_stuck = runtime.is_halted and runtime.log_state is not State.SHORT  # that gets repaired
         if not (isinstance(error, Corrupt) or is_stuck):
             raise
-        # the other nodes seal it, too, and this replica would never apply the seal
+        # the other nodes seal the store, too, and this replica would never apply the seal
         logger.warning("Store %s is moved to the trash without a seal: %s", record.store_id, error)
 
 
@@ -293,7 +293,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
             except (StoreFailed, NewerFormat):
                 if not runtime.is_halted:
                     raise
-                return  # it takes no entries anyway, and can still be read and backed up
+                return  # the store takes no entries anyway, and can still be read and backed up
             else:
                 break
     runtime.unsealed = record.recovered
@@ -350,7 +350,7 @@ def idle_state(node: Context, record: c.Record, *, durable: bool = False) -> Cop
 def _cached_state(
     node: Context, record: c.Record, path: Path, *, durable: bool
 ) -> CopyState | None:
-    """Return the cached state. Read the file instead if it has changed or `durable` is set."""
+    """Return the cached state. Reread the file if the file changed or `durable` is set."""
     stamp = content_stamp(path)
     if not durable and (cached := node.file_states.get(record.incarnation, stamp)):
         return cached.of(record.store_id, record.incarnation)
@@ -442,11 +442,11 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     node.close_removed(record, error)
     deadline = time.monotonic() + STEP_S
     run_locked(node, store_id, deadline, lambda: reconcile.set_aside(node.layout, store_id))
-    node.close_removed(record, error)  # a call may have opened it meanwhile
+    node.close_removed(record, error)  # a call may have opened the replica meanwhile
 
 
 def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> CopyState:
-    """The state of a replica with a runtime. It has no chain if the file cannot be read."""
+    """The state of a replica with a runtime. The chain is omitted if the file cannot be read."""
     try:
         state = runtime.peek(progress.read_last_state, is_brief=True)
         marks = runtime.peek(progress.read_marks, is_brief=True) if request.marks else {}

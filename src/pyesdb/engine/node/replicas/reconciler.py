@@ -33,8 +33,8 @@ class Reconciler:
     """A thread that creates, renews and deletes replicas whenever the catalog changes.
 
     A replica is *settled* if it has all entries, and its store sleeps or may stay in a shared
-    stream. It needs no runtime then. It is visited once after the start, and again only after a
-    change in the catalog, an entry or an error.
+    stream. A settled replica needs no runtime. It is visited once after the start, and again only
+    after a change in the catalog, an entry or an error.
     """
 
     def __init__(self, node: Context) -> None:
@@ -103,7 +103,7 @@ class Reconciler:
         return list(self._node.pending_replicas.union(self._unsettled.copy().values()))
 
     def _on_entry(self, incarnation: int) -> None:
-        """Give a settled replica a runtime if its log has changed. It never blocks a thread."""
+        """Give a settled replica a runtime if its log has changed. Never blocks a thread."""
         entry = self._settled.get(incarnation)
         if entry is not None and not self._is_caught_up(incarnation, entry):
             self._settled.pop(incarnation, None)
@@ -126,7 +126,7 @@ class Reconciler:
         return entry == last if is_indexed else entry >= last
 
     def _compare_with_streams(self) -> None:
-        """Compare the settled replicas with a shared stream once for each of its leaders."""
+        """Compare the settled replicas with a shared stream once per stream leader."""
         previous, keys = self._indexed, self._records.shared_streams()
         self._indexed = {key: self._replication.indexed_since(key) for key in keys}
         for key, since in self._indexed.items():
@@ -186,7 +186,7 @@ class Reconciler:
             if record is not None:
                 self._reconcile(record)
                 self._reconciled[store_id] = record
-        except (StoreNotFound, StoreRemoved):  # its record has changed meanwhile
+        except (StoreNotFound, StoreRemoved):  # the store's record has changed meanwhile
             return
         except DatabaseClosed:
             raise
@@ -204,14 +204,14 @@ class Reconciler:
                 self._unfinished.add(runtime.store_id)
             self._node.pending_replicas.discard(runtime)
         for store_id, runtime in list(self._unsettled.items()):
-            if runtime.end_error is not None:  # it was set aside
+            if runtime.end_error is not None:  # the replica was set aside
                 del self._unsettled[store_id]
                 self._unfinished.add(store_id)
             elif record := self._reconciled.get(store_id):
                 self._settle(record)
         for store_id, runtime in list(self._unsettled.items()):
             if runtime.end_error is None and runtime.problem and not runtime.is_halted:
-                runtime.follow()  # its file could not be opened
+                runtime.follow()  # the replica's file could not be opened
             record = self._reconciled.get(store_id)
             if record and runtime.problem and self._has_lost_file(record):
                 self._on_missing(record)
@@ -241,7 +241,7 @@ class Reconciler:
                 logger.warning("Store %s cannot leave this node yet: %r", store_id, error)
 
     def _settle(self, record: c.Record) -> bool:
-        """Stop visiting a replica if it is settled, and return whether it is."""
+        """Stop visiting a replica if it is settled, and return True if so."""
         incarnation = record.incarnation
         self._settled.pop(incarnation, None)
         period = self._records.of(incarnation).current
@@ -259,7 +259,7 @@ class Reconciler:
     def _last_entry_if_intact(self, record: c.Record) -> int | None:
         """Return the last entry of a replica; None if the replica is missing or needs work.
 
-        A replica with scavenged data keeps its runtime until `clean_replicas` rewrites it.
+        A replica with scavenged data keeps its runtime until `clean_replicas` rewrites the file.
         """
         runtime = self._node.running(record.store_id)
         if runtime is None:
@@ -296,7 +296,7 @@ class Reconciler:
     def _reconcile(self, record: c.Record) -> None:
         node = self._node
         if record.exists:
-            is_in_place = reconcile.matches(node, record)  # else it is in the trash here
+            is_in_place = reconcile.matches(node, record)  # else the store is in the trash here
             if is_in_place and not self._hosts(record) and not replica_files.is_here(node, record):
                 if node.layout.folder(record.store_id).exists():  # of a previous store
                     deadline = time.monotonic() + replica_files.STEP_S

@@ -1,4 +1,4 @@
-"""Waits until a store's replicas have its content, on other nodes or on this one."""
+"""Waits until a store's replicas have the store's content, on other nodes or on this node."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ _POLL_S = 0.05
 def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
     """If a store was created from a draft, wait until a majority of its nodes has a replica.
 
-    Its log lacks that content, so until then the loss of one node would lose it. The wait ends if
-    the store is removed. Raises Unavailable.
+    The log lacks that content, so until then the loss of one node would lose the content. The wait
+    ends if the store is removed. Raises Unavailable.
     """
     deadline = time.monotonic() + _COPIES_S
     while node.replication is not None:
@@ -46,5 +46,5 @@ def catch_up(node: Context, record: c.Record) -> None:
     """Apply all of a store's entries locally, so that its content shows whether it is in use."""
     if not replica_files.is_here(node, record):
         replica_files.create_replica(node, record, time.monotonic() + _COPIES_S)
-    with suppress(StoreNotFound, StoreRemoved):  # it was replaced meanwhile
+    with suppress(StoreNotFound, StoreRemoved):  # the store was replaced meanwhile
         node.runtime(record.store_id).catch_up(_CATCH_UP_S)

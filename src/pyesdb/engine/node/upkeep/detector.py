@@ -1,6 +1,6 @@
 """Detects the commits of other processes from the stores' files, without opening a store.
 
-A commit changes the stamp of the files, but it becomes visible later: after its sync, and before
+A commit changes the stamp of the files, but becomes visible later: after its sync, and before
 its process releases the store's lock file. So a changed store stays unsettled while a commit may be
 in progress. It is reported at once, again at growing intervals, and once more when it has settled.
 

@@ -4,7 +4,7 @@ An *idle* store has its files closed, but its runtime lives as long as it has ha
 files again at the next call. So a call never races with a close.
 
 Invariants: a store in use is not closed; no lock is held while a store opens or closes its files;
-an error of one store is not raised in a call of another one; opening a store takes constant time
+an error of one store is not raised in a call of another store; opening a store takes constant time
 on average, however many are open; a store that is open but not used costs `resize` nothing.
 """
 
@@ -65,7 +65,7 @@ def _pop_stores(stores: set[StoreRuntime], limit: int) -> list[StoreRuntime]:
 
 
 class OpenStores:
-    """The set of stores that have files open; a store that just closed may still be in it."""
+    """The set of stores that have files open; a store that just closed may still be listed."""
 
     def __init__(self, *, read_only: bool) -> None:
         self.budget = ResourceBudget()
@@ -106,7 +106,7 @@ class OpenStores:
         return sorted(runtimes, key=lambda runtime: runtime.last_active)
 
     def add(self, runtime: StoreRuntime) -> bool:
-        """Register a store that is opening a file. Return True if it was not yet registered.
+        """Register a store that is opening a file. Return True if the store was not yet registered.
 
         If too many are open, the least recently used ones close. Called before the file is opened,
         to make room, and again after, because a concurrent close may have removed the store again.
@@ -164,7 +164,7 @@ class OpenStores:
                 self._candidates = {store: store.last_active for store in reversed(self.all())}
                 is_sorted = True
                 continue
-            if self._is_open_for_visit(runtime):  # closing it would free none of the budget
+            if self._is_open_for_visit(runtime):  # closing the store would free none of the budget
                 continue
             if runtime is not but and runtime.last_active == last_active and self.close(runtime):
                 with self._mutex:

@@ -1,7 +1,7 @@
 """Records which stores were created, removed, frozen or written, for workers that serve many.
 
 Each change gets a higher number, and only the newest number of each store is kept. A reader's
-cursor is the last number that it saw, so nothing queues up for it. A cursor of another
+cursor is the last number that it saw, so nothing queues up for a reader. A cursor of another
 process or node is answered with all stores.
 
 Invariant: after a change has become visible, listeners are called, and `report` includes the store.

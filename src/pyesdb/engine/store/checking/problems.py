@@ -48,7 +48,7 @@ class Findings:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.unreadable = False
-        """True if the store's counters are unreadable. Then nothing is compared with them."""
+        """True if the store's counters are unreadable. Then nothing is compared."""
         self._problems: list[Problem] = []
         self._counts: dict[str, int] = {}
         self._advice: dict[str, str] = {}
@@ -81,4 +81,4 @@ class Findings:
 
 
 OnStep = Callable[[int], None]
-"""Called after each page with the number of new steps. It may raise an error to stop the check."""
+"""Called after each page with the number of new steps. May raise an error to stop the check."""

@@ -47,14 +47,14 @@ _NEVER_UPDATED = ("command", "snapshot", "mark")
 """Tables whose rows are only inserted and deleted, so that no single byte of a page changes."""
 
 _locks: dict[Path, threading.Lock] = {}
-"""One lock per file, so that one thread examines it while the others wait for the result."""
+"""One lock per file, so that one thread examines the file while the others wait for the result."""
 _outcomes: dict[Path, tuple[Stamp, PageVerdict]] = {}
-"""The last result for each file, valid while its stamp is the same."""
+"""The last result for each file, valid while the file's stamp is the same."""
 os.register_at_fork(after_in_child=_locks.clear)
 
 
 def run_with_repair(path: Path, action: Callable[[], T]) -> T:
-    """Run an action on a store's file. If it finds repairable damage, repair and run it again."""
+    """Run an action on a store's file. On repairable damage, repair the file and retry."""
     try:
         return action()
     except Corrupt:

@@ -1,7 +1,7 @@
 """`verify`: checks that a store's file still has what was written, and says what to do if not.
 
-It reads in short transactions while writers continue, up to the head at its start. It writes in two
-cases only. It adds checksums to pages that another program wrote (`repair`). And it runs a
+`verify` reads in short transactions while writers continue, up to the head at its start. It writes
+in two cases only. It adds checksums to pages that another program wrote (`repair`). And it runs a
 checkpoint before it rechecks a page that looks damaged, because a power cut during a checkpoint may
 tear a page that is intact in the write-ahead log. The next writer would run that checkpoint anyway.
 

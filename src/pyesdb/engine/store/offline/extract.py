@@ -53,8 +53,8 @@ def copy_selected(
 ) -> None:
     """Write the visible events that match the selector, up to a position, into a new file.
 
-    Retention and custom metadata of their streams are copied. Snapshots, subscriptions and tracked
-    positions are not, because they refer to the source's versions and positions.
+    Retention and custom metadata of the events' streams are copied. Snapshots, subscriptions and
+    tracked positions are not, because they refer to the source's versions and positions.
     """
     with closing(_CopyBuilder(target, keys)) as builder:
         read = AllRead(source, q.ReadAll(select=selector, until=until, system=True))

@@ -6,7 +6,7 @@ state, if it existed at the position. Tracked positions are removed: they refer 
 and an importer that relied on them would skip events.
 
 Invariants:
-- No event after the position is left, and none up to it is lost.
+- No event after the position is left, and none up to the position is lost.
 - If only a part of an append is left, it gets a digest of its own.
 - No removed content stays in free pages.
 """
@@ -91,7 +91,7 @@ def _truncate_after(tx: Tx, position: int) -> None:
 
 
 def _events_of_split_append(tx: Tx, position: int) -> list[Row]:
-    """The events up to `position` of an append that continues after it; else none."""
+    """The events up to `position` of an append that continues after that position; else none."""
     rows = tx.all("cut_event_at", position)
     if not rows or rows[0][2] is not None:
         return []
@@ -142,7 +142,7 @@ def _truncate_streams(tx: Tx) -> int:
             if id_ > existing:
                 tx.run("cut_stream", id_)
                 removed += 1
-            elif last < 0:  # at the fork, it had only metadata or a tombstone
+            elif last < 0:  # at the fork, the stream had only metadata or a tombstone
                 tx.run("set_stream", touched, state or DELETED, 0, 0, max_age, max_count, id_)
             elif first > last + 1:
                 first, swept = last + 1, min(swept, last + 1)

@@ -103,7 +103,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
 def _metadata_revision(reader: Reader, row: tuple[Any, ...]) -> int:
     """Return the revision of a stream's metadata, for a row of `stream_info`.
 
-    In an older store, it is the revision that `first_revisions` will record. A directory is
+    In an older store, this is the revision that `first_revisions` will record. A directory is
     upgraded by its next write, which may be the call that expects this revision.
     """
     if read_machine_version(reader) < REVISIONS_SINCE:
@@ -113,7 +113,7 @@ def _metadata_revision(reader: Reader, row: tuple[Any, ...]) -> int:
 
 
 def visible_from(reader: Reader, stream: str) -> int:
-    """The first visible version of a stream. It never decreases."""
+    """The first visible version of a stream. This version never decreases."""
     rows = reader.all("visible_from", stream)
     return rows[0][0] if rows else 0
 
@@ -124,7 +124,7 @@ def last_touched(reader: Reader) -> int:
 
 
 def recorded_outcome(reader: Reader, command_id: bytes) -> q.Recorded:
-    """The recorded outcome of a command id, and the names of the streams it appended to."""
+    """The recorded outcome of a command id, and the stream names that the command appended to."""
     last = last_applied(reader)
     outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
     best = next(

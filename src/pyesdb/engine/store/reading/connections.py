@@ -1,4 +1,4 @@
-"""The read connections of one store. A read borrows one per page, and returns it between pages."""
+"""The read connections of one store. A read borrows a connection for one page at a time."""
 
 import os
 from collections.abc import Callable
@@ -74,14 +74,14 @@ class ReaderPool:
         distinguished from a COMMIT that a power cut interrupted."""
         self._inode: tuple[int, int] | None = None
         self._key_check: KeyCheck | None = None
-        """Identifies the key of the open file; None: it is not encrypted."""
+        """Identifies the key of the open file; None: the file is not encrypted."""
         self._mutex = new_lock()
         self._closed: PyesdbError | None = None
 
     def read(self, question: Callable[[Reader], T], lend: Lend[T] | None = None) -> T:
         """Call `question` with a connection that no other thread uses meanwhile.
 
-        It may be called twice, so it must not change its inputs unless it is a method of a
+        `question` may be called twice, so it must not change its inputs unless it is a method of a
         `RetryableRead`. Each statement is its own transaction. A multi-statement query takes
         its bounds (head, last version) from the first, because nothing below them changes.
         """
@@ -169,7 +169,7 @@ class ReaderPool:
             except IndexError:
                 return self._open_or_repair()
         except MovedError:
-            self._close_idle()  # they belong to the previous file
+            self._close_idle()  # the connections belong to the previous file
             raise self._on_moved() from None
 
     def _translate_error(self, error: BaseException) -> PyesdbError:
@@ -201,7 +201,7 @@ class ReaderPool:
         try:
             stat = os.stat(self._name)
         except FileNotFoundError:
-            # Another process may have been replacing it, by two renames.
+            # Another process may have been replacing the file, by two renames.
             if replace_directory.wait(self._path):
                 return self._stat()
             raise MovedError from None
@@ -212,7 +212,7 @@ class ReaderPool:
     def _check_file(self) -> None:
         """Raise MovedError if another process has removed the store, which moves its file.
 
-        Whether a new file at the path belongs to this store is checked when it is opened.
+        Whether a new file at the path belongs to this store is checked when the file is opened.
         """
         inode = self._stat()
         if inode != self._inode:
@@ -275,7 +275,7 @@ class ReaderPool:
             self._all.add(reader)
             self.peak = max(self.peak, self.open)
         try:
-            self._on_open()  # again: it may have been counted as closed since the first call
+            self._on_open()  # again: the store may have been counted as closed since the first call
             with typed_errors(self._path), in_sqlite():
                 reader.sizes = self.sizes
                 if reader.sizes is not LARGE:
@@ -327,7 +327,7 @@ class ReaderPool:
         return self.open * (CONNECTION_BYTES + STATEMENTS_BYTES + (self.sizes.reader_kib << 10))
 
     def close_if_idle(self) -> bool:
-        """Close all connections unless one is borrowed; returns whether it did."""
+        """Close all connections unless one is borrowed; returns True if closed."""
         if self.open > len(self._idle):
             return False
         self._close_idle()
@@ -337,6 +337,6 @@ class ReaderPool:
         while self._idle:
             try:
                 reader = self._idle.pop()
-            except IndexError:  # another thread borrowed the last one
+            except IndexError:  # another thread borrowed the last connection
                 return
             self._close(reader)

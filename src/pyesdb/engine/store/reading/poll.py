@@ -38,7 +38,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         if not rows:
             return None
         rules, cursor = decode_rules(rows[0][2]), rows[0][3]
-        if rules.number(row_id) != query.number:  # it was replaced
+        if rules.number(row_id) != query.number:  # the subscription was replaced
             return None
         last = state(reader)
         now = clock.after(last.clock)
@@ -47,7 +47,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
         next_due, next_late = reader.all("next_times", row_id, now)[0]
         rows = reader.all("due_deliveries", row_id, now, len(in_flight) + 1)
         deferred = reader.all("next_deferred", row_id)[0][0] if free > 0 else None
-        is_deferred_due = deferred is not None and deferred <= now  # the claim will queue it
+        is_deferred_due = deferred is not None and deferred <= now  # the claim will queue the event
         due = is_deferred_due or (free > 0 and _can_claim_any(rows, query, rules, in_flight))
         scanned = max(cursor, query.scanned) if cursor == query.cursor else cursor
         events: list[RecordedEvent] = []

@@ -5,8 +5,8 @@ next ones: after two thousand events of ten bytes there may be a thousand of a m
 
 Invariants:
 - A read needs a bounded amount of memory.
-- No statement stays open after its page. It would keep the write-ahead log from being reset for as
-  long as the reader is idle.
+- No statement stays open after its page. An open statement would keep the write-ahead log from
+  being reset for as long as the reader is idle.
 - A read never advances past a page that its caller did not get.
 """
 
@@ -48,7 +48,7 @@ rows at most. The checks cost 1 % of a read's instructions; with fewer rows they
 
 
 class Page:
-    """A page of rows. `size`: bytes of data and metadata; `cut`: the byte limit ended it."""
+    """A page of rows. `size`: bytes of data and metadata; `cut`: the byte limit ended the page."""
 
     __slots__ = ("count", "cut", "last", "rows", "size")
 
@@ -83,7 +83,7 @@ def fetch_page(reader: Reader, name: str, *args: Any) -> Page:
 
 
 def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
-    """One page of the events at these ordered positions, and how many positions it covers."""
+    """One page of the events at these ordered positions, and how many positions the page covers."""
     rows: list[Row] = []
     count = size = 0
     while count < len(positions) and size <= BYTES:
@@ -137,7 +137,7 @@ class RetryableRead:
         return self._fetch(reader)
 
     def _save_or_restore(self) -> None:
-        """Save the read's attributes before a query, or restore them when it is repeated."""
+        """Save the read's attributes before a query, or restore them when the query repeats."""
         attributes = self._saved
         if attributes is None:
             attributes = self.__dict__.copy()
@@ -529,7 +529,7 @@ class AllRead(Read):
         self._filtered = query.hidden is False
         self.is_done = query.limit == 0
         self.reach = 0
-        """The last position of the store when the read began, even if the read ends before it."""
+        """The last position of the store when the read began, even if the read ends earlier."""
 
     def next_state(self) -> q.ReadState | None:
         """See `Read.next_state`."""

@@ -89,7 +89,7 @@ def run_sql(
 
 
 def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None]) -> SqlResult:
-    encoded = msgspec.msgpack.encode(request)  # sent through a pipe, because it may hold a key
+    encoded = msgspec.msgpack.encode(request)  # piped, because the request may hold a key
     with _spawn_child(len(encoded)) as child:
         try:
             output, errors = _communicate(child, encoded, check_cancelled)
@@ -140,7 +140,7 @@ def _spawn_child(request_bytes: int) -> "subprocess.Popen[bytes]":
 def _communicate(
     child: "subprocess.Popen[bytes]", request: bytes, check_cancelled: Callable[[], None]
 ) -> tuple[bytes, bytes]:
-    """Send the request, and return the child's stdout and stderr once it has ended."""
+    """Send the request, and return the child's stdout and stderr once the child has ended."""
     with suppress(BrokenPipeError):  # the child has ended, and its status says why
         while request and child.stdin is not None:
             request = request[child.stdin.write(request) :]

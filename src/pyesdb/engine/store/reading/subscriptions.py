@@ -39,7 +39,7 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
     in_flight, consumers, due = reader.all("subscription_holders", number)[0]
     parked = reader.all("subscription_parked", number)[0][0]
     queued = reader.all("subscription_queued", number)[0][0]
-    if parked and rules.parks_streams:  # later events of the stream wait for the parked one
+    if parked and rules.parks_streams:  # later events of the stream wait for the parked event
         queued -= reader.all("subscription_barred", number)[0][0]
     deferred = reader.all("subscription_deferred", number)[0][0]
     until = reader.all("next_deferred", number)[0][0] if deferred else None

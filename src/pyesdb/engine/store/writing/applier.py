@@ -87,7 +87,7 @@ class CommitInDoubtError(Exception):
 
 
 class Applier:
-    """The write connection of one store, and the machine on it. Only the leader uses it."""
+    """The write connection of one store, and the machine on it. Only the leader uses this class."""
 
     def __init__(  # noqa: PLR0915  (one statement for each attribute)
         self,
@@ -116,7 +116,7 @@ class Applier:
         self.machine = files.MACHINE
         """The file's last known machine version. Kept while the file is closed."""
         self.catalog: Applier | None = None
-        """In a cluster, the catalog's applier. This store must follow its machine version."""
+        """In a cluster, the catalog's applier, whose machine version this store must follow."""
         self.least_machine = files.MACHINE
         """The machine version that this store must follow if `catalog` is None."""
         self._durability_in_effect = durability
@@ -275,7 +275,7 @@ class Applier:
         return tx.state.seq, tx.state.clock
 
     def _load_tx(self, connection: files.Connection) -> Tx:
-        """Load the machine of a newly opened file. Raises MovedError if it is another store's."""
+        """Load the machine of a newly opened file. Raises MovedError if another store owns it."""
         tx = Tx(connection)
         tx.parameters_max = self.sizes.parameters
         is_other_database = self._database not in (None, tx.meta.get("database"))
@@ -320,8 +320,8 @@ class Applier:
     def _save_deleted_wal(self, connection: files.Connection) -> None:
         """Save a WAL that was deleted while this connection still has it open.
 
-        A checkpoint moves its content into the file. Locks keep SQLite programs from deleting the
-        log (`descriptor_locks`), but `rm` ignores them. Raises CommitInDoubtError if another
+        A checkpoint moves the WAL's content into the file. Locks keep SQLite programs from deleting
+        the log (`descriptor_locks`), but `rm` ignores locks. Raises CommitInDoubtError if another
         process has already begun another WAL.
         """
         busy = 1
@@ -349,7 +349,7 @@ class Applier:
         )
         self._connection.use_caller_lock()
         try:
-            self._on_open()  # again: it may have been counted as closed since the first call
+            self._on_open()  # again: the store may have been counted as closed since the first call
             self._inode = inode
             if self._stat_inode() != inode:
                 raise MovedError
@@ -388,7 +388,7 @@ class Applier:
     def required_commands(self) -> list[Command]:
         """Commands that must precede all others: an upgrade, and what changed in the catalog.
 
-        This also works while the file is closed, because it may close while a batch waits.
+        This also works while the file is closed, because the file may close while a batch waits.
         """
         control, meta = self.control, self._meta
         if not meta:
@@ -564,7 +564,7 @@ class Applier:
     def _write_zeros(self, pages_written: int) -> None:
         """Before a COMMIT, extend a growing write-ahead log with zeros if none are left.
 
-        Large COMMITs get no zeros, because each would use them all. The size is not read while
+        Large COMMITs get no zeros, because each would use all the zeros. The size is not read while
         zeros are left: after a `stat`, Linux gives the next write a new timestamp, which the sync
         then has to write, too.
         """
@@ -701,7 +701,7 @@ class Applier:
         """Close the file. The next transaction opens it again."""
         if (tx := self._tx) is not None:
             self._last_meta, self._last_state = tx.meta, tx.state
-        self._tx = None  # first, because it must not outlive its connection
+        self._tx = None  # first, because `_tx` must not outlive its connection
         journal, self._journal = self._journal, None  # the next file may have another key
         if journal is not None:
             journal.close()

@@ -53,7 +53,7 @@ class WriteBatch:
         try:
             self._acquire()
             self._uncommitted = *self._applier.prepare([call.command for call in self.calls]), wake
-        except Exception as error:  # noqa: BLE001  (`commit` handles it like its own errors)
+        except Exception as error:  # noqa: BLE001  (`commit` handles the error like its own)
             self.swept = error
 
     def run_commit(self) -> None:
@@ -94,10 +94,10 @@ class WriteBatch:
                 self.fail(internal_error(error))
 
     def _commit_each(self) -> bool:
-        """Commit each command as an entry of its own; only the one that fails gets the error."""
+        """Commit each command as an entry of its own; only the failing call gets the error."""
         for call in list(self.calls):
             if call.state is DONE:
-                continue  # answered with the error of another call, so it must not be stored now
+                continue  # answered with the error of another call, so do not store this command
             try:
                 self._commit_and_answer([call])
             except LockBusyError:
@@ -112,7 +112,7 @@ class WriteBatch:
         return True
 
     def _commit_and_answer(self, calls: list[PendingCall]) -> None:
-        """Commit the commands of these calls as one entry, then answer them.
+        """Commit the commands of these calls as one entry, then answer the calls.
 
         The lock file is held for this entry only, so that other processes get their turn.
         """
@@ -129,7 +129,7 @@ class WriteBatch:
                 applier.publish(entry)
         finally:
             self._lock.release(applier)
-            if applier.sizes is SMALL:  # saving a descriptor is worth the time to reopen it
+            if applier.sizes is SMALL:  # saving a descriptor is worth the time to reopen
                 self._lock.close_if_unused()
         self._on_applied(entry)
         # commands that the catalog requires come before those of the calls

@@ -3,7 +3,7 @@
 A caller that finds no leader becomes the leader. It moves queued calls into a batch, commits the
 batch as one log entry, and passes leadership on (group commit, as in LevelDB's writer queue). The
 queue has no thread of its own: a lone caller commits on its own thread, and the next batch gathers
-while the current one is synced to disk.
+while the current batch is synced to disk.
 
 Invariants:
 - A queue that has calls has a leader, whatever a signal handler raises into the leader.
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
 
 _WORKER = object()
-"""The leader when no caller leads: a pool thread, or a thread that was started for it."""
+"""The leader when no caller leads: a pool thread, or a thread that was started to lead."""
 
 _LOCK_WAITER = object()
 """The leader while it waits for the lock file of another process. Its batch is empty."""
@@ -76,8 +76,8 @@ _LOCK_TIMEOUT_S = 1.0
 class WaitingCalls:
     """The queued calls of one store, and their deadlines. Both write paths take batches from here.
 
-    They are bounded in number and in bytes, and further callers wait for space. A call that was
-    withdrawn is in no batch.
+    The calls are bounded in number and in bytes, and further callers wait for space. A call that
+    was withdrawn is in no batch.
     """
 
     def __init__(self) -> None:
@@ -101,7 +101,7 @@ class WaitingCalls:
 
     def _wait_for_space(self, deadline: float) -> None:
         """Wait until the queue has space; the caller holds the mutex."""
-        self._blocked += 1  # an interrupt may leave it too high, which costs needless wake-ups
+        self._blocked += 1  # an interrupt may leave the count too high, causing needless wake-ups
         try:
             while self.is_full():
                 remaining_s = deadline - time.monotonic()
@@ -158,7 +158,7 @@ class WaitingCalls:
         return ""
 
     def deadline_exceeded(self, why: str = "") -> DeadlineExceeded:
-        """Build the error for a call that timed out in the queue, naming what blocked it."""
+        """Build the error for a call that timed out in the queue, naming the blocker."""
         why = self.lock_holder() or why
         return DeadlineExceeded(
             "The deadline passed while the call was queued"
@@ -202,7 +202,7 @@ class WaitingCalls:
 
 
 class Handover:
-    """A transfer of leadership from `owner` to another thread, which must claim it."""
+    """A transfer of leadership from `owner` to another thread, which must claim leadership."""
 
     __slots__ = ("owner",)
 
@@ -221,7 +221,7 @@ class WriteQueue(WaitingCalls):
     """The write queue of one store.
 
     `on_moved()` returns the error for a store whose file is no longer there. `on_applied(entry)` is
-    called after its COMMIT and before its calls are answered.
+    called after the entry's COMMIT and before its calls are answered.
     """
 
     is_halted = needs_copy = False
@@ -246,8 +246,8 @@ class WriteQueue(WaitingCalls):
         self._pool = pool
         self._batch = WriteBatch(applier, lock, on_moved, on_applied)
         self.batch_size: Callable[[], int] = lambda: limits.BATCH_EVENTS_MAX
-        """Returns the maximum number of events in the next batch. A pool thread calls it before
-        each batch outside a sweep. It may block briefly."""
+        """Returns the maximum number of events in the next batch. A pool thread calls this before
+        each batch outside a sweep. May block briefly."""
         self._leader: object = None
         """A SyncCall, a Handover, _WORKER, _LOCK_WAITER, or None when the queue is idle."""
 
@@ -271,7 +271,7 @@ class WriteQueue(WaitingCalls):
                 self._lead(call)
             if call.state is not DONE:
                 self._wait(call, deadline)
-            if self._leader is call:  # it became the leader after close() had answered it
+            if self._leader is call:  # close() answered the call before it became leader
                 self._lead(call)
         except BaseException:
             run_despite_signals(lambda: self._abandon(call))
@@ -313,7 +313,7 @@ class WriteQueue(WaitingCalls):
             run(partial(self._claim_and_lead, handover))
 
     def post(self, call: PostedCall | RemoteCall) -> None:
-        """Queue a command without waiting for its outcome; `call.on_done` gets it."""
+        """Queue a command without waiting for its outcome; `call.on_done` gets the outcome."""
         try:
             self._dispatch(self._enqueue_nowait(call))
         except BaseException:
@@ -358,7 +358,7 @@ class WriteQueue(WaitingCalls):
                     raise outcome_unknown(call)
 
     def _abandon(self, call: PendingCall) -> None:
-        """Withdraw the call of a caller that leaves by an exception, and replace it as the leader.
+        """Withdraw the call of a caller that leaves by an exception, and pass its leadership on.
 
         A signal can interrupt this anywhere, so each step may run twice.
         """
@@ -377,7 +377,7 @@ class WriteQueue(WaitingCalls):
             leader.wake()
 
     def run_if_idle(self, action: Callable[[], None]) -> bool:
-        """Run `action` if the queue is idle, delaying new calls; return whether it ran."""
+        """Run `action` if the queue is idle, delaying new calls; return whether `action` ran."""
         pause = Pause()
         handover = Handover(pause)  # so another thread can claim leadership after an interrupt
         try:
@@ -514,7 +514,7 @@ class WriteQueue(WaitingCalls):
         return handover
 
     def _dispatch(self, handover: Handover | None) -> None:
-        """Pass leadership to the pool. If it has no thread, lead here until the queue is idle."""
+        """Pass leadership to the pool. Without pool threads, lead here until the queue is idle."""
         while handover and not self._pool.submit(self._make_turn(handover)):
             handover = self._lead_batches() if self._claim(handover, _WORKER) else None
 
@@ -541,7 +541,7 @@ class WriteQueue(WaitingCalls):
             self._lead_on_worker()
 
     def _claim(self, handover: object, leader: object) -> bool:
-        """Replace the leader `handover` by `leader`; returns False if it no longer leads."""
+        """Replace the leader `handover` by `leader`; False if `handover` no longer leads."""
         with self._mutex:
             if self._leader is not handover:
                 return False
@@ -571,7 +571,7 @@ class WriteQueue(WaitingCalls):
                     queued.state = QUEUED
         self._batch.recover()
         if call.state is TAKEN:
-            call.state = WITHDRAWN  # its caller has got an exception, so it must not be stored now
+            call.state = WITHDRAWN  # the caller got an exception, so do not store the command
         self._requeue()
         self._lead_on_worker()
 
@@ -589,7 +589,7 @@ class WriteQueue(WaitingCalls):
                 self._claim_and_lead(leader)  # the thread that was to claim it may never run
             time.sleep(0.001)
         if self._leader is None:
-            # else the lock waiter releases the lock file when it gets it
+            # else the lock waiter releases the lock file after acquiring it
             self._lock.release_and_close(self._applier)
         self._applier.close()
 

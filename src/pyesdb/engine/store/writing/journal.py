@@ -1,4 +1,4 @@
-"""The journal: a copy of each entry beside the store's file, until continuous backup has it.
+"""The journal: a copy of each entry beside the store's file, kept until the entry is shipped.
 
     journal                the newest records
     journal.<seq>.<bytes>  a closed file, whose last record is entry <seq>
@@ -63,7 +63,7 @@ class Record(NamedTuple):
 
 @dataclass(slots=True)
 class JournalSwitch:
-    """Whether the stores of a directory keep journals. The catalog sets it."""
+    """Whether the stores of a directory keep journals. The catalog sets the switch."""
 
     is_on: bool = False
     spare_descriptors: int = 0
@@ -107,7 +107,7 @@ class EntryCipher:
 
 
 class Journal:
-    """Appends to the journal of one store. Only the holder of the write lock uses it."""
+    """Appends to the journal of one store. Only the holder of the write lock uses this class."""
 
     def __init__(self, path: Path, keys: cipher.Keys | None, switch: JournalSwitch) -> None:
         self._path, self._keys, self._switch = path, keys, switch
@@ -116,7 +116,7 @@ class Journal:
         self._knows_cipher = self._has_warned = False
         self._descriptor = self._last = -1
         self._size = 0
-        """An upper bound of the file's size, because the shipper may have emptied it."""
+        """An upper bound of the file's size, because the shipper may have emptied the file."""
 
     def add(self, entry: Entry, before: bytes, state: State, *, keep_open: bool) -> None:
         """Append an entry that was applied to the chain `before`, and has led to `state`."""
@@ -204,7 +204,7 @@ def _is_over_limit(older: list[ClosedFile], newest: Path) -> bool:
         return True
     try:
         waited_s = newest.stat().st_mtime - older[0].path.stat().st_mtime
-    except FileNotFoundError:  # it was shipped just now
+    except FileNotFoundError:  # the file was shipped just now
         return False
     return waited_s > OUTAGE_S and disk.free < disk.total // 10
 
@@ -225,7 +225,7 @@ def is_empty(folder: Path) -> bool:
 def rotate_file(folder: Path, seq: int) -> None:
     """Under the write lock: move the newest records, which end at `seq`, to a closed file.
 
-    They are copied, because writers may have the file open.
+    The records are copied, because writers may have the file open.
     """
     if size := active_file_size(folder):
         with suppress(OSError):  # a full disk causes a gap, and must not prevent an erasure

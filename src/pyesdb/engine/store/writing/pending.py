@@ -91,7 +91,7 @@ class PostedCall(PendingCall):
 class RemoteCall(PendingCall):
     """A call of another process. `on_done(calls)` gets all of its calls that a commit answers.
 
-    It is called on the leader's thread, perhaps twice for a call.
+    `on_done` is called on the leader's thread, perhaps twice for a call.
     """
 
     __slots__ = ("on_done",)
@@ -169,8 +169,8 @@ POLL_S = 0.005
 class LoopDeadlines(Generic[K]):
     """The deadlines of the calls of one event loop, or of one client. Used on that loop only.
 
-    `on_deadline(call)` is called at a deadline. It returns a later moment at which it is to be
-    called again, or None.
+    `on_deadline(call)` is called at a deadline. The callback returns the time of its next call, or
+    None.
     """
 
     def __init__(self, loop: AbstractEventLoop, on_deadline: Callable[[K], float | None]) -> None:
@@ -192,7 +192,7 @@ class LoopDeadlines(Generic[K]):
         self._deadline_by_call.pop(call, None)
 
     def _set_timer(self, end: float) -> None:
-        """Replace the timer. An interrupt may leave an extra timer, but always leaves one."""
+        """Replace the timer. An interrupt may leave an extra timer, but never none."""
         previous_timer = self._timer
         self._timer = self._loop.call_at(end, self._handle_expired)
         self._fires_at = end
@@ -200,7 +200,7 @@ class LoopDeadlines(Generic[K]):
             previous_timer.cancel()
 
     def _handle_expired(self) -> None:
-        """Handle the deadlines that have passed, and set the timer to the next one."""
+        """Handle the deadlines that have passed, and set the timer to the next deadline."""
         self._fires_at = inf
         try:
             now = self._loop.time()

@@ -178,7 +178,7 @@ class WritePool:
         """Let a thread commit a store's calls; returns False if no thread is available."""
         with self._mutex:
             # A leader works until no store waits, so only the first stores need to start one.
-            # It starts before the store is added, in case a signal interrupts this thread.
+            # The leader starts before the store is added, in case a signal interrupts this thread.
             if len(self._waiting) < LEADERS and self._starting_leaders < LEADERS:
                 if not self.run(self._lead):
                     return False

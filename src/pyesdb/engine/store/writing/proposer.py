@@ -1,7 +1,7 @@
 """The replicated path: queued calls become batches of a shared log, and its entries answer them.
 
-It shares the queue, the pending calls and the applier with the local path (`group_commit`). It has
-no thread: callers send batches, and the log's thread applies entries.
+This path shares the queue, the pending calls and the applier with the local path (`group_commit`).
+It has no thread: callers send batches, and the log's thread applies entries.
 
 Invariants:
 - A call is answered when an entry with its command is applied here, whichever node proposed it. An
@@ -199,7 +199,7 @@ class Proposer(WaitingCalls):
         return self._answer_of(call)
 
     def post(self, call: PostedCall | RemoteCall) -> None:
-        """Queue a command without waiting for its outcome; `call.on_done` gets it."""
+        """Queue a command without waiting for its outcome; `call.on_done` gets the outcome."""
         self._enqueue(call)
         self._send_nowait()
 
@@ -227,7 +227,7 @@ class Proposer(WaitingCalls):
         (self._send if blocking else self._send_nowait)()
 
     def _enqueue(self, call: PendingCall, deadline: float | None = None) -> None:
-        """Queue a call. With a deadline it waits for space."""
+        """Queue a call. With a deadline, wait for space."""
         if not self._applier.defers and (action := needs_version_3(call.command)):
             raise not_upgraded_error(action)  # the entry would halt older nodes
         version = self._applier.next_machine
@@ -344,7 +344,7 @@ class Proposer(WaitingCalls):
             calls = self._choose_calls()
             barriers = [call.command for call in calls if isinstance(call.command, Barrier)]
             only_reads = 0 < len(barriers) == len(calls) and not self._applier.needs_entry
-            if not calls and self._flights and not unexpired:  # a new entry will settle them
+            if not calls and self._flights and not unexpired:  # a new entry will settle the calls
                 calls.append(PostedCall(with_digest(Barrier, uuid7_bytes()), lambda _: None))
             if not calls:
                 self._drop_withdrawn()
@@ -541,7 +541,7 @@ class Proposer(WaitingCalls):
     # -- the file
 
     def _run_exclusively(self, action: Callable[[], object], *, wait: bool = False) -> bool:
-        """Run an action with exclusive use of the file; returns whether it ran."""
+        """Run an action with exclusive use of the file; returns whether the action ran."""
         user = Pause()
         try:
             with self._mutex:
@@ -562,7 +562,7 @@ class Proposer(WaitingCalls):
                 self._file_released.notify_all()
 
     def _open(self) -> PyesdbError | None:
-        """Open the file, and follow the log from there; returns the error that prevents it."""
+        """Open the file, and follow the log from there; returns the error if that fails."""
         try:
             self._run_exclusively(self._follow)
         except MovedError:
@@ -578,7 +578,7 @@ class Proposer(WaitingCalls):
         return None
 
     def _follow(self) -> None:
-        """Open the file, and follow the log from its last entry."""
+        """Open the file, and follow the log from the file's last entry."""
         with in_sqlite():
             applied, clock = self._applier.begin()
             self._applier.rollback()
@@ -586,7 +586,7 @@ class Proposer(WaitingCalls):
             self._answer_recorded()
             self._log.start(applied, clock, self._deliver)
             self._is_following = True
-        if applied >= self._failed_entry:  # its COMMIT has failed, but took effect
+        if applied >= self._failed_entry:  # the entry's COMMIT has failed, but took effect
             self._apply_error = None
 
     def _answer_recorded(self) -> None:
@@ -667,7 +667,7 @@ class Proposer(WaitingCalls):
 
     @property
     def needs_copy(self) -> bool:
-        """Whether this replica is damaged, or the log no longer has its next entry."""
+        """Whether this replica is damaged, or the log no longer has the replica's next entry."""
         return isinstance(self.stopped, Corrupt) or self._log.status.state is State.BEHIND
 
     @property
@@ -694,9 +694,9 @@ class Proposer(WaitingCalls):
     # -- idle actions and closing
 
     def run_if_idle(self, action: Callable[[], None]) -> bool:
-        """Run `action` if no call is queued or in flight; returns whether it ran.
+        """Run `action` if no call is queued or in flight; returns whether `action` ran.
 
-        A call that arrives meanwhile may be sent, but no entry is applied until it ends.
+        A call that arrives meanwhile may be sent, but no entry is applied until `action` ends.
         """
         if self._queued or self._flights or self._closed is not None:
             return False

@@ -16,7 +16,7 @@ from pyesdb.server.console.visit import Visit, attempt
 
 
 async def backup_status(visit: Visit) -> BackupStatus | None:
-    """Return the state of shipping, or None if the user may not see it."""
+    """Return the state of shipping, or None if the user may not see that state."""
     return await visit.handle.administer(a.DescribeBackup()) if visit.may("admin") else None
 
 

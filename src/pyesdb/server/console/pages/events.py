@@ -98,7 +98,7 @@ async def _subscription_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow
 
 
 async def _read_page(visit: Visit) -> b.PreviewPage:
-    """Read a page of events. `before` is its cursor; `top` pins it while an event is open."""
+    """Read a page of events. `before` is the cursor; `top` pins the page while an event is open."""
     as_of, top = visit.position_or_time("as_of"), visit.number("top")
     ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]
     query = b.Previews(
@@ -128,7 +128,7 @@ async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[looku
 
 
 def _relax_filter(visit: Visit) -> str:
-    """Return a filter that ignores letter case and JSON types, or "" if this one already does."""
+    """Return a filter that ignores letter case and JSON types, or "" if nothing would change."""
     terms = filter_line.parse(visit.trimmed("q"))
     return filter_line.to_text_search(terms) if filter_line.selector_terms(terms) else ""
 

@@ -207,7 +207,7 @@ async def scavenge_store(visit: Visit) -> ActionForm:
 
 @action("/stores/{store}/remove", needs="manage")
 async def remove_store(visit: Visit) -> ActionForm:
-    """Move a store to the trash. If its setting `trash_keep` is 0, this erases it."""
+    """Move a store to the trash. If its setting `trash_keep` is 0, this erases the store."""
     keep_s = (await _load_store_info(visit)).config.trash_keep
 
     async def submit(_: Form) -> ActionResult:

@@ -22,7 +22,7 @@ _TICK_STEPS_S = (1, 2, 5, 15, 30, 60, 120, 300, 900, 1800, 3600, 7200, 21_600, 4
 
 
 class TimelineRow(NamedTuple):
-    """A row of the time line. `gap` is the time since the event below it."""
+    """A row of the time line. `gap` is the time since the event below this row."""
 
     event: b.Preview
     when: datetime

@@ -129,7 +129,7 @@ async def delete_stream(visit: Visit) -> ActionForm:
 
 @action("/stores/{store}/stream/tombstone", needs="manage")
 async def tombstone_stream(visit: Visit) -> ActionForm:
-    """Delete a stream and block its name, unless it has grown since the form was shown."""
+    """Delete a stream and block its name, unless the stream grew since the form was shown."""
     info = await visit.store.stream_info(visit.required("name"))
 
     async def submit(form: Form) -> ActionResult:

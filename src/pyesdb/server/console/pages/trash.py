@@ -38,7 +38,7 @@ async def show_trash(visit: Visit) -> View:
 
 
 async def _find_in_trash(visit: Visit, incarnation: int | None = None) -> TrashedStore:
-    """Return a removed store with the id in the parameter `id`, by default the last one."""
+    """Return a removed store with the id in the parameter `id`, by default the last removed."""
     store_id = visit.required("id")
     matches = [
         store
@@ -78,7 +78,7 @@ async def recover_store(visit: Visit) -> ActionForm:
 
 @action("/trash/erase", needs="manage")
 async def erase_store(visit: Visit) -> ActionForm:
-    """Erase one removed store. Other stores that have or had its id stay."""
+    """Erase one removed store. Other stores that have or had the same id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
 
     async def submit(_: Form) -> ActionResult:

@@ -120,7 +120,7 @@ async def _settle(request: Request, name: str, settlement: Settlement) -> int:
             "of the claim unchanged."
         )
     settlement.check_positions(lease)
-    store = await request.handle.backend(request.store_id)  # the same one for all steps
+    store = await request.handle.backend(request.store_id)  # the same backend for all steps
     row = await store.ask(q.SubscriptionToConsume(name), request.timeout)
     if lease.incarnation != store.incarnation:
         raise e.HistoryChanged(

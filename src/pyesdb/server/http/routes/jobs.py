@@ -62,7 +62,7 @@ class _Job(Generic[T]):
     def _on_done(self, task: asyncio.Future[T]) -> None:
         self._updated.set()
         if not task.cancelled():
-            task.exception()  # asyncio would log it if the client has disconnected
+            task.exception()  # asyncio would log the error if the client has disconnected
 
     async def response(self) -> Response:
         """Wait for the first progress or the result, so that an early error sets the status."""

@@ -164,7 +164,7 @@ async def _ndjson_lines(
         page = _PageBuilder(request, query.format, remaining or paging.PAGE_ITEMS_MAX)
         try:
             await fill(page, fields["next"])
-        except Exception as error:  # noqa: BLE001  (the status was sent, so the last line has it)
+        except Exception as error:  # noqa: BLE001  (the last line reports the error)
             problem = to_problem(error)
             break
     last = LastLine(fields["next"] is None, problem=problem, **fields)

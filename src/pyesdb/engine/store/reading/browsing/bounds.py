@@ -19,7 +19,7 @@ _STEP = 64
 
 
 class Deadline:
-    """A query's time limit. The query checks it after each step, so it always makes progress."""
+    """A query's time limit. The query checks after each step, and so always makes progress."""
 
     def __init__(self, seconds: float | None = None) -> None:
         self._end = monotonic() + (SEARCH_S if seconds is None else seconds)

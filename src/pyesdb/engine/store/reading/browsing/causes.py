@@ -37,7 +37,7 @@ class _Event(NamedTuple):
     id: UUID
     cause: UUID | None
     correlation: bytes
-    """The event's `correlation_id` as JSON; b"" if it has none."""
+    """The event's `correlation_id` as JSON; b"" if the event has none."""
 
 
 def _parse_event(position: int, id_: bytes, metadata: bytes) -> _Event:

@@ -21,7 +21,7 @@ WAITING_S = 0.005
 DELIVERIES_MAX = 500
 """An answer has at most this many deliveries, because each reason may be several kilobytes."""
 _STATES = ("due", "in_flight", "parked", "waiting", "waiting", "deferred")
-"""State names, indexed by state number. OVERDUE shows as "waiting": it waits for its stream."""
+"""State names, indexed by state number. OVERDUE shows as "waiting": the stream is blocked."""
 
 
 def subscription_state(reader: Reader, name: str) -> b.SubscriptionState:

@@ -33,8 +33,8 @@ def search(
 ) -> Generator[tuple[int, bool]]:
     """Examine the positions between `low` and `high`, both exclusive, in short steps.
 
-    After each step, yields the position that it reached and whether that event is selected. The
-    caller must hold a read transaction, so that the indexes of the plan stay valid.
+    After each step, yields the position that the search reached and whether that event is selected.
+    The caller must hold a read transaction, so that the indexes of the plan stay valid.
     """
     plan = SelectorPlan(reader, selector)
     has_filters = any(walk.after for walk in plan.walks)

@@ -42,7 +42,7 @@ def _fold_case(text: str) -> str:
 
 
 def _searchable_text(content: bytes) -> str:
-    """Return bytes as text. JSON with optional escapes is followed by a copy without them."""
+    """Return bytes as text. JSON with optional escapes is followed by a copy without escapes."""
     if b"\\u" in content or b"\\/" in content:
         with suppress(msgspec.MsgspecError, ValueError, RecursionError):
             content += b"\n" + msgspec.json.encode(msgspec.json.decode(content))
