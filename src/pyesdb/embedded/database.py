@@ -90,7 +90,7 @@ class EmbeddedDatabase:
         try:
             self.administer(a.CreateStore(self.default, {}, exist_ok=True))
         except OutcomeUnknown:
-            if newer := self.node.system.newer_entry:  # an empty node found the store in the log
+            if newer := self.node.system.newer_entry:  # an empty node found that entry in the log
                 raise newer from None
             raise
 

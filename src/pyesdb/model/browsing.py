@@ -164,7 +164,7 @@ class TypePage(msgspec.Struct, frozen=True):
     types: list[TypeCount]
     next: str | None
     exact: bool
-    """False if time ran out, so that some counts are too low. The next query counts on."""
+    """False if time ran out, so that some counts are too low. The next query counts further."""
 
 
 class EventTypes(Query[TypePage], frozen=True):

@@ -20,7 +20,7 @@ from pyesdb.model.selectors import Selector
 GENERATION = 1 << 40
 """Consumers identify a subscription by row id + GENERATION * number of replacements."""
 REPLACES_MAX = 16
-"""One call can retire at most this many names, because every reader of the store loads all."""
+"""One call can retire at most this many names, as every reader of the store loads them all."""
 
 
 class SubscriptionSettings(TypedDict, total=False):

@@ -1,7 +1,7 @@
 """One projector at a time in a SQLite read model: a lock file next to it, one byte per projector.
 
 A byte is locked with record locks of the operating system, so it is released when its holder dies.
-Record locks belong to a process, and closing any descriptor of the file drops all its locks. So a
+Record locks belong to a process, which loses them all by closing any descriptor of the file. So a
 process has one descriptor per file, closed with its last lock, and `_open` lists its own locks. A
 forked child holds none. The file is never removed, because another process could be about to lock
 it.

@@ -139,7 +139,7 @@ class HeaderlessFile:
 
 
 def detect_format(lines: LineReader, first: bytes) -> Documents | None:
-    """Detect a file's format, and return its objects. `first` is line 1, or b"" for an array."""
+    """Detect a file's format. `first` is the first non-blank line, or b"" for an array."""
     if not first:
         return _json_documents(lines, enumerate(lines.objects(), 1))
     if first.lstrip().startswith(b"{"):

@@ -12,7 +12,7 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
     source: str = ""
 
     def after_storing(self, stored: int, source: str) -> None:
-        """Add the number of events already imported to this error."""
+        """Record in this error how many events the import had already stored."""
         self.stored, self.source = stored, source
         before = "1 event before it was" if stored == 1 else f"{stored:,} events before it were"
         text = (

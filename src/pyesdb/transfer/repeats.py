@@ -25,7 +25,7 @@ from pyesdb.transfer.sources import SkippedEvent, SourceEvent
 
 _DIGEST_BITS = 31
 _SEALED_MAX = 1 << 31
-"""The highest position that a seal can encode. Later events are looked up instead."""
+"""A seal can only encode positions below this. Later events are looked up instead."""
 _LOOK_UP_EVENTS = 20_000
 _LOOK_UP_BYTES = 16 << 20
 _CURSORS_MAX = 65_536
@@ -67,7 +67,7 @@ def chain_digest(raw: bytes, before: bytes) -> bytes:
 
 
 _DIGITS_MAX = 15
-"""A float preserves at most this many decimal digits."""
+"""A float preserves any decimal number with at most this many digits."""
 
 
 def _normalise_number(text: str) -> Any:
@@ -384,7 +384,7 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
 
 
 def _core_metadata(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Strip the CloudEvent attributes that version 0.1.0 did not record from the metadata."""
+    """Return the metadata without the CloudEvent attributes that version 0.1.0 did not record."""
     cloudevent = metadata.get("cloudevent")
     if not isinstance(cloudevent, dict):
         return metadata

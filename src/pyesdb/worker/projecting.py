@@ -65,7 +65,7 @@ class ProjectionTurns:
             projector.stop()
 
     async def close(self, job: Job) -> None:
-        """Clear a job's blocked state, and release the lock sessions that no other job uses."""
+        """Clear a job's blocked state, and release the lock sessions that this job used last."""
         self.blocked.pop(job, None)
         for session, last_job in self.sessions.copy().items():
             if last_job is job:

@@ -239,7 +239,7 @@ class Schedule:
             return min(self._timers[0][0] if self._timers else inf, self._next_close_time())
 
     def is_idle(self) -> bool:
-        """True if no job is running or queued."""
+        """True if no job is running, queued or waiting for a timer."""
         with self._mutex:
             waiting = (due == job.due for due, _, job in self._timers)
             return not (self._fresh or self._backlog or self._running or any(waiting))

@@ -50,7 +50,7 @@ SCHEDULED, DEPARTED, ARRIVED, DIVERTED, CANCELLED = KINDS = (
 
 
 class Flight(NamedTuple):
-    """One row, in minutes since 1970 (UTC); `arrived` is None unless the flight went as planned."""
+    """One row, in minutes since 1970 (UTC); `arrived` is None if cancelled or diverted."""
 
     stream: str
     name: str

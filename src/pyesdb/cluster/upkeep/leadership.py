@@ -43,7 +43,7 @@ class LeadershipTransfer:
         return run_periodic(self.hand_over_if_cut_off, "pyesdb-leadership", EVERY_S)
 
     def hand_over_if_cut_off(self) -> None:
-        """If this node cannot reach a node that others reach, transfer leadership to the latter."""
+        """Transfer leadership to better connected nodes, if this node cannot reach some node."""
         self._better_nodes = self._heartbeats.better_connected()
         if not self._better_nodes:
             self._has_warned &= not self._heartbeats.reaches_all()

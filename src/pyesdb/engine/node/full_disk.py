@@ -72,7 +72,7 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
 
 @contextmanager
 def using_reserve(layout: Layout) -> Generator[None]:
-    """Release the reserve on a full disk for a call that frees space, and refill the reserve.
+    """Release the reserve on a full disk for a call that frees space, then refill the reserve.
 
     Refilling at once keeps the room for the next call, even if another program fills the disk.
     """

@@ -64,7 +64,7 @@ class _LockRequest:
     """One acquisition of a lock file. This object is the lock's owner.
 
     If a caller only tried the lock, it would never find a busy store free. So a thread waits in the
-    queue for the lock: signals do not interrupt that thread, and the caller may give up earlier.
+    queue for the caller: signals do not interrupt that thread, and the caller may give up earlier.
     """
 
     def __init__(self, lock: LockFile) -> None:

@@ -173,7 +173,7 @@ def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample
     """Read a store, and close it again if only this read has opened it."""
     path = node.layout.file(record.store_id)
     if node.replication and node.running(record.store_id) is None and path.exists():
-        # Read the file directly: a runtime follows the log, so only faulty replicas need a runtime.
+        # Read the file directly: a runtime would follow the log. Only faulty replicas need one.
         with suppress(PyesdbError), open_file(path) as reader:
             if identity_of(reader.connection).get("incarnation") == record.incarnation:
                 return _read(reader, record.store_id, status)

@@ -7,7 +7,7 @@ deleted file. Therefore an open store holds two more locks, which belong to a de
 (F_OFD_SETLK): one on the bytes that every reader of the file locks, and one on the byte that every
 user of the WAL index locks (sqlite.org/src/file/src/os_unix.c).
 
-These descriptors are closed only when the process has no other connection to the file, because
+The locks' descriptors are closed only when the process has no other connection to the file, because
 closing them drops SQLite's own locks. Invariant: no lock outlives the connections.
 """
 

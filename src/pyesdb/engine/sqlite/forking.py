@@ -226,7 +226,7 @@ def _wait_for_fork() -> None:
     if lock is not None and lock._is_owned():
         depth = lock._release_save()
         try:
-            with _entry_lock:  # the fork holds the lock
+            with _entry_lock:  # the fork holds `_entry_lock`
                 pass
         finally:
             lock._acquire_restore(depth)

@@ -604,7 +604,7 @@ class StoreRuntime:
         self.applier.must_resize = True
 
     def apply_sizes(self) -> bool:
-        """Limit and measure the writer's caches if that is due; returns whether it was due."""
+        """Limit and measure the writer's caches if that is due; returns whether that was done."""
         applier = self.applier
         return applier.must_resize and applier.open and self.queue.run_if_idle(applier.resize)
 

@@ -19,7 +19,7 @@ KEY_BYTES = 16
 REFUSALS = ConflictError, NotFound, InvalidConfig
 """The errors that depend on the catalog's state. After other errors, a repetition runs again."""
 _RECORDED_SINCE = 4
-"""The first machine version that records refusals. Older nodes would misread a refusal."""
+"""The first machine version that records refusals. Older nodes would read them as successes."""
 
 
 def request_id(key: bytes, store_id: str, content: bytes) -> bytes:

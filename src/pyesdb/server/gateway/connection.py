@@ -184,7 +184,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._traffic = None
 
     def admit(self, traffic: Traffic) -> None:
-        """Count the connection. Raises Unavailable if the token has too many connections."""
+        """Count the connection against a token. Raises Unavailable at the token's limit."""
         if traffic is self._traffic or self._lost.is_set():
             return
         traffic.join()

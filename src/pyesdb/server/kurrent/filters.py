@@ -107,7 +107,7 @@ def selection_of_stream(stream: str) -> Selection | None:
 
 @lru_cache(128)
 def _compile_matcher(regex: str) -> Callable[[str], bool]:
-    """Compile a regex into a predicate. Only this cache retains the regex, which bounds memory."""
+    """Compile a regex into a predicate. Only this cache retains the result, which bounds memory."""
     if (
         len(regex) > REGEX_CHARACTERS_MAX
         or regex.lower().count("\\p") > UNICODE_CLASSES_MAX

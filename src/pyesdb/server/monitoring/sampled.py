@@ -90,7 +90,7 @@ class SampledStore:
 
     @property
     def is_unsampled(self) -> bool:
-        """True if the store has never been sampled."""
+        """True if the store has not been read yet, and has not failed."""
         return not self.sample.is_read and self.status is not StoreStatus.FAILED
 
     def update(self, sample: StoreSample, now: float) -> None:

@@ -124,7 +124,7 @@ def last_touched(reader: Reader) -> int:
 
 
 def recorded_outcome(reader: Reader, command_id: bytes) -> q.Recorded:
-    """The recorded outcome of a command id, and the stream names that the command appended to."""
+    """The recorded outcome of a command id, and the names of the streams appended to."""
     last = last_applied(reader)
     outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
     best = next(

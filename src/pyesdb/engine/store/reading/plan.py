@@ -95,7 +95,7 @@ class SelectorPlan:
     def __init__(self, reader: Reader, selector: Selector) -> None:
         self.residual = False
         self.sparse = False
-        """Whether a walk may scan many positions without a match. Such walks split into spans."""
+        """Whether a walk may scan many positions without a match, and so is split into spans."""
         self.walks: list[IndexWalk] = []
         names = _SelectorIds(reader, selector)
         self._revision: int | None = None

@@ -514,7 +514,7 @@ class WriteQueue(WaitingCalls):
         return handover
 
     def _dispatch(self, handover: Handover | None) -> None:
-        """Pass leadership to the pool. Without pool threads, lead here until the queue is idle."""
+        """Pass leadership to the pool. If that fails, lead here until the queue is idle."""
         while handover and not self._pool.submit(self._make_turn(handover)):
             handover = self._lead_batches() if self._claim(handover, _WORKER) else None
 

@@ -344,7 +344,7 @@ class Proposer(WaitingCalls):
             calls = self._choose_calls()
             barriers = [call.command for call in calls if isinstance(call.command, Barrier)]
             only_reads = 0 < len(barriers) == len(calls) and not self._applier.needs_entry
-            if not calls and self._flights and not unexpired:  # a new entry will settle the calls
+            if not calls and self._flights and not unexpired:  # a new entry will settle the batches
                 calls.append(PostedCall(with_digest(Barrier, uuid7_bytes()), lambda _: None))
             if not calls:
                 self._drop_withdrawn()
