@@ -10,6 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.runtime.telemetry.tracing import OPENTELEMETRY
 
 SRC = Path(pyesdb.__file__).parent
 INTERNALS = Path(__file__).parents[3] / "docs" / "internals.md"
@@ -35,7 +36,10 @@ def visited(store: pyesdb.Store, events: Any) -> set[str]:
 
 
 @pytest.mark.parametrize("listed", [False, True])
-def test_an_append_visits_few_files(tmp_path: Path, listed: bool) -> None:
+def test_an_append_visits_few_files(
+    tmp_path: Path, listed: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delitem(sys.modules, OPENTELEMETRY, raising=False)  # other tests import it
     with pyesdb.open(tmp_path / "data") as db:
         store = db.store()
         store.append("s", NewEvent("E"))

@@ -50,7 +50,7 @@ BAD = {
 def test_a_bad_line_of_stdin_is_named(tmp_path: Path, name: str) -> None:
     shell = Shell(tmp_path / "data")
     answer = shell("append", "a", "-", stdin=BAD[name], code=2)
-    assert "line 3" in answer.err
+    assert "Line 3" in answer.err
     assert not shell.data.exists()
 
 

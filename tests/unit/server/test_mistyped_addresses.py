@@ -156,7 +156,7 @@ def test_the_doctor_knows_the_variables_of_tokens_and_shows_none(database: Any) 
 
 def test_backups_do_not_go_to_a_directory_named_like_an_address() -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="not an address"):
-        pyesdb.open("data", config={"backup_to": "s3://bucket/events"})
+        pyesdb.open("data", config={"backup_to": "sftp://localhost/events"})
     assert list(Path().iterdir()) == []
 
 
