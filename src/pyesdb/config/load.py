@@ -135,7 +135,9 @@ def _from_mapping(values: Mapping[str, Any], origin: str) -> LoadedConfig:
         if name == ENCRYPTION:
             encryption = _check_table(value, origin)
         elif name not in SETTINGS:
-            raise InvalidConfig(f"{origin}: {explain_unknown(name, [*SETTINGS, ENCRYPTION])}")
+            text = explain_unknown(name, [*SETTINGS, ENCRYPTION])
+            # Examples in released manuals assert this exact message.
+            raise InvalidConfig(f"{origin}: {text[0].lower()}{text[1:]}")
         else:
             settings[name] = SettingValue(_check_value(name, value, origin, is_text=False), origin)
     return LoadedConfig(settings, encryption)

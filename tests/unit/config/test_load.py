@@ -94,7 +94,7 @@ def test_what_is_no_duration(text: str) -> None:
 
 
 BAD_FILES: list[tuple[str, str]] = [
-    ("max_event = 1", "Unknown setting 'max_event': did you mean 'max_events'"),
+    ("max_event = 1", "unknown setting 'max_event': did you mean 'max_events'"),
     ("max_events = 'many'", "max_events must be an int"),
     ("max_events = 1.5", "max_events must be an int"),
     ("max_events = true", "max_events must be an int"),
@@ -103,8 +103,8 @@ BAD_FILES: list[tuple[str, str]] = [
     ("timeout = 2020-01-01", "timeout must be seconds"),
     ("durability = 'disk'", "durability must be"),
     ("tags = 'eu'", "tags"),
-    ("data_dir = '/x'", "Unknown setting 'data_dir'"),
-    ("[limits]\nmax_events = 1", "Unknown setting 'limits'"),
+    ("data_dir = '/x'", "unknown setting 'data_dir'"),
+    ("[limits]\nmax_events = 1", "unknown setting 'limits'"),
     ("[max_events]\nx = 1", "max_events must be an int"),
     ("encryption = 'secret'", "encryption must be a table of names, not a str"),
     ("max_events = 1\nmax_streams 2", "is not TOML: .*line 2"),
@@ -146,7 +146,7 @@ def test_a_config_is_a_mapping_or_a_path(config: Any) -> None:
     ("config", "message"),
     [
         ({"max_stors": 1}, "did you mean 'max_stores'"),
-        ({1: 1}, "Unknown setting 1"),
+        ({1: 1}, "unknown setting 1"),
         ({"max_events": "1"}, "max_events must be an int"),
         ({"max_events": None}, "max_events must be an int"),
         ({"encryption": {1: b"secret"}}, "keys that are not text"),
