@@ -20,6 +20,7 @@ import pytest
 import pyesdb
 from pyesdb.cli.demo import independent_count, load_a_year, loaders, look_back, source, story
 from pyesdb.cli.demo.shared import start_of_day
+from pyesdb.engine.shipping.objects import load_zstd
 from tests.support.cli.fixtures import Shell, run_here
 
 ROWS = 300
@@ -96,6 +97,7 @@ def test_every_step_agrees(ran: Ran) -> None:
 def test_the_backup_step_without_the_extra(
     ran: Ran, monkeypatch: pytest.MonkeyPatch, missing: tuple[str, ...], is_skipped: bool
 ) -> None:
+    load_zstd.cache_clear()
     for module in missing:
         monkeypatch.setitem(sys.modules, module, None)
     monkeypatch.setattr(story, "STEPS", (load_a_year.count_everything, story.STEPS[-1]))

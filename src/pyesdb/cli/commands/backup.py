@@ -146,7 +146,7 @@ def list_(store_id: str | None, bucket: str | None, database_id: str | None) -> 
 def verify(
     stores: tuple[str, ...], bucket: str | None, at: datetime | None, database_id: str | None
 ) -> int:
-    """Test a restore: rebuild each store in a temporary directory, verify it, and delete it."""
+    """Test a restore. Each store is rebuilt in a temporary directory, verified and deleted."""
     from pyesdb import operations
     from pyesdb.operations.catalog_record import identity_of
 
@@ -190,7 +190,7 @@ def report_problems(report: "RestoreReport") -> int:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @database_options
 def erase(store_id: str, yes: bool) -> int:
-    """Delete a store's past from the bucket, after a scavenge or a redaction.
+    """Delete a store's past from the bucket. Use it after a scavenge or a redaction.
 
     The store gets a new base, and cannot be restored to an earlier time. Removed stores with this
     id lose all their backups. The exit code is 1 if the bucket has not confirmed the erasure yet.
