@@ -261,7 +261,7 @@ def test_https_needs_a_trusted_certificate(
 @pytest.mark.parametrize(
     ("url", "secret", "said"),
     [
-        ("http://127.0.0.1", None, "set PYESDB_WEBHOOK_SECRET"),
+        ("http://127.0.0.1", None, "Set PYESDB_WEBHOOK_SECRET"),
         ("http://127.0.0.1", "", "must be whsec_"),
         ("http://127.0.0.1", "whsec_PRIVATE=", "must be whsec_"),
         ("http://127.0.0.1", "PRIVATE!é" * 9, "must be whsec_"),

@@ -166,7 +166,7 @@ def format_of(base: Path) -> int:
 
 
 def set_format(base: Path, database: str, form: int = FORMAT) -> None:
-    """Durably replace the marker with one of the current format, or of `CLUSTERED`."""
+    """Durably rewrite pyesdb.json with the format `FORMAT` or `CLUSTERED`."""
     draft = base / ".pyesdb.upgrade"
     write_synced(draft, msgspec.json.encode(Marker(form, database)), os.O_TRUNC)
     os.replace(draft, base / MARKER)

@@ -291,7 +291,7 @@ def _is_too_deep(body: bytes) -> bool:
 
 
 def _without_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> Any:
-    """Return checked JSON without the omissible fields that are null. Users' JSON is unchanged."""
+    """Drop the optional fields that are null from validated JSON. Users' JSON is unchanged."""
     first_byte = bytes(memoryview(text)[:1])
     if shape is not None and first_byte == b"[" and shape.item is not None:
         return [_without_nulls(shape.item, item) for item in in_steps(_decode_array(text))]

@@ -137,7 +137,7 @@ def parked_groups(reader: Reader, query: b.ParkedGroups) -> b.ParkedSummary:
 def _parked_page(
     reader: Reader, query: b.ParkedPositions | b.ParkedPreviews
 ) -> tuple[list[Row], int | None]:
-    """Return a page of the parked deliveries in a group, and the position to continue after."""
+    """Return a page of parked deliveries, filtered by reason, and the position to resume from."""
     key, number = cache(_group_key), subscription_row(reader, query.name).number
     scanned = scan(reader, "parked_after", number, check_int(query.after, "after"))
     rows, last = page_of(
