@@ -132,7 +132,7 @@ def test_the_api_understands_each_curl_line(tmp_path: Path) -> None:
                 options = dict(pairwise(words))
                 if re.search("@FILE|LEASE_|/cluster", route.one("pre").text):
                     continue  # it needs a file, a lease or a cluster
-                client.put("/stores/orders", json={"durability": "os"})
+                client.put("/stores/orders", json={"durability": "os", "allow_redaction": True})
                 address = next(word for word in words if word.startswith("http://"))
                 headers = {"content-type": "application/json"} if "--json" in options else {}
                 method, body = options.get("-X", "GET"), options.get("--json")

@@ -19,10 +19,10 @@ _EXAMPLES: Json = {
     "store": "orders", "stream": "order-1", "type": "OrderPlaced", "data": {"total": 42},
     "name": "receipts", "source": "shop", "sql": "SELECT count(*) FROM events",
     "stores": ["orders"], "description": "The orders of the shop", "may": ["read"],
-    "to": "orders-copy", "lease": "LEASE_FROM_THE_CLAIM", "node": "a",
+    "to": "orders-copy", "lease": "LEASE_FROM_THE_CLAIM", "node": "a", "dry_run": True,
 }  # fmt: skip
 """Values for parameters and fields, by name. Other values are derived from the schema."""
-_ALWAYS_SHOWN = ("data", "description", "positions", "ack")
+_ALWAYS_SHOWN = ("data", "description", "positions", "ack", "dry_run")
 """Optional fields without which an example would be refused, or do nothing."""
 
 
