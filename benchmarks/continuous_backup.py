@@ -35,7 +35,7 @@ PUTS, REQUESTS = (f"{kind} of a round for 100 changed stores" for kind in ("PUTs
 BASE, REPLAY, RESTORE = "write a base", "restore from entries", "restore from a base"
 CHANGED, ROUNDS_MAX = 100, 3
 EVENTS = {SMALL: 100_000, LARGE: 500_000}
-"""Even the small store fills all buffers, so further memory would be growth."""
+"""Even the small store fills all buffers, except for the cache of names in a replay."""
 
 
 def memory_of(step: str) -> str:
