@@ -13,7 +13,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb.projections import locks, postgres, sqlite
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, iter_causes
+from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, iter_causes, pause
 from pyesdb.projections.store_files import refuse_store_file
 from pyesdb.runtime.concurrency.blocking import resolve
 
@@ -110,6 +110,8 @@ class AlchemyModel:
             self._interrupted = True
         if self._interrupted and not connection.closed:
             await resolve(connection.invalidate())
+        if self._key is not None and (connection.invalidated or connection.closed):
+            postgres.expect_release(self._key)
         if connection is not self._target:
             await resolve(connection.close())
         self._connection = self._key = None
@@ -155,10 +157,10 @@ class AlchemyModel:
             )
         schema = await self.fetch(postgres.SCHEMA)
         key = postgres.lock_key(schema[0], name, store)
-        row = await self.fetch(postgres.TRY_LOCK, key=key)
+        is_taken = await postgres.try_lock(self.fetch, key, blocking=self.blocking)
+        self._key = key if is_taken else None
         await resolve(self._connection.commit())
-        self._key = key if row[0] else None
-        return bool(row[0])
+        return is_taken
 
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
         """See `ReadModel.begin`."""
@@ -210,7 +212,7 @@ class AlchemyModel:
                     return False
                 if step == self._commit_sqlite:
                     self._readers.warn_once()
-                await _pause(blocking=self.blocking)
+                await pause(blocking=self.blocking)
             else:
                 return True
 
@@ -318,15 +320,6 @@ def _sqlite_path(connection: Any) -> str:
         return str(cursor.fetchone()[2])
     finally:
         cursor.close()
-
-
-async def _pause(*, blocking: bool) -> None:
-    if blocking:
-        sqlite.pause()
-    else:
-        import asyncio
-
-        await asyncio.sleep(sqlite.PAUSE_S)
 
 
 def _text_clause(statement: str) -> Any:

@@ -7,14 +7,15 @@ lock. Then the checkpoint's owner still prevents double effects, and the loser g
 
 import logging
 import re
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import ModuleType
 from typing import Any
 
 import pyesdb
 from pyesdb.projections import locks
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, iter_causes
+from pyesdb.projections.readmodel import IN_USE, POSTGRES, iter_causes, pause
 from pyesdb.projections.sessions import LockSession, check_alive, plain_cursor, session_for
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 
@@ -27,6 +28,11 @@ IN_TRANSACTION = 2
 SCHEMA = "SELECT current_schema()"
 TRY_LOCK = "SELECT pg_try_advisory_lock(:key)"
 UNLOCK = "SELECT pg_advisory_unlock(:key)"
+
+RELEASE_S = 5.0
+"""How long a server may take to notice a closed connection and to release its lock."""
+_release_deadlines: dict[int, float] = {}
+"""By key, the locks that this process held on a connection when that connection was closed."""
 
 
 def driver() -> ModuleType:
@@ -43,6 +49,21 @@ def driver() -> ModuleType:
 def lock_key(schema: object, name: str, store: str) -> int:
     """Return the key of the advisory lock. Each schema of a database is a separate read model."""
     return locks.lock_key(str(schema), name, store)
+
+
+def expect_release(key: int) -> None:
+    """Record that the connection with this lock is closed. The server releases the lock later."""
+    _release_deadlines[key] = time.monotonic() + RELEASE_S
+
+
+async def try_lock(fetch: Callable[..., Awaitable[Any]], key: int, *, blocking: bool) -> bool:
+    """Try to take a lock. Wait for it only if a closed connection of this process may hold it."""
+    deadline = _release_deadlines.pop(key, 0.0)
+    while not (await fetch(TRY_LOCK, key=key))[0]:
+        if time.monotonic() >= deadline:
+            return False
+        await pause(blocking=blocking)
+    return True
 
 
 def _to_psycopg(statement: str) -> str:
@@ -134,6 +155,8 @@ class PostgresModel:
                     "A connection was closed, because a projection was interrupted while using it."
                 )
             await resolve(connection.close())
+        if connection.closed and self._key is not None and self._session is None:
+            expect_release(self._key)
         if self._is_pool:
             await resolve(self._target.putconn(connection))
         elif ours:
@@ -173,9 +196,9 @@ class PostgresModel:
             self._session = session_for(session_key, self._connect)
             self._lock_connection = await self._session.take(key, self)
             return self._lock_connection is not None
-        row = await self._run_standalone(TRY_LOCK, key=key)
-        self._key = key if row[0] else None
-        return bool(row[0])
+        is_taken = await try_lock(self._run_standalone, key, blocking=self.blocking)
+        self._key = key if is_taken else None
+        return is_taken
 
     def pool_session(self) -> LockSession | None:
         """Return the session that holds the locks for a pool, or None for other targets."""

@@ -1,10 +1,12 @@
 """The interface to databases with read models."""
 
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 IN_USE = "The connection has an open transaction: commit or roll it back."
+PAUSE_S = 0.01
 
 
 @dataclass(frozen=True)
@@ -120,6 +122,16 @@ class ReadModel(Protocol):
     def refusal_hint(self) -> str:
         """Why the read model refused a statement of a handler, if its driver does not say so."""
         ...
+
+
+async def pause(*, blocking: bool) -> None:
+    """Wait briefly before trying a lock again. A driver's own busy timeout may be 0."""
+    if blocking:
+        time.sleep(PAUSE_S)  # noqa: ASYNC251  (a blocking model runs without an event loop)
+    else:
+        import asyncio
+
+        await asyncio.sleep(PAUSE_S)
 
 
 def iter_causes(error: BaseException | None) -> Iterator[BaseException]:

@@ -13,21 +13,19 @@ file and most files have no permanent reader.
 import logging
 import os
 import sqlite3
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 import pyesdb
 from pyesdb.projections import inherited, locks
-from pyesdb.projections.readmodel import IN_USE, SQLITE
+from pyesdb.projections.readmodel import IN_USE, SQLITE, pause
 from pyesdb.projections.store_files import refuse_store_file
 
 log = logging.getLogger(__name__)
 
 BUSY_S = 0.5
 """SQLite's busy timeout. After each timeout, we check for a stop request and retry."""
-PAUSE_S = 0.01
 _BEGIN, _BEGIN_READING = "BEGIN IMMEDIATE /* projection */", "BEGIN /* projection */"
 _COMMIT, _ROLLBACK = "COMMIT /* projection */", "ROLLBACK /* projection */"
 # The comments give these statements their own keys in the connection's statement cache. The
@@ -43,11 +41,6 @@ HINT = (
     "handlers and hooks must not begin or end a transaction, but executescript() does: pass each "
     "statement to execute()"
 )
-
-
-def pause() -> None:
-    """Wait briefly, because the driver's own busy timeout may be 0."""
-    time.sleep(PAUSE_S)
 
 
 def is_busy(error: object) -> bool:
@@ -201,7 +194,7 @@ class SqliteModel:
                     raise
                 if stopped():
                     return False
-                pause()
+                await pause(blocking=True)
             else:
                 self._guarding = not reading
                 self._refused = False
@@ -236,7 +229,7 @@ class SqliteModel:
                     await self.rollback()
                     return False
                 self._readers.warn_once()
-                pause()
+                await pause(blocking=True)
             else:
                 self._begun = False
                 return True

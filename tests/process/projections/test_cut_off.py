@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import os
+import signal
 import sqlite3
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from pyesdb.projections import locks
+from pyesdb.projections import locks, postgres
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import ASYNC, Kit
 
@@ -100,6 +103,7 @@ def test_a_task_cancelled_at_any_moment(
 ) -> None:
     """Another connection may run the projection at once; so may the same one."""
     kit = kit_of(kind, tmp_path, request)
+    request.addfinalizer(kit.close)
     made = kit.projection()
     kit.append("a", 1)
     kit.catch_up(made)
@@ -121,4 +125,44 @@ def test_a_task_cancelled_at_any_moment(
         assert kit.call(kit.projection().catch_up, kit.store, other).position == count
     assert kit.catch_up(made).position == count
     assert kit.totals() == {"a": (count, count)}
-    kit.close()
+
+
+@pytest.mark.parametrize(
+    "kind", [marked("async-alchemy-postgres"), marked("async-psycopg-connection")]
+)
+def test_the_next_call_waits_for_the_lock_of_a_closed_connection(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """SQLAlchemy closes a connection whose statement is cancelled. The server notices it later."""
+    kit = kit_of(kind, tmp_path, request)
+    request.addfinalizer(kit.close)
+    kit.append("a", 1, type="Interrupting")
+    kit.append("a", 1)
+    paused: list[int] = []
+
+    def resume_server() -> None:
+        with suppress(ProcessLookupError):
+            os.kill(paused[0], signal.SIGCONT)
+
+    async def lose_connection(tx: Any, _: Any) -> None:
+        rows = await kit.run_sql(tx, "SELECT pg_backend_pid()")
+        paused.append((rows.fetchone() if "alchemy" in kind else await rows.fetchone())[0])
+        request.addfinalizer(resume_server)
+        os.kill(paused[0], signal.SIGSTOP)
+        await (tx.invalidate() if "alchemy" in kind else tx.close())
+        raise asyncio.CancelledError
+
+    async def run_cancelled() -> None:
+        projection = kit.projection()
+        projection.on("Interrupting")(lose_connection)
+        with pytest.raises(asyncio.CancelledError):
+            await projection.catch_up(kit.store, kit.target)
+
+    async def on_pause(*, blocking: bool) -> None:
+        resume_server()
+
+    monkeypatch.setattr(postgres, "RELEASE_S", 60.0)
+    monkeypatch.setattr(postgres, "pause", on_pause)
+    kit.call(run_cancelled)
+    assert kit.call(kit.projection().catch_up, kit.store, kit.new_target()).position == 2
+    assert kit.totals() == {"a": (1, 1)}
