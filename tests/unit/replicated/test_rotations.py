@@ -101,7 +101,7 @@ def act(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
         case 13 | 14:
             node.records.retire(node.records.listed.streams[:1], nothing)
         case 15 | 16 | 17:
-            log_of(node.stores[store]).end_period()
+            log_of(node.stores[store]).end_period(stay_awake=random.random() < 0.5)
         case 18 | 19:
             sweep(node)
         case 20:
@@ -198,6 +198,26 @@ def test_a_store_leaves_a_stream_of_the_wrong_kind_or_replica_count(
     cluster.raft_groups = {1: "shared"}
     cluster.upkeep_until(lambda: own not in cluster.streams)
     assert write(cluster, 1) == [first]
+
+
+def test_only_active_stores_move_to_the_next_stream_without_a_call(
+    cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    records = cluster.nodes[0].records
+
+    def rotate() -> set[int]:
+        (key,) = records.listed.streams
+        records.retire([key], nothing)
+        cluster.upkeep_until(lambda: key not in cluster.streams)
+        return {store for store in STORES if records.of(store).current}
+
+    monkeypatch.setattr(sleeping, "ACTIVE_S", 3600.0)
+    write(cluster, 1, 1, 2)
+    assert rotate() == {1}
+    assert rotate() == set(), "a period without entries is not continued"
+    write(cluster, 1, 1)
+    monkeypatch.setattr(sleeping, "ACTIVE_S", 0.0)
+    assert rotate() == set()
 
 
 def test_old_streams_retire_one_at_a_time(

@@ -60,6 +60,9 @@ SHARED_WAITING_MAX = 16
 """At most this many waiting streams are shared. Each has a cache on every node and slows rounds."""
 CLOSED_MAX = 24
 """The cluster closes at most this many unfit periods per round, so few stores wait to wake."""
+ACTIVE_S = 30.0
+"""A store with an entry this recent moves to the next shared stream without sleeping. Otherwise its
+next call would wait for the catalog, which is slow while many periods close."""
 CLOSE_RETRY_S = 5.0
 """The pause before another attempt to close the same period, because its store may be stuck."""
 WAKING_S = 5.0
@@ -316,9 +319,19 @@ class PeriodCloser:
                 turns[is_running] -= 1
                 recent[key] = now
                 if runtime is not None:
-                    log_of(runtime).end_period(after=periods[incarnation].after)
+                    is_active = self._is_active(runtime, periods[incarnation])
+                    log_of(runtime).end_period(
+                        after=periods[incarnation].after, stay_awake=is_active
+                    )
                 elif self._node.reconciler is not None:
                     self._node.reconciler.recheck(self._node.catalog.id_of(incarnation))
+
+    def _is_active(self, runtime: StoreRuntime, period: Period) -> bool:
+        """Whether a store that leaves its stream will soon write to a shared stream again."""
+        applier = runtime.applier
+        is_recent = self._records.now() - applier.clock < ACTIVE_S * 1e6
+        has_repeated = applier.newest - period.after > 1
+        return is_recent and has_repeated and self._periods.shares(runtime.incarnation)
 
     def _may_sleep(self, incarnation: int) -> bool:
         """Whether a store is ready and replicated. A sole replica needs its stream as a backup."""

@@ -203,6 +203,8 @@ class PeriodLog:
         """The unsettled batches, each with the form in which it was last sent."""
         self._closing: Batch | None = None
         """The `Close` that was sent to the current stream."""
+        self._stays_awake = False
+        """Whether to begin the next period even if no batch waits for it."""
         self._deliverer = 0
         """The thread that is delivering entries, or 0."""
         self._has_request = False
@@ -275,10 +277,13 @@ class PeriodLog:
 
     # -- periods
 
-    def end_period(self, successor: str = "", *, after: int | None = None) -> None:
+    def end_period(
+        self, successor: str = "", *, after: int | None = None, stay_awake: bool = False
+    ) -> None:
         """Send `Close` to the open stream, if there is one. No later stream gets this `Close`.
 
-        With `after`, only the period that began after that entry is ended.
+        With `after`, only the period that began after that entry is ended. With `stay_awake`, the
+        next period begins at once, unless the catalog fails or the store is sealed.
         """
         with self._mutex:
             if after is not None and (period := self._following[0]) and period.after != after:
@@ -286,7 +291,7 @@ class PeriodLog:
             stream, now = self._writable_stream(), max(now_us(), self._clock)
             if stream is not None and (self._closing is None or self._closing.expires < now):
                 close = catalog_command(Close, ("", 0), self.end.entry, successor)
-                self._closing = Batch([close], now + EXPIRES_US)
+                self._closing, self._stays_awake = Batch([close], now + EXPIRES_US), stay_awake
                 stream.propose(self._closing)
 
     def wait_for_delivery(self, timeout_s: float) -> bool:
@@ -330,7 +335,7 @@ class PeriodLog:
             return
         self._following, self._stream = (period, self._starts), stream
         if stream is not None:
-            self._status = _OPEN
+            self._status, self._stays_awake = _OPEN, False
             stream.start(self._applied, self._clock, partial(self._on_entries, stream))
             for batch in self._batches:
                 self._send(stream, batch)
@@ -414,15 +419,17 @@ class PeriodLog:
     def _next_request(self, record: LogRecord) -> Callable[[], None] | None:
         """Return the next step for the waiting batches, usually a request to the catalog."""
         batches = list(self._batches)
-        if self._stream is not None or self._has_request or not batches or self._status.error:
+        is_needed = batches or self._stays_awake
+        if self._stream is not None or self._has_request or not is_needed or self._status.error:
             return None
         if not record.ends_with(self._applied, self.end.entry):  # the catalog is not current
             return None
         if self._source.is_sealed() and not _has_new_seal(batches, self._source.seal_revision()):
-            self._batches = {}  # the replicas in the trash would miss a new period
+            # the replicas in the trash would miss a new period
+            self._batches, self._stays_awake = {}, False
             return partial(_refuse_as_sealed, batches)
         self._has_request = True
-        if all(batch.on_current for batch in batches):
+        if not self._stays_awake and all(batch.on_current for batch in batches):
             return partial(self._source.catch_up, partial(self._on_caught_up, batches))
         return partial(self._source.open, record, self._applied, self._on_catalog_reply)
 
@@ -448,6 +455,7 @@ class PeriodLog:
     def _resume(self, state: State) -> None:
         with self._mutex:
             self._has_request = False
+            self._stays_awake &= state is State.OPEN
             if self._status.state not in (state, State.BEHIND, State.DIVERGED):
                 self._status = _OPEN if state is State.OPEN else LogStatus(state, time.monotonic())
         self.advance()
