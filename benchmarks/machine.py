@@ -9,7 +9,8 @@ from pathlib import Path
 
 from benchmarks import bare
 from benchmarks.peers import message_db, postgres
-from pyesdb.operations.environment import ForeignCpuUsage, cores, cpu, system
+from pyesdb.operations.environment import ForeignCpuUsage, system
+from pyesdb.platform.resources import cores, cpu
 
 __all__ = ["PACKAGES", "ForeignCpuUsage", "describe", "versions"]
 

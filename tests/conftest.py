@@ -21,6 +21,8 @@ from typing import Any
 
 import pytest
 
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.signals import HANGUP
 from tests.support import targets
 from tests.support.clock import Clock
 from tests.support.machine.plugin import (  # noqa: F401  (a hook, and a fixture for every session)
@@ -33,12 +35,10 @@ from tests.support.replicated.nodes import replicate
 from tests.support.targets import CLUSTER, FACES, KINDS, REPLICATED, TARGETS
 
 # `make test &` and `nohup make test` ignore these signals, in all child processes as well
-for ignored, handler in (
-    (signal.SIGINT, signal.default_int_handler),
-    (signal.SIGHUP, signal.SIG_DFL),
-):
+for ignored in (signal.SIGINT, *HANGUP):
     if signal.getsignal(ignored) is signal.SIG_IGN:
-        signal.signal(ignored, handler)
+        is_interrupt = ignored is signal.SIGINT
+        signal.signal(ignored, signal.default_int_handler if is_interrupt else signal.SIG_DFL)
 
 with suppress(ImportError):  # without pytest-xdist there is one worker
     from tests.support.together import (  # noqa: F401  (hooks)
@@ -84,7 +84,7 @@ def pytest_configure() -> None:
     than most tests. These tests do not cover power cuts, and kill -9 loses no file in memory.
     """
     roomy = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > ROOM_BYTES
-    if roomy:
+    if roomy and not IS_WINDOWS:
         os.environ.setdefault("PYTEST_DEBUG_TEMPROOT", str(MEMORY))
 
 

@@ -15,13 +15,13 @@ import pytest
 
 from pyesdb import DatabaseLocked, InvalidConfig, LeaderUnavailable
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.nats.port_holder import find_port_holders
 from pyesdb.cluster.nats.ports import LOOPBACK, OF_NODES
 from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault
+from pyesdb.platform.listeners import find_port_holders
 from tests.support.cluster.fixtures import SECRET, Make, three
 from tests.support.cluster.log_servers import fake, one
 from tests.support.waiting import until

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import hashlib
 import os
 import shutil
@@ -17,7 +16,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, RequestError
-from pyesdb.engine.sqlite import archive, backup, files, flushing
+from pyesdb.engine.sqlite import archive, backup, files
+from pyesdb.platform import files as system_files
 from pyesdb.transfer import export_events
 from tests.support.contract.tools import new_events, output_of
 
@@ -164,6 +164,8 @@ def test_macos_flushes_the_drive_as_appends_do(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There fsync may end at the cache of the drive. The `fcntl` of macOS is played."""
+    import fcntl
+
     real, full, flushed = fcntl.fcntl, 51, set[str]()
 
     def play(descriptor: int, command: int, *more: Any) -> Any:
@@ -172,7 +174,7 @@ def test_macos_flushes_the_drive_as_appends_do(
         flushed.add(Path(os.readlink(f"/proc/self/fd/{descriptor}")).name.partition(".")[0])
         return 0
 
-    monkeypatch.setattr(flushing, "_FULLFSYNC", full)
+    monkeypatch.setattr(system_files, "_FULLFSYNC", full)
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", full, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", play)
     for name in ("backups", "exports"):

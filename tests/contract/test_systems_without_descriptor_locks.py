@@ -8,6 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb.engine.sqlite import descriptor_locks
+from pyesdb.platform import locks
 
 UNKNOWN = 9999
 """A command that fcntl(2) refuses with EINVAL everywhere."""
@@ -17,7 +18,7 @@ UNKNOWN = 9999
 def test_a_store_is_opened_used_and_closed(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, command: int | None
 ) -> None:
-    monkeypatch.setattr(descriptor_locks, "_OFD_SETLK", command)
+    monkeypatch.setattr(locks, "_OFD_SETLK", command)
     for number in range(2):
         with pyesdb.open(data_dir) as db:
             assert db.store().append("s", pyesdb.NewEvent("T")).version == number

@@ -46,6 +46,8 @@ from pyesdb.cli.demo.command import demo
 from pyesdb.cli.options.settings import NO_DATABASE, common_options, json_option, refuse_url
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Version
+from pyesdb.platform.console import is_closed_pipe, use_utf8_in_pipes
+from pyesdb.platform.files import READ_WRITE
 
 _ALIASES = {"subscription": "sub", "follow": "tail"}
 """Python API terms accepted as command aliases, since click's typo hints would not match them."""
@@ -90,7 +92,9 @@ class ExitCodeGroup(click.Group):
         try:
             code = super().invoke(ctx)
             sys.stdout.flush()
-        except BrokenPipeError:
+        except OSError as error:
+            if not is_closed_pipe(error):
+                raise
             _discard_stdout()
             return exits.CLOSED_PIPE
         return code
@@ -108,15 +112,16 @@ def _prepare_standard_streams() -> None:
     """Open /dev/null for closed standard streams, so that no other file gets their descriptors."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            descriptor = os.open(os.devnull, os.O_RDWR)
+            descriptor = os.open(os.devnull, READ_WRITE)
             setattr(sys, name, open(descriptor, mode, closefd=False))  # noqa: SIM115
+    use_utf8_in_pipes()
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # for names that its encoding lacks
 
 
 def _discard_stdout() -> None:
     """Redirect stdout to /dev/null, so that the last flush of the interpreter cannot fail."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    os.dup2(os.open(os.devnull, READ_WRITE), sys.stdout.fileno())
 
 
 def _exit_help() -> str:

@@ -21,10 +21,10 @@ from msgspec.structs import replace
 from pyesdb.engine.sqlite import new_file
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.flushing import flush
 from pyesdb.model.administration import BackUpStore
 from pyesdb.model.errors import Corrupt, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
+from pyesdb.platform.files import CREATE_NEW, flush
 from pyesdb.wire import files
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ def _download(
     """Download the server's file, verify it, and make it durable."""
     digest, size = sha256(), 0
     with typed_errors(part):
-        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = os.open(part, CREATE_NEW, 0o600)
     offsets = range(0, info.bytes, files.PART_BYTES)
     with os.fdopen(descriptor, "wb") as file:
         for answer in _pipeline(begin, (files.FetchPart(transfer, offset) for offset in offsets)):

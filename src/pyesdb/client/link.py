@@ -36,7 +36,7 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.mutexes import new_lock
-from pyesdb.model.process import fork_mark
+from pyesdb.platform.forks import fork_mark
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.tracing import traceparent
 from pyesdb.wire import messages as m

@@ -5,10 +5,8 @@ secret        the cluster secret
 a/, a.log     the directory of node a, and its log
 """
 
-import os
 import secrets
 import selectors
-import signal
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -25,6 +23,8 @@ from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import Fault, InvalidTarget, RequestError
 from pyesdb.model.system_entries import is_system_entry
+from pyesdb.platform.processes import DETACHED
+from pyesdb.platform.signals import kill
 from pyesdb.wire.local import is_loopback
 
 NAME = "local"
@@ -67,7 +67,7 @@ class LocalNode:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                start_new_session=True,  # Ctrl-C must reach only the supervising command
+                **DETACHED,  # Ctrl-C must reach only the supervising command
             )
 
     def log_servers(self) -> list[int]:
@@ -141,7 +141,7 @@ class LocalCluster:
         servers = node.log_servers()
         node.process.kill()  # first, or the node would restart its log server
         for pid in servers:
-            os.kill(pid, signal.SIGKILL)
+            kill(pid)
         self._reap(node)
 
     def terminate(self, node: LocalNode) -> None:

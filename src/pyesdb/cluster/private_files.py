@@ -1,11 +1,10 @@
 """Writes files that contain passwords, readable only by their owner."""
 
-import os
 from pathlib import Path
 from uuid import uuid4
 
 from pyesdb.engine.sqlite.files import sync
-from pyesdb.engine.sqlite.flushing import write_synced
+from pyesdb.platform.files import publish, replace_file, write_synced
 
 
 def write_private(path: Path, text: str, *, replace: bool = True) -> None:
@@ -19,9 +18,9 @@ def write_private(path: Path, text: str, *, replace: bool = True) -> None:
     try:
         write_synced(draft, text.encode())
         if replace:
-            os.replace(draft, path)
+            replace_file(draft, path)
         else:
-            os.link(draft, path)
+            publish(draft, path)
     finally:
         draft.unlink(missing_ok=True)
     sync(path.parent)

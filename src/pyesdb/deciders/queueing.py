@@ -4,14 +4,15 @@ The queue only saves attempts and makes them fair; the append's condition keeps 
 So the queue needs no lock, and a call may stop waiting at any time.
 """
 
-import os
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
 from typing import Any
 
+from pyesdb.platform.forks import on_fork
+
 _tails: dict[Hashable, "QueueTicket"] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
-os.register_at_fork(after_in_child=_tails.clear)
+on_fork(after_in_child=_tails.clear)
 _current_ticket: ContextVar["QueueTicket | None"] = ContextVar("joined", default=None)
 """The last ticket with which this thread or task has joined a queue."""
 

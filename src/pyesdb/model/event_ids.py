@@ -10,13 +10,13 @@ an error never stores its events twice.
 
 # pyright: reportPrivateUsage=false
 
-import os
 from typing import Any
 from uuid import UUID
 
 from pyesdb.model.events import NewEvent, Place, Record
 from pyesdb.model.ids import derived_id, uuid7_bytes
 from pyesdb.model.mutexes import new_rlock
+from pyesdb.platform.forks import on_fork
 
 _PLACES_MAX = 1000
 """An event remembers at most this many streams. After that, any other stream gets a new id."""
@@ -29,7 +29,7 @@ def _after_fork() -> None:
     _lock = new_rlock()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+on_fork(after_in_child=_after_fork)
 
 
 def assign_ids(

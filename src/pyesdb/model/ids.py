@@ -14,7 +14,7 @@ from time import time_ns
 from typing import TypeGuard
 from uuid import UUID, SafeUUID
 
-from pyesdb.model.process import fork_mark
+from pyesdb.platform.forks import fork_mark
 
 _random: deque[bytes] = deque()
 """A pool of random bytes: one system call serves many ids. popleft is atomic."""

@@ -3,7 +3,6 @@
 Invariants: `measure` leaves nothing on the disk, and never touches a database of the user.
 """
 
-import fcntl
 import os
 import platform
 import shutil
@@ -22,7 +21,10 @@ import msgspec
 
 import pyesdb
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.operations.environment import ForeignCpuUsage, cores, cpu, kind_of_file_system, system
+from pyesdb.operations.environment import ForeignCpuUsage, kind_of_file_system, system
+from pyesdb.platform.files import flush_data, remove_tree
+from pyesdb.platform.locks import lock_directory
+from pyesdb.platform.resources import cores, cpu
 
 ROUNDS = 5
 SECONDS_MAX = 600
@@ -41,8 +43,6 @@ ROUGH = 0.1
 
 PREFIX = ".pyesdb-bench-"
 """A database tolerates names with the prefix .pyesdb in its directory."""
-
-_datasync = getattr(os, "fdatasync", os.fsync)  # macOS has no fdatasync
 
 
 class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -150,7 +150,7 @@ def _build_steps(stack: ExitStack, folder: Path) -> list[Step]:
 
     def sync(_: int) -> int:
         file.write(b"x" * 4096)
-        _datasync(file.fileno())
+        flush_data(file.fileno())
         return 1
 
     def make_appender(events: int) -> Callable[[int], int]:
@@ -253,22 +253,13 @@ def scratch_directory(place: Path) -> Generator[Path]:
     with typed_errors(place):
         for leftover in place.glob(f"{PREFIX}*"):
             # Skip a directory that is in use, belongs to another user, or is gone.
-            with suppress(OSError), _lock_directory(leftover):
-                shutil.rmtree(leftover)
+            with suppress(OSError):
+                with lock_directory(leftover):
+                    pass  # Windows cannot delete a directory while it is locked
+                remove_tree(leftover)
         folder = Path(tempfile.mkdtemp(prefix=PREFIX, dir=place))
         try:
-            with _lock_directory(folder):
+            with lock_directory(folder):
                 yield folder
         finally:
-            shutil.rmtree(folder)
-
-
-@contextmanager
-def _lock_directory(folder: Path) -> Generator[None]:
-    """Lock a directory with flock(2). Raises OSError, BlockingIOError if it is locked."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield
-    finally:
-        os.close(descriptor)
+            remove_tree(folder)

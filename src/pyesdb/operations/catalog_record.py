@@ -6,7 +6,6 @@ restore must not overwrite the record that the restore needs.
 Invariant: a record is replaced as a whole, and a changed byte is detected by its checksum.
 """
 
-import os
 from datetime import datetime
 from hashlib import sha256
 from pathlib import Path
@@ -20,10 +19,10 @@ import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.flushing import write_synced
 from pyesdb.model.administration import SummarizeCatalog
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.durations import to_datetime
+from pyesdb.platform.files import replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
 
 VERSION = 1
@@ -85,7 +84,7 @@ def _replace_file(path: Path, content: bytes) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         try:
             write_synced(part, content)
-            os.replace(part, path)
+            replace_file(part, path)
         finally:
             part.unlink(missing_ok=True)
         files.sync(path.parent)

@@ -6,9 +6,7 @@ Invariants: no file is created or changed. A store's file or lock file is never 
 
 import os
 import platform
-import resource
 import shutil
-import stat
 import sys
 import time
 from collections.abc import Iterator, Mapping
@@ -17,9 +15,18 @@ from importlib import metadata
 from pathlib import Path
 
 import pyesdb
-from pyesdb.engine.node.file_systems import file_system
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.operations.diagnosis import Finding, name_list
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.files import (
+    belongs_to_another_user,
+    is_open_to_others,
+    is_writable,
+    open_unnamed,
+    write_at,
+)
+from pyesdb.platform.mounts import file_system
+from pyesdb.platform.resources import descriptor_limit, hard_descriptor_limit, total_cpu_s
 
 SAFE_SQLITE = (3, 51, 3)
 """The first SQLite without the defect that can lose commits when a write-ahead log restarts."""
@@ -68,14 +75,14 @@ def _check_sqlite_version() -> Finding:
 
 
 def _check_open_file_limit() -> Iterator[Finding]:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft in (-1, resource.RLIM_INFINITY) or soft >= FILES_MIN:
+    soft, hard = descriptor_limit(), hard_descriptor_limit()
+    if soft >= FILES_MIN:
         yield Finding("environment", "ok", f"a process may open {soft:,} files")
         return
     yield Finding(
         "environment", "hint",
         f"a process may open {soft:,} files: about {soft // 9:,} stores stay open at once",
-        f"raise the limit: `ulimit -n {min(65536, hard) if hard > 0 else 65536}`, or "
+        f"raise the limit: `ulimit -n {min(65536, hard)}`, or "
         "LimitNOFILE= of the service",
     )  # fmt: skip
 
@@ -112,19 +119,13 @@ def kind_of_file_system(base: Path) -> str:
 
 def _check_fsync_latency(base: Path) -> Iterator[Finding]:
     """Report the median fsync latency, using an anonymous file where the system supports it."""
-    tmpfile = getattr(os, "O_TMPFILE", None)
     try:
-        if tmpfile is None:
-            descriptor = os.open(base, os.O_RDONLY)
-        else:
-            descriptor = os.open(base, tmpfile | os.O_RDWR, 0o600)
+        descriptor, is_file = open_unnamed(base)
     except OSError as error:
         yield Finding("disk", "hint", f"fsync was not tried: {error.strerror}")
         return
     try:
-        times_ms = [
-            _measure_fsync_ms(descriptor, write=tmpfile is not None) for _ in range(_FSYNCS)
-        ]
+        times_ms = [_measure_fsync_ms(descriptor, write=is_file) for _ in range(_FSYNCS)]
     except OSError as error:
         yield Finding(
             "disk", "problem", f"fsync fails: {error.strerror}",
@@ -148,7 +149,7 @@ def _check_fsync_latency(base: Path) -> Iterator[Finding]:
 
 def _measure_fsync_ms(descriptor: int, *, write: bool) -> float:
     if write:
-        os.pwrite(descriptor, b"\0" * 4096, 0)
+        write_at(descriptor, b"\0" * 4096, 0)
     start = time.perf_counter()
     os.fsync(descriptor)
     return (time.perf_counter() - start) * 1000
@@ -164,11 +165,11 @@ def check_permissions(base: Path) -> Iterator[Finding]:
             status = path.lstat()
         except OSError:
             continue  # deleted meanwhile
-        if status.st_uid != os.geteuid():
+        if belongs_to_another_user(status):
             owned_by_others.append(str(path))
-        if not os.access(path, os.W_OK, effective_ids=os.access in os.supports_effective_ids):
+        if not is_writable(path):
             unwritable.append(str(path))
-        if stat.S_IMODE(status.st_mode) & 0o077:
+        if is_open_to_others(status):
             open_to_others.append(str(path))
     if owned_by_others:
         yield Finding(
@@ -186,7 +187,10 @@ def check_permissions(base: Path) -> Iterator[Finding]:
             f"chmod -R u+w {base}, or mount the disk for writing",
         )  # fmt: skip
     if not owned_by_others and not open_to_others and not unwritable:
-        yield Finding("permissions", "ok", "only this user can read it")
+        what = "only this user can read it"
+        if IS_WINDOWS:
+            what = "this user can write it; the access lists of Windows were not checked"
+        yield Finding("permissions", "ok", what)
 
 
 def _database_paths(base: Path) -> Iterator[Path]:
@@ -208,23 +212,6 @@ def _list_folder(folder: Path) -> list[Path]:
         return []
 
 
-def cpu() -> str:
-    """The name of the processor."""
-    try:
-        lines = Path("/proc/cpuinfo").read_text("utf-8").splitlines()
-    except OSError:
-        return platform.processor() or platform.machine()
-    names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
-    return names[0] if names else platform.machine()
-
-
-def cores() -> int:
-    """How many cores this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
-
-
 def system() -> str:
     """The operating system with its version."""
     return f"{platform.system()} {platform.release()}"
@@ -235,26 +222,16 @@ class ForeignCpuUsage:
 
     def __init__(self) -> None:
         self._start = time.monotonic()
-        self._busy = _total_cpu_s()
+        self._busy = total_cpu_s()
         self._own = _own_cpu_s()
 
     def cores(self) -> float | None:
         """Average since this object was created, or None. Child processes must have ended."""
-        busy = _total_cpu_s()
+        busy = total_cpu_s()
         if busy is None or self._busy is None:
             return None
         foreign = busy - self._busy - (_own_cpu_s() - self._own)
         return round(max(0.0, foreign / (time.monotonic() - self._start)), 2)
-
-
-def _total_cpu_s() -> float | None:
-    try:
-        fields = Path("/proc/stat").read_text("utf-8").splitlines()[0].split()[1:9]
-    except OSError:
-        return None
-    user, nice, kernel, _idle, _wait, irq, soft_irq, steal = map(int, fields)
-    ticks = user + nice + kernel + irq + soft_irq + steal
-    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _own_cpu_s() -> float:

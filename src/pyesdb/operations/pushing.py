@@ -9,6 +9,7 @@ from queue import Empty, SimpleQueue
 
 import pyesdb
 from pyesdb.operations.webhooks import Endpoint, EndpointBusy, EndpointGone
+from pyesdb.platform.signals import wait_interruptibly
 from pyesdb.runtime.telemetry.log import logger
 
 _RECONNECT_S = 1.0
@@ -76,8 +77,14 @@ class Pusher:
             raise _StopConsuming from None
 
     def _wait(self, seconds: float) -> None:
-        with suppress(Empty):
-            self._wakeups.get(timeout=max(0, seconds))
+        wait_interruptibly(self._take_wakeup, max(0, seconds))
+
+    def _take_wakeup(self, timeout_s: float | None) -> bool:
+        try:
+            self._wakeups.get(timeout=timeout_s)
+        except Empty:
+            return False
+        return True
 
     def _reopen(self) -> None:
         """Open the next consumer. Like an open consumer, this waits for a server that is down."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 import pyesdb
-from pyesdb.projections import inherited
+from pyesdb.platform.forks import leak
 from pyesdb.projections.checkpoint import ADD_COLUMNS, Checkpoint, CheckpointRow, Release
 from pyesdb.projections.declaration import NO_YIELD, BaseProjection, Hook
 from pyesdb.projections.errors import ProjectionSuperseded
@@ -69,7 +69,7 @@ class ModelAccess:
         """
         if os.getpid() != self._process:
             step.close()
-            inherited.leak(self._model)
+            leak(self._model)
             return None
         return await self._run_shielded(step)
 

@@ -8,7 +8,6 @@ A server written in C (uWSGI) forks without calling Python's hooks; `detect_fork
 """
 
 import atexit
-import ctypes
 import os
 import sqlite3
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from typing import Any
 from weakref import WeakSet
 
 import pyesdb
+from pyesdb.platform.forks import leak, on_fork
 
 _connections: WeakSet["OwnConnection"] = WeakSet()
 _parent_files: set[tuple[int, int]] = set()
@@ -75,11 +75,6 @@ def _run_hooks() -> None:
         function()
 
 
-def leak(inherited: object) -> None:
-    """Leak an object, because freeing it would end the parent's connection or transaction."""
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
-
-
 def _abandon_connections() -> None:
     for connection in list(_connections):
         if connection.file != (0, 0):
@@ -89,6 +84,6 @@ def _abandon_connections() -> None:
 
 
 register_fork_hook(_abandon_connections)
-os.register_at_fork(after_in_child=_run_hooks)
+on_fork(after_in_child=_run_hooks)
 # otherwise a child that projects nothing would close its parent's connections at exit
 atexit.register(detect_fork)

@@ -7,12 +7,12 @@ forked child holds none. The file is never removed, because another process coul
 it.
 """
 
-import fcntl
 import hashlib
 import os
-from contextlib import suppress
 
 from pyesdb.model.mutexes import new_lock
+from pyesdb.platform import locks
+from pyesdb.platform.files import OPEN_OR_CREATE, copy_permissions
 from pyesdb.projections import inherited
 
 SUFFIX = "-pyesdb"
@@ -63,9 +63,8 @@ class FileLock:
 
     def _open_lock_file(self) -> int:
         """Open the lock file with the database's permissions, so that all writers can lock it."""
-        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        with suppress(OSError):  # no database yet, or a file of another user
-            os.fchmod(descriptor, os.stat(self._database).st_mode & 0o666)
+        descriptor = os.open(self._path, OPEN_OR_CREATE, 0o600)
+        copy_permissions(self._database, descriptor)
         return descriptor
 
     def free(self) -> None:
@@ -73,19 +72,19 @@ class FileLock:
         with _mutex:
             file = _open.get(self._path)
             if file is not None and file.owners.get(self._key) is self:
-                fcntl.lockf(file.descriptor, fcntl.LOCK_UN, 1, self._key)
+                locks.lockf(file.descriptor, locks.UNLOCK, 1, self._key)
                 self._release(file)
 
     def _release(self, file: _OpenLockFile) -> None:
         del file.owners[self._key]
         if not file.owners:
             del _open[self._path]
-            os.close(file.descriptor)
+            locks.close(file.descriptor)
 
 
 def _try_lock(descriptor: int, key: int) -> bool:
     try:
-        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, key)
+        locks.lockf(descriptor, locks.EXCLUSIVE | locks.NO_WAIT, 1, key)
     except BlockingIOError:
         return False
     except PermissionError:  # POSIX also allows this error if another process holds the lock
@@ -98,7 +97,7 @@ def _reset_after_fork() -> None:
     global _mutex
     _mutex = new_lock()
     for file in _open.values():
-        os.close(file.descriptor)
+        locks.close(file.descriptor)
     _open.clear()
 
 

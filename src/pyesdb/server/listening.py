@@ -13,9 +13,10 @@ import time
 from asyncio import BaseTransport
 from typing import Any
 
-from pyesdb.engine.node.upkeep.resources import raise_descriptor_limit
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CONNECTIONS_MAX
+from pyesdb.platform.resources import raise_descriptor_limit
+from pyesdb.platform.sockets import SELECTABLE_MAX, prepare_to_listen
 
 UNAUTHENTICATED_MAX = 1000
 AT_ONCE = 4
@@ -34,6 +35,8 @@ class Listener(socket.socket):
         """The unauthenticated connections by descriptor, the oldest first."""
         self.unauthenticated_max = UNAUTHENTICATED_MAX
         self._accepted = 0
+        self._open: list[socket.socket] = []
+        """All connections, if the system limits how many a loop can watch."""
 
     def accept(self) -> tuple[socket.socket, Any]:
         """Accept a connection. If too many are unauthenticated, close the oldest of them."""
@@ -41,6 +44,12 @@ class Listener(socket.socket):
         if not self._accepted:
             raise BlockingIOError  # the event loop serves the clients, then calls again
         connection, address = super().accept()
+        if SELECTABLE_MAX is not None:
+            self._open = [other for other in self._open if other.fileno() >= 0]
+            if len(self._open) >= SELECTABLE_MAX:  # one more would end the event loop
+                connection.close()
+                raise BlockingIOError
+            self._open.append(connection)
         now = time.monotonic()
         self._unauthenticated.pop(connection.fileno(), None)  # the descriptor may be reused
         self._unauthenticated[connection.fileno()] = connection, now
@@ -68,7 +77,7 @@ def listen(host: str, port: int) -> Listener:
     """Open a listening socket. Port 0 selects a free port. Raises RequestError."""
     listener = Listener(socket.AF_INET6 if ":" in host else socket.AF_INET)
     try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        prepare_to_listen(listener)
         listener.bind((host, port))
         listener.listen(1024)
     except (OSError, OverflowError) as error:
@@ -83,4 +92,7 @@ def listen(host: str, port: int) -> Listener:
 
 def raise_file_limit() -> int:
     """Raise the limit on open files. Returns the number of clients that the limit allows."""
-    return min(CONNECTIONS_MAX, raise_descriptor_limit() // 4)  # stores use up to two thirds
+    allowed = min(CONNECTIONS_MAX, raise_descriptor_limit() // 4)  # stores use up to two thirds
+    if SELECTABLE_MAX is None:
+        return allowed
+    return min(allowed, SELECTABLE_MAX * 3 // 4)  # a quarter as many may be unauthenticated

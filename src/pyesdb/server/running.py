@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, cast
 
 import uvicorn
 
+from pyesdb.platform.signals import HANGUP, TERMINATE
 from pyesdb.server.app import App
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.gateway.connection import KEEP_ALIVE_S, ServerLoop
@@ -118,9 +119,10 @@ class _Uvicorn(uvicorn.Server):
         lone caller, so a stalled disk would delay the shutdown if that were the main thread.
         """
         handlers: dict[signal.Signals, Callable[[int, FrameType | None], None]]
-        handlers = {signal.SIGTERM: self.handle_exit, signal.SIGINT: self.handle_exit}
+        handlers = {TERMINATE: self.handle_exit, signal.SIGINT: self.handle_exit}
         if self._certificate is not None or not sys.stdin.isatty():  # else SIGHUP is a hangup
-            handlers[signal.SIGHUP] = lambda _number, _frame: self._main_work.put(self._reload)
+            for hangup in HANGUP:
+                handlers[hangup] = lambda _number, _frame: self._main_work.put(self._reload)
         with ThreadPoolExecutor(1, thread_name_prefix="pyesdb-serve") as thread:
             previous = {sig: signal.signal(sig, handler) for sig, handler in handlers.items()}
             try:

@@ -1,8 +1,8 @@
 """Reports the server's state to systemd, if a unit with Type=notify started the server."""
 
 import os
-import socket
 
+from pyesdb.platform.sockets import send_datagram
 from pyesdb.runtime.telemetry.log import logger
 
 
@@ -13,7 +13,6 @@ def notify(state: str) -> None:
         return
     address = f"\0{path[1:]}" if path.startswith("@") else path
     try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
-            sock.sendto(state.encode(), address)
+        send_datagram(address, state.encode())
     except OSError as error:
         logger.warning("systemd was not notified of %s: %s", state, error)

@@ -14,7 +14,7 @@ from typing import Any, BinaryIO, cast
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
-from pyesdb.engine.sqlite.flushing import flush
+from pyesdb.platform.files import flush, replace_file, sync
 
 PathOrFile = str | PathLike[str] | BinaryIO
 _DATABASE_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
@@ -51,8 +51,8 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
                 yield output
             file.flush()
             flush(file.fileno())
-        os.replace(temporary_path, path)
-        _sync_folder(folder)
+        replace_file(temporary_path, path)
+        sync(folder)
     except OSError as error:
         _delete_unfinished(temporary_path, writer_pid)
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -103,14 +103,6 @@ def refuse_database_file(path: str) -> None:
             raise pyesdb.RequestError(
                 f"{path} is one of a database's own files: choose another name."
             )
-
-
-def _sync_folder(folder: str) -> None:
-    fd = os.open(folder, os.O_RDONLY)
-    try:
-        flush(fd)
-    finally:
-        os.close(fd)
 
 
 def _delete_unfinished(path: str, writer_pid: int) -> None:

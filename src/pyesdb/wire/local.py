@@ -11,6 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from pyesdb.model.access import Secret, new_secret
+from pyesdb.platform.files import CREATE_NEW, replace_file, state_directory
 
 _NAMES = {"localhost": ("127.0.0.1", "::1")}
 
@@ -25,8 +26,7 @@ def is_loopback(host: str) -> bool:
 
 def _token_path(host: str, port: int) -> Path:
     """Return an address's token file. Raises RuntimeError if the user has no home directory."""
-    base = Path(os.environ.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
-    return base / "pyesdb" / f"{host.replace(':', '_')}-{port}.token"
+    return state_directory() / "pyesdb" / f"{host.replace(':', '_')}-{port}.token"
 
 
 @contextmanager
@@ -36,10 +36,10 @@ def local_token(host: str, port: int) -> Generator[Secret]:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     staging = path.with_suffix(f".{os.getpid()}")
     staging.unlink(missing_ok=True)
-    descriptor = os.open(staging, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    with os.fdopen(descriptor, "w") as file:
+    descriptor = os.open(staging, CREATE_NEW, 0o600)
+    with os.fdopen(descriptor, "w", encoding="utf-8") as file:
         file.write(secret)
-    os.replace(staging, path)
+    replace_file(staging, path)
     try:
         yield secret
     finally:

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, nullcontext
 from os import PathLike
-from signal import SIGTERM
 from typing import Any, TypeVar, cast
 
 from pyesdb.model.errors import RequestError
+from pyesdb.platform.signals import TERMINATE
 from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.metrics import RunCounters
 from pyesdb.worker.progress import Waiter
@@ -62,7 +62,7 @@ class BaseWorker(Declaration):
         try:
             if self._stop_requested:  # checked after the line above, so that no stop is missed
                 run.stop()
-            with stop_on_signal(SIGTERM, run.stop) if timeout_s is None else nullcontext():
+            with stop_on_signal(TERMINATE, run.stop) if timeout_s is None else nullcontext():
                 yield run
             run.check()
         finally:

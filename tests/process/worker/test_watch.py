@@ -15,10 +15,10 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.upkeep import detector
-from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.administration import ChangedStores
 from pyesdb.operations import add_token, remove_token
+from pyesdb.platform.inotify import DirectoryWatcher
 from pyesdb.server.access.rights import Identity
 from pyesdb.testing import frozen_clock
 from pyesdb.worker import Worker

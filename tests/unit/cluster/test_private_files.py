@@ -7,21 +7,21 @@ from pathlib import Path
 import pytest
 
 from pyesdb.cluster.private_files import write_private
-from pyesdb.engine.sqlite import flushing
+from pyesdb.platform import files
 
 
 def test_two_processes_write_a_file_at_the_same_moment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "server.json"
-    real = flushing.flush
+    real = files.flush
 
     def flush(descriptor: int) -> None:
-        monkeypatch.setattr(flushing, "flush", real)
+        monkeypatch.setattr(files, "flush", real)
         write_private(path, "second")
         real(descriptor)
 
-    monkeypatch.setattr(flushing, "flush", flush)
+    monkeypatch.setattr(files, "flush", flush)
     write_private(path, "first")
     assert path.read_text() == "first"
     assert path.stat().st_mode & 0o777 == 0o600

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.engine.node import file_systems
 from pyesdb.engine.sqlite import files
+from pyesdb.platform import mounts
 
 
 @pytest.fixture
@@ -159,6 +159,6 @@ def test_macos_says_what_a_mount_is(
             return 0
 
     monkeypatch.setattr(sys, "platform", "darwin")
-    monkeypatch.setattr(file_systems.ctypes, "CDLL", Library)
-    found = file_systems.file_system(tmp_path / "not" / "there")
-    assert found == file_systems.FileSystem(kind, not local)
+    monkeypatch.setattr(mounts.ctypes, "CDLL", Library)
+    found = mounts.file_system(tmp_path / "not" / "there")
+    assert found == mounts.FileSystem(kind, not local)

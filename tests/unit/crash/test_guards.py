@@ -22,8 +22,9 @@ from pyesdb.engine.node.lifecycle import stores
 from pyesdb.engine.node.recovery import purging
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import MovedError
-from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.platform.processes import command_of
 from tests.support.crash.faults import applier_of, grouped, queue_of
 from tests.support.stress.interrupts import at_step, interrupt
 from tests.support.stress.tools import contents

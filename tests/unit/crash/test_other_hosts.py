@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.engine.sqlite import descriptor_locks
+from pyesdb.platform import locks
 
 
 @pytest.mark.parametrize("name", [".DS_Store", "._data", "lost+found", "desktop.ini"])
@@ -64,6 +64,6 @@ def test_locks_have_the_layout_of_macos(monkeypatch: pytest.MonkeyPatch, kind: i
         return struct.pack("qqihh", 128, 1, 0, kind, 0)
 
     with monkeypatch.context() as patch:
-        patch.setattr(descriptor_locks, "_IS_MACOS", True)
+        patch.setattr(locks, "_IS_MACOS", True)
         patch.setattr(fcntl, "fcntl", kernel)
-        assert descriptor_locks._is_locked(0, 128) == (kind != fcntl.F_UNLCK)
+        assert locks.is_byte_locked(0, 128) == (kind != fcntl.F_UNLCK)

@@ -16,7 +16,6 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.rebuild import rebuild
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.model.keys import Key
 from pyesdb.operations import doctor, rebuild_catalog, verify_catalog
@@ -247,7 +246,7 @@ def test_one_that_is_interrupted_is_done_again(
         rename(*args)
 
     with monkeypatch.context() as patch:
-        patch.setattr(rebuild.os, "rename", dying)
+        patch.setattr(os, "rename", dying)
         with pytest.raises(InterruptedError):
             rebuild_catalog(data)
     with pytest.raises(pyesdb.Fault, match=COMMAND):

@@ -11,10 +11,11 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.engine.node.upkeep import budget, resources
+from pyesdb.engine.node.upkeep import budget
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
+from pyesdb.platform import resources
 from pyesdb.server.monitoring.metrics import CallMeter, MetricsCollector
 from tests.support.scale.tools import node_of, open_ids, runtime_of, store_files, written_stores
 

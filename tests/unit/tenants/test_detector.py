@@ -12,8 +12,8 @@ import pytest
 
 import pyesdb
 from pyesdb.engine.node.upkeep import detector
-from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
 from pyesdb.engine.node.upkeep.poller import BUSY_POLL_S, LINGER_S, POLL_ALL_S, StorePoller
+from pyesdb.platform.inotify import DirectoryWatcher
 
 WRITTEN_S = 1_000_000_000
 

@@ -10,6 +10,7 @@ import time
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator
 from datetime import datetime, timedelta
+from functools import partial
 from threading import current_thread
 from types import TracebackType
 from typing import Any, Literal, Self
@@ -22,6 +23,7 @@ from pyesdb.api.handler_outage import KnownOutage, is_outage
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
+from pyesdb.platform.signals import wait_interruptibly
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
@@ -116,12 +118,17 @@ def run_threads(functions: Iterable[Callable[[], None]], stop: Callable[[], None
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join()
+            wait_interruptibly(partial(_join, thread), None)
     finally:
         stop()
         for thread in threads:
             if thread.ident is not None:
-                thread.join()
+                wait_interruptibly(partial(_join, thread), None)
+
+
+def _join(thread: threading.Thread, timeout_s: float | None) -> bool:
+    thread.join(timeout_s)
+    return not thread.is_alive()
 
 
 def has_thread_ended(owner: Owner) -> bool:

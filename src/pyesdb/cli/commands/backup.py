@@ -20,6 +20,7 @@ from pyesdb.cli.output.documents import BackupErased, BackupState, BackupTested,
 from pyesdb.cli.output.progress import progress
 from pyesdb.config.load import load
 from pyesdb.model.durations import next_second
+from pyesdb.platform.signals import TERMINATE, wait_interruptibly
 
 if TYPE_CHECKING:
     from pyesdb.operations import BackupStatus, RestoredStore, RestoreReport
@@ -79,12 +80,12 @@ def ship(bucket: str, once: bool, every: float | None, window: float | None) -> 
 
 
 def _wait_for_signal() -> None:
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    previous = signal.signal(TERMINATE, signal.default_int_handler)
     try:
         with suppress(KeyboardInterrupt):
-            threading.Event().wait()
+            wait_interruptibly(threading.Event().wait, None)
     finally:
-        signal.signal(signal.SIGTERM, previous)
+        signal.signal(TERMINATE, previous)
 
 
 @backup.command(cls=show.JsonCommand, prints=BackupState)

@@ -10,6 +10,7 @@ import click
 from pyesdb.cli.options.settings import bench_data_option, current, json_option, refuse_url
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.progress import progress
+from pyesdb.platform.signals import HANGUP, TERMINATE
 
 
 @contextmanager
@@ -19,7 +20,7 @@ def _interrupt_on_signals() -> Generator[None]:
     Only the first signal interrupts: a second one must not stop the removal. A signal that is
     ignored (nohup) stays ignored.
     """
-    previous = {signum: signal.getsignal(signum) for signum in (signal.SIGTERM, signal.SIGHUP)}
+    previous = {signum: signal.getsignal(signum) for signum in (TERMINATE, *HANGUP)}
     signals = [signum for signum, handler in previous.items() if handler is signal.SIG_DFL]
 
     def interrupt(*_: object) -> None:

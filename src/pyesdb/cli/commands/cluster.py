@@ -20,6 +20,7 @@ from pyesdb.cli.options.settings import (
 )
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import LocalNode
+from pyesdb.platform.signals import HANGUP, TERMINATE
 
 if TYPE_CHECKING:
     from pyesdb.cluster.dev import LocalNode as NodeProcess
@@ -61,8 +62,8 @@ def dev(nodes: int | None) -> int:
         raise click.UsageError(
             "--data is missing: specify the directory for the files of the nodes."
         )
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    signal.signal(signal.SIGHUP, signal.default_int_handler)
+    for number in (TERMINATE, *HANGUP):
+        signal.signal(number, signal.default_int_handler)
     local = LocalCluster(Path(folder), nodes)
     try:
         local.start()

@@ -25,6 +25,7 @@ from pyesdb.config.paths import expand_home
 from pyesdb.config.settings import SETTINGS
 from pyesdb.model.continuous_backup import is_bucket_url
 from pyesdb.opening import resolve_target
+from pyesdb.platform.signals import TERMINATE
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.local import is_loopback, local_token
 
@@ -335,13 +336,13 @@ def _join_cluster(cluster: "Cluster") -> Generator["JoinedNode"]:
             "--data is missing: specify the directory for this node's copies of the stores."
         )
     # joining blocks until other nodes answer; SIGTERM must interrupt it and stop the log server
-    previous_handler = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    previous_handler = signal.signal(TERMINATE, signal.default_int_handler)
     try:
         with join(cluster, expand_home(directory), config=current().config) as joined:
-            signal.signal(signal.SIGTERM, previous_handler)
+            signal.signal(TERMINATE, previous_handler)
             yield joined
     finally:
-        signal.signal(signal.SIGTERM, previous_handler)
+        signal.signal(TERMINATE, previous_handler)
 
 
 def _schedule_scavenges(

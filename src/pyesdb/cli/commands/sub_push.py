@@ -13,6 +13,7 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import DURATION
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Pushing
+from pyesdb.platform.signals import TERMINATE
 
 SECRET = "PYESDB_WEBHOOK_SECRET"
 _SECRET_FILE_BYTES = 64 << 10
@@ -93,7 +94,7 @@ def _read_secret(path: str | None) -> tuple[str, str]:
 @contextmanager
 def _stop_on_signals(stop: Callable[[], None]) -> Generator[None]:
     """On Ctrl-C or SIGTERM, stop the consumer once its requests in flight have finished."""
-    numbers = signal.SIGINT, signal.SIGTERM
+    numbers = signal.SIGINT, TERMINATE
     previous_handlers = [signal.signal(number, lambda _n, _f: stop()) for number in numbers]
     try:
         yield

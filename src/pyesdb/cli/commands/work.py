@@ -37,7 +37,7 @@ def work(name: str, rebuild: str | None, store_id: str | None, listen: str | Non
     up in the current directory first. --data or --url replaces the worker's own database. On
     SIGTERM or Ctrl-C, the worker finishes the events in flight and exits.
     """
-    from pyesdb.engine.node.upkeep.resources import raise_descriptor_limit
+    from pyesdb.platform.resources import raise_descriptor_limit
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.running import stop_on_signal
 

@@ -17,7 +17,6 @@ Invariant: a log begins after an entry that is synced to disk.
 
 from __future__ import annotations
 
-import shutil
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -48,6 +47,7 @@ from pyesdb.model.administration import UpdateStore
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
+from pyesdb.platform.files import remove_tree
 from pyesdb.runtime.telemetry.log import logger
 
 PLAN = ".pyesdb.take-over.json"
@@ -179,7 +179,7 @@ def _delete_old_server(folder: Path) -> None:
     """Delete the log server of an earlier attempt, because its peers may never return."""
     if folder.exists():
         stop_orphaned_server(folder)
-        shutil.rmtree(folder)
+        remove_tree(folder)
 
 
 def is_unfinished(base: Path) -> bool:

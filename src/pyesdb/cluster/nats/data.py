@@ -25,8 +25,10 @@ from pyesdb.cluster.nats.configuration import NatsSettings, configuration, new_s
 from pyesdb.cluster.nats.process import CONFIGURATION
 from pyesdb.cluster.private_files import write_private
 from pyesdb.engine.sqlite.files import size_of
-from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
+from pyesdb.platform.files import remove_tree, rename
+from pyesdb.platform.processes import command_of
 from pyesdb.runtime.telemetry.log import logger
 
 MAX_FILE_MIN = 16 << 30
@@ -147,14 +149,14 @@ class ServerData:
 
     def discard_streams(self) -> None:
         """Discard a stopped server's streams atomically. `load` then assigns a new server name."""
-        (self.streams / "jetstream").rename(self.streams / _DISCARDED)
+        rename(self.streams / "jetstream", self.streams / _DISCARDED)
 
     def make_room(self, settings: NatsSettings) -> None:
         """Delete the discarded streams, and raise the size limit if space allows."""
         for folder in *map(self._streams_dir, range(1, self.generation)), self.streams / _DISCARDED:
             # delete only these folders: an operator's copies may be beside them
             if folder.exists():
-                shutil.rmtree(folder.resolve())
+                remove_tree(folder.resolve())
         free = shutil.disk_usage(self._folder).free
         used = sum(map(size_of, self.streams.rglob("*")))
         settings.max_file = max(settings.max_file, MAX_FILE_MIN, used + free // 4 * 3)

@@ -4,6 +4,8 @@ import socket
 from contextlib import ExitStack
 from random import choice
 
+from pyesdb.platform.sockets import prepare_to_listen
+
 LOOPBACK = "127.0.0.1"
 OF_NODES, OF_LOG_SERVERS = range(20_000, 26_000), range(26_000, 32_768)
 """The port ranges to choose from. The operating system assigns higher ports to outgoing connections
@@ -18,7 +20,7 @@ def free_ports(*wanted: int, among: range = OF_NODES) -> list[int]:
         ports: list[int] = []
         for port in wanted:
             probe = stack.enter_context(socket.socket())
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            prepare_to_listen(probe)
             others = [choice(among) for _ in range(_TRIES)]
             for candidate in (port, *others) if port else others:
                 if candidate not in ports and _try_bind(probe, candidate):

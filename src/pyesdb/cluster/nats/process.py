@@ -5,13 +5,13 @@ the server only if its command line contains this node's configuration file.
 """
 
 import os
-import signal
-import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
 
 from pyesdb.model.errors import Fault
+from pyesdb.platform.processes import read_command_line
+from pyesdb.platform.signals import kill, terminate
 from pyesdb.runtime.telemetry.log import logger
 
 CONFIGURATION = "nats.conf"
@@ -34,37 +34,23 @@ def find_server_pid(folder: Path) -> int | None:
 
 def is_server_in(folder: Path, pid: int) -> bool:
     """Whether `pid` is the nats-server that uses the configuration in `folder`."""
-    return os.fsencode(folder / CONFIGURATION) in _read_command_line(pid)
+    return os.fsencode(folder / CONFIGURATION) in read_command_line(pid)
 
 
 def end_process(folder: Path, pid: int) -> None:
     """Stop a server gracefully, or with SIGKILL if that takes too long. Raises Fault."""
-    for number, patience_s in ((signal.SIGTERM, STOP_S), (signal.SIGKILL, KILL_S)):
+    for stop, name, patience_s in ((terminate, "SIGTERM", STOP_S), (kill, "SIGKILL", KILL_S)):
         if not is_server_in(folder, pid):
             return
         with suppress(ProcessLookupError):
-            os.kill(pid, number)
-            os.kill(pid, signal.SIGCONT)  # a paused process cannot handle SIGTERM
+            stop(pid)
         deadline = time.monotonic() + patience_s
         while time.monotonic() < deadline:
             if not is_server_in(folder, pid):
                 return
             time.sleep(_POLL_S)
-        logger.warning("nats-server, process %d, still runs after %s.", pid, number.name)
+        logger.warning("nats-server, process %d, still runs after %s.", pid, name)
     raise Fault(
         f"nats-server (process {pid}) could not be stopped: stop it manually, then start this node "
         "again."
     )
-
-
-def _read_command_line(pid: int) -> list[bytes]:
-    """Return the command line of a process; empty once it has exited, even as a zombie."""
-    if os.path.isdir("/proc/self"):
-        try:
-            with open(f"/proc/{pid}/cmdline", "rb") as file:
-                return file.read().split(b"\0")
-        except OSError:
-            return []
-    command = ["ps", "-ww", "-o", "args=", "-p", str(pid)]
-    result = subprocess.run(command, capture_output=True, check=False)
-    return result.stdout.strip().split(b" -c ")

@@ -8,7 +8,6 @@ the server through its monitoring port, and adopts it if its name, configuration
 import os
 import re
 import shutil
-import signal
 import subprocess
 import threading
 import time
@@ -32,6 +31,8 @@ from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault, InvalidConfig, LeaderUnavailable, PyesdbError
+from pyesdb.platform.processes import DETACHED
+from pyesdb.platform.signals import request_reload
 from pyesdb.runtime.telemetry.log import logger
 
 START_S = 60.0
@@ -277,7 +278,7 @@ class LogServer:
                     stdout=out,
                     stderr=out,
                     env=_ENVIRONMENT | os.environ,
-                    start_new_session=True,
+                    **DETACHED,
                 )
             deadline = time.monotonic() + START_S
             while process.poll() is None:
@@ -454,7 +455,7 @@ class LogServer:
     def _reload(self) -> None:
         """Signal the server to reload its configuration and its certificate."""
         if (pid := self._pid()) is not None:
-            os.kill(pid, signal.SIGHUP)
+            request_reload(pid)
 
     def _renew_certificate(self) -> None:
         """Make the server reload its certificate if the files have changed."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 import logging
 import os
 import shlex
-import signal
 import time
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
@@ -30,6 +29,7 @@ from pyesdb.model.administration import ListTokens
 from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
+from pyesdb.platform.signals import terminate
 from pyesdb.runtime.concurrency.background import run_periodic
 from pyesdb.runtime.telemetry.log import logger
 
@@ -73,7 +73,7 @@ class CatalogWatch:
         if reason := self._find_fatal_error():
             self._fatal_error = reason
             logger.error("This node cannot follow the catalog, so it stops: %s", reason)
-            os.kill(os.getpid(), signal.SIGTERM)
+            terminate(os.getpid())
             return
         node = self._node
         node.has_removed_tokens = self._has_removed_tokens()

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyesdb.engine.sqlite.flushing import write_synced
+from pyesdb.platform.files import OVERWRITE, write_synced
 
 EVERY_S = 2.0
 SLOW_BEATS, STALLED_BEATS = 3, 8
@@ -37,7 +36,7 @@ class DiskProbe:
     def _measure_sync(self, folder: Path) -> int:
         began = self._began = self._beats()
         with suppress(OSError):  # a full disk fails quickly, which is not a stall
-            write_synced(folder / _FILE, b"%d\n" % began, os.O_TRUNC)
+            write_synced(folder / _FILE, b"%d\n" % began, OVERWRITE)
         duration = self._beats() - began
         self._longest = max(self._longest, duration)
         self._began = None

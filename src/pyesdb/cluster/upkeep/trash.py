@@ -10,7 +10,6 @@ Invariants:
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Mapping
@@ -31,6 +30,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
+from pyesdb.platform.files import rename
 from pyesdb.runtime.telemetry.log import logger
 
 EVERY_S = 2.0
@@ -172,14 +172,14 @@ class TrashScrubber:
             if path.exists() and commit.has_other_history(path, draft.file, None):
                 raise Unavailable(f"{path} has events that the other nodes do not have.")
             if path.parent.exists():  # it is deleted with the draft
-                os.rename(path.parent, draft.folder / "former")
+                rename(path.parent, draft.folder / "former")
             new = draft.folder / "new"
             new.mkdir(mode=0o700)
-            os.rename(draft.file, new / path.name)
+            rename(draft.file, new / path.name)
             files.sync(new)
-            os.rename(new, path.parent)
+            rename(new, path.parent)
             files.sync(layout.trash)
             if not self._is_in_trash(record):  # a recovery under another id takes another lock
                 with suppress(FileNotFoundError):
-                    os.rename(path.parent, new)
+                    rename(path.parent, new)
         logger.warning("Store %s in the trash was copied from another node.", record.store_id)

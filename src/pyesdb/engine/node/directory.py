@@ -22,8 +22,7 @@ from pyesdb.engine.node.strict_path import StrictPath
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.advice import NODE_FILE
 from pyesdb.engine.sqlite.errors import translate, typed_errors
-from pyesdb.engine.sqlite.flushing import write_synced
-from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.error_text import UPGRADE, advice
 from pyesdb.model.errors import (
     AccessDenied,
@@ -35,6 +34,9 @@ from pyesdb.model.errors import (
     NotADatabase,
 )
 from pyesdb.model.system_entries import is_system_entry
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.files import OVERWRITE, is_invalid_name, publish, replace_file, write_synced
+from pyesdb.platform.processes import command_of
 
 FORMAT = 4
 """The format of a directory. The machine version of its stores is at most this number."""
@@ -55,6 +57,14 @@ MARKER = "pyesdb.json"
 UPGRADE_WAIT_S = 15.0
 """How long an open waits for a process that upgrades the directory."""
 POLL_S = 0.005
+_EXCLUSIVE = (
+    "one of the two processes needs exclusive access: stop it, or open without exclusive=True in "
+    "both processes."
+)
+_ONE_PROCESS = (
+    "on Windows only one process at a time can open a directory: stop that process, or run "
+    "`pyesdb serve` and let all processes open its address (pyesdb://127.0.0.1:2115)."
+)
 
 
 class Marker(msgspec.Struct):
@@ -135,9 +145,14 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
         raise AccessDenied(
             f"{base} cannot be used: {error}" + advice("; check its owner and mode.")
         ) from error
-    except (NotADirectoryError, FileExistsError) as error:
-        raise InvalidTarget(f"{base} is not a directory. Specify a directory.") from error
     except OSError as error:
+        if is_invalid_name(error):
+            raise InvalidTarget(
+                f"Windows does not allow the path {str(base)!r:.80}: shorten it, or remove the "
+                'characters <>:"|?* from its names.'
+            ) from None
+        if isinstance(error, NotADirectoryError | FileExistsError):
+            raise InvalidTarget(f"{base} is not a directory. Specify a directory.") from error
         if error.errno == errno.ENAMETOOLONG:
             raise InvalidTarget(f"The path {str(base)!r:.80}... is too long: shorten it.") from None
         raise translate(error, base) from error
@@ -168,8 +183,8 @@ def format_of(base: Path) -> int:
 def set_format(base: Path, database: str, form: int = FORMAT) -> None:
     """Durably rewrite pyesdb.json with the format `FORMAT` or `CLUSTERED`."""
     draft = base / ".pyesdb.upgrade"
-    write_synced(draft, msgspec.json.encode(Marker(form, database)), os.O_TRUNC)
-    os.replace(draft, base / MARKER)
+    write_synced(draft, msgspec.json.encode(Marker(form, database)), OVERWRITE)
+    replace_file(draft, base / MARKER)
     files.sync(base)
 
 
@@ -235,11 +250,11 @@ def _create_database(base: Path, marker: Marker) -> Marker:
     draft = base / f".pyesdb.{os.getpid()}.{uuid4().hex}"
     write_synced(draft, msgspec.json.encode(marker))
     try:
-        os.link(draft, base / MARKER)  # the first of several processes wins
+        publish(draft, base / MARKER)  # the first of several processes wins
     except FileExistsError:
         pass
     finally:
-        draft.unlink()
+        draft.unlink(missing_ok=True)
     files.sync(base)
     stored_marker = read_marker(base)
     return marker if stored_marker is None else stored_marker
@@ -276,6 +291,8 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
 
 def wait_for_upgrade(lock: LockFile) -> bool:
     """Wait for another process's upgrade. Return False on a timeout or an exclusive open."""
+    if IS_WINDOWS:  # every open is exclusive
+        return False
     deadline = time.monotonic() + UPGRADE_WAIT_S
     while (pid := lock.exclusive_holder()) is not None:
         try:
@@ -292,7 +309,7 @@ def wait_for_upgrade(lock: LockFile) -> bool:
 
 def locked_error(base: Path, lock: LockFile) -> DatabaseLocked:
     """Build an error that names the process holding the database lock."""
-    pid = lock.holder() if lock.writable else None
+    pid = lock.holder() if lock.writable or IS_WINDOWS else None
     holder = Holder(pid or 0, socket.gethostname(), command_of(pid) if pid else "unknown")
     try:
         recorded_holder = msgspec.json.decode(lock.read(), type=Holder)
@@ -300,10 +317,10 @@ def locked_error(base: Path, lock: LockFile) -> DatabaseLocked:
             holder = recorded_holder
     except (msgspec.MsgspecError, UnicodeDecodeError):
         pass
+    reason = _ONE_PROCESS if IS_WINDOWS else _EXCLUSIVE
     return DatabaseLocked(
-        f"{base} is in use by process {holder.pid} on {holder.host} ({holder.command}), and one of "
-        "the two processes needs exclusive access: stop it, or open without exclusive=True in both "
-        "processes.",
+        f"{base} is in use by process {holder.pid} on {holder.host} ({holder.command}), and "
+        + reason,
         pid=holder.pid,
         host=holder.host,
         command=holder.command,

@@ -8,7 +8,6 @@ Invariant: the reserve is used only for calls that free space.
 """
 
 import os
-import sys
 import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
@@ -31,6 +30,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DiskFull, PyesdbError
 from pyesdb.model.names import SYSTEM
+from pyesdb.platform.files import OPEN_OR_CREATE, allocate, free_bytes
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
@@ -55,13 +55,13 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
         current_size = path.stat().st_size if path.exists() else 0
         if current_size >= RESERVE_BYTES:
             return
-        free = _free_bytes(layout)
+        free = free_bytes(layout.base)
         size = min(RESERVE_BYTES, current_size + free)
         if size <= current_size or not (refill or free >= _FREE_SPACE_FACTOR * RESERVE_BYTES):
             return
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(path, OPEN_OR_CREATE, 0o600)
         try:
-            _allocate(descriptor, size)
+            allocate(descriptor, size)
         finally:
             os.close(descriptor)
     except OSError as error:
@@ -79,23 +79,11 @@ def using_reserve(layout: Layout) -> Generator[None]:
     path = layout.base / RESERVE
     had_reserve = path.exists()
     try:
-        if had_reserve and _free_bytes(layout) < RESERVE_BYTES:
+        if had_reserve and free_bytes(layout.base) < RESERVE_BYTES:
             path.unlink(missing_ok=True)
         yield
     finally:
         _ensure_reserve(layout, refill=had_reserve)
-
-
-def _free_bytes(layout: Layout) -> int:
-    disk = os.statvfs(layout.base)
-    return disk.f_bavail * disk.f_frsize
-
-
-def _allocate(descriptor: int, size: int) -> None:
-    if sys.platform.startswith("linux"):
-        os.posix_fallocate(descriptor, 0, size)
-    else:  # a file system may store zeros without allocating blocks
-        os.pwrite(descriptor, os.urandom(size), 0)
 
 
 def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T]) -> T:

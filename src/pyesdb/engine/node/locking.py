@@ -7,10 +7,11 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.error_text import process
 from pyesdb.model.errors import Unavailable
+from pyesdb.platform.processes import command_of
 from pyesdb.runtime.concurrency.threads import start_thread
 
 T = TypeVar("T")

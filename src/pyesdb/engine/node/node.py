@@ -54,6 +54,7 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.names import SYSTEM
+from pyesdb.platform import IS_WINDOWS
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
@@ -86,7 +87,7 @@ class Node(Context):
         keyring = Keyring(keys)
         clustered = replication is not None or (of_stopped_node and read_only)
         marker = prepare(base, create=create and not read_only, clustered=clustered)
-        exclusive = exclusive or replication is not None
+        exclusive = exclusive or replication is not None or (IS_WINDOWS and not read_only)
         super().__init__(base, marker.database, keyring, read_only=read_only, exclusive=exclusive)
         self.replication = replication
         self.strictly_read_only = read_only and twin is None

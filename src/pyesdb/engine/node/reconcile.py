@@ -20,7 +20,6 @@ to the trash; data is deleted only after StoreErased is durable.
 
 import os
 import re
-import shutil
 from collections.abc import Generator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -55,6 +54,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.keys import Key
+from pyesdb.platform.files import remove_tree, rename
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -215,7 +215,7 @@ def _install_draft(node: Context, record: c.Record) -> bool:
     hook("draft identified")
     files.sync(path)
     files.sync(draft)
-    os.rename(draft, layout.folder(record.store_id))
+    rename(draft, layout.folder(record.store_id))
     hook("draft in place")
     files.sync(layout.stores)
     files.sync(layout.drafts)
@@ -235,7 +235,7 @@ def install_replica(node: Context, store_id: str, draft: Path) -> None:
             set_aside(node.layout, store_id)
         else:
             delete_replica(node, store_id)
-    os.rename(draft, folder)
+    rename(draft, folder)
     files.sync(node.layout.stores)
     files.sync(node.layout.drafts)
 
@@ -243,8 +243,8 @@ def install_replica(node: Context, store_id: str, draft: Path) -> None:
 def delete_replica(node: Context, store_id: str) -> None:
     """Delete the local replica of a store that other nodes host."""
     old = node.layout.trash / f"{store_id}.replaced.{uuid7_bytes().hex()}"
-    os.rename(node.layout.folder(store_id), old)
-    shutil.rmtree(old)
+    rename(node.layout.folder(store_id), old)
+    remove_tree(old)
 
 
 def make_file(
@@ -265,7 +265,7 @@ def make_file(
         hook("file made")
         files.sync(draft / "store.db")
         files.sync(draft)
-        os.rename(draft, folder)
+        rename(draft, folder)
     hook("file in place")
     files.sync(layout.stores)
 
@@ -276,7 +276,7 @@ def _write_draft(
     try:
         draft.mkdir(mode=0o700)
     except FileExistsError:  # left by a process that ended
-        shutil.rmtree(draft)
+        remove_tree(draft)
         draft.mkdir(mode=0o700)
     with closing(files.create_staging(draft / "store.db", identity, key)) as connection:
         if begins:
@@ -290,7 +290,7 @@ def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
     try:
         yield
     except BaseException as error:
-        shutil.rmtree(draft, ignore_errors=True)  # repeated tries must not fill the disk
+        remove_tree(draft, ignore_errors=True)  # repeated tries must not fill the disk
         reported = error
         if isinstance(error, CommitInDoubtError):  # the file is deleted, so nothing was stored
             reported = error.error
@@ -324,8 +324,8 @@ def move_to_trash(node: Context, record: c.Record) -> None:
         logger.warning("Store %s is moved to the trash without a seal: %r", store_id, error)
     hook("sealed")
     if target.exists():  # only what the catalog records as erased is deleted
-        os.rename(target, layout.trash / f"{target.name}.{uuid7_bytes().hex()}")
-    os.rename(folder, target)
+        rename(target, layout.trash / f"{target.name}.{uuid7_bytes().hex()}")
+    rename(folder, target)
     hook("in the trash")
     files.sync(layout.stores)
     files.sync(layout.trash)
@@ -363,7 +363,7 @@ def _move_from_trash(node: Context, record: c.Record) -> None:
                 "Store %s is recovered without being unsealed: %r", record.store_id, error
             )
         hook("unsealed")
-        os.rename(source, folder)
+        rename(source, folder)
         hook("out of the trash")
         files.sync(layout.trash)
         files.sync(layout.stores)
@@ -420,7 +420,7 @@ def _set_aside_incarnation(node: Context, name: str) -> int | None:
 def delete_folder(layout: Layout, place: Path) -> None:
     """Durably delete a directory from the trash."""
     try:
-        shutil.rmtree(place)
+        remove_tree(place)
     except FileNotFoundError:
         return  # another process has deleted the folder
     files.sync(layout.trash)
@@ -443,7 +443,7 @@ def _vacate_folder(node: Context, store_id: str, incarnation: int | None) -> Non
         if commit.incarnation_of(path, keys, node.database) == incarnation:
             trashed = node.layout.trash_dir(store_id, incarnation)
             delete_folder(node.layout, trashed)
-            os.rename(path.parent, trashed)
+            rename(path.parent, trashed)
             return delete_folder(node.layout, trashed)
     _check_unknown(node, store_id, incarnation)
     return set_aside(node.layout, store_id)
@@ -466,7 +466,7 @@ def set_aside(layout: Layout, store_id: str) -> None:
     """Move a directory of another history to the trash. It is never opened or overwritten."""
     aside = layout.trash / f"{store_id}.unknown.{uuid7_bytes().hex()}"
     logger.warning("%s belongs to another history: moved to %s", layout.folder(store_id), aside)
-    os.rename(layout.folder(store_id), aside)
+    rename(layout.folder(store_id), aside)
     files.sync(layout.stores)
 
 

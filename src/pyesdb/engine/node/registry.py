@@ -5,7 +5,6 @@ Invariants: a directory never has two writing nodes; a child never uses a node o
 
 import atexit
 import os
-import shutil
 import socket
 import tempfile
 from collections.abc import Generator
@@ -16,9 +15,11 @@ from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.sqlite.forking import detect_fork, register_child_hook
-from pyesdb.engine.sqlite.locks import command_of
 from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
 from pyesdb.model.mutexes import new_rlock
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.files import remove_tree
+from pyesdb.platform.processes import command_of
 from pyesdb.runtime.concurrency.groups import close_members
 
 _registry: dict[tuple[int, int, bool], Node] = {}
@@ -133,7 +134,7 @@ def _release(node: Node, keys: KeySource | None) -> None:
             if read_only_node is not None and not read_only:
                 read_only_node.set_has_writer(has_writer=False)
     if node.temporary:
-        shutil.rmtree(node.base, ignore_errors=True)
+        remove_tree(node.base, ignore_errors=True)
 
 
 def _registry_key(base: Path, *, read_only: bool) -> tuple[int, int, bool]:
@@ -179,7 +180,9 @@ def flush_acks_at_exit() -> None:
     close_members([runtime.changes.groups for runtime in runtimes], of_all=True)
     for node in list(_registry.values()):
         if node.temporary and not isinstance(node.ended, Forked):
-            shutil.rmtree(node.base, ignore_errors=True)
+            if IS_WINDOWS:  # it deletes no open file
+                node.close(DatabaseClosed(), unlock=True)
+            remove_tree(node.base, ignore_errors=True)
 
 
 atexit.register(flush_acks_at_exit)

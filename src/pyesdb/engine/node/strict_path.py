@@ -6,12 +6,18 @@ on a failing disk is not missing: it must not be created again, or count as eras
 
 import errno
 import stat
-from pathlib import PosixPath
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    _SystemPath = Path
+else:
+    _SystemPath = type(Path())  # before Python 3.12, `Path` itself cannot be subclassed
 
 _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.EBADF, errno.ELOOP)
 
 
-class StrictPath(PosixPath):
+class StrictPath(_SystemPath):
     """Raises OSError where `Path` did before Python 3.14. Paths derived from it are strict, too."""
 
     __slots__ = ()

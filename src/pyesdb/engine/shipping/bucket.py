@@ -12,10 +12,10 @@ from uuid import uuid4
 
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.flushing import flush
 from pyesdb.model.continuous_backup import BucketAddress, parse_bucket_url
 from pyesdb.model.error_text import private
 from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError, Unavailable
+from pyesdb.platform.files import CREATE_NEW, flush, publish, replace_file
 
 CHUNK_BYTES = 1 << 20
 REQUEST_S = 120.0
@@ -120,11 +120,11 @@ class DirectoryBucket:
         part = path.with_name(f"{path.name}.{uuid4().hex}.part")
         _make_folder(path.parent)
         try:
-            with open(os.open(part, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+            with open(os.open(part, CREATE_NEW, 0o600), "wb") as file:
                 yield file
                 file.flush()
                 flush(file.fileno())
-            (os.replace if replace else os.link)(part, path)
+            (replace_file if replace else publish)(part, path)
         finally:
             part.unlink(missing_ok=True)
         files.sync(path.parent)

@@ -15,6 +15,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.errors import InvalidConfig, NewerFormat, WrongExpectedVersion
+from pyesdb.platform.files import replace_file
 from pyesdb.runtime.telemetry.clock import now_us
 
 SINCE_MACHINE = 4
@@ -90,7 +91,7 @@ def save_report(node: Node, report: Report) -> None:
     with suppress(OSError):
         with open(staged, "wb", opener=partial(os.open, mode=0o600)) as file:
             file.write(msgspec.json.encode(report))
-        os.replace(staged, node.base / REPORT)
+        replace_file(staged, node.base / REPORT)
 
 
 def read_report(node: Node) -> Report | None:

@@ -16,7 +16,6 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import is_here
-from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.shipping.history import Point
 from pyesdb.engine.sqlite import cipher
@@ -25,6 +24,8 @@ from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import StoreRemoved, Unavailable
+from pyesdb.platform.files import READ, read_at
+from pyesdb.platform.inotify import DirectoryWatcher
 
 _LOCK_S = 1.0
 _FIRST_READ_BYTES = 64 << 10
@@ -150,13 +151,13 @@ def _records_of(path: Path | str, start: int) -> _Records:
 def _read_from(path: Path | str, start: int) -> bytes:
     """Read from `start` to the end. Use few system calls, as each must reacquire the GIL."""
     try:
-        descriptor = os.open(path, os.O_RDONLY)
+        descriptor = os.open(path, READ)
     except FileNotFoundError:
         return b""
     try:
-        data = os.pread(descriptor, _FIRST_READ_BYTES, start)
+        data = read_at(descriptor, _FIRST_READ_BYTES, start)
         if len(data) == _FIRST_READ_BYTES:
-            data = os.pread(descriptor, max(0, os.fstat(descriptor).st_size - start), start)
+            data = read_at(descriptor, max(0, os.fstat(descriptor).st_size - start), start)
         return data
     finally:
         os.close(descriptor)

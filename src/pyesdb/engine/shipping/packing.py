@@ -15,9 +15,9 @@ from pyesdb.engine.shipping.history import Change, Part, Point, Span
 from pyesdb.engine.shipping.objects import CatalogState, Pack
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.flushing import write_synced
 from pyesdb.engine.store.writing.journal import Record
 from pyesdb.model.errors import InvalidConfig, Unavailable
+from pyesdb.platform.files import OVERWRITE, replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
 
 PACK_BYTES = 16 << 20
@@ -131,8 +131,8 @@ class PackWriter:
         receipts[self.session] = max(number, receipts.get(self.session, 0))
         path = self._node.base / RECEIPTS
         write_synced(
-            staged := path.with_suffix(".packs-new"), msgspec.json.encode(receipts), os.O_TRUNC
+            staged := path.with_suffix(".packs-new"), msgspec.json.encode(receipts), OVERWRITE
         )
-        os.replace(staged, path)
+        replace_file(staged, path)
         files.sync(path.parent)
         self._receipts = receipts

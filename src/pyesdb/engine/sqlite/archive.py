@@ -23,8 +23,8 @@ from pyesdb.engine.sqlite.backup import Steps
 from pyesdb.engine.sqlite.cipher import KeyCheck
 from pyesdb.engine.sqlite.connection import is_open
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.flushing import flush
 from pyesdb.model.errors import Corrupt, NewerFormat, RequestError
+from pyesdb.platform.files import CREATE_NEW, flush
 
 VERSION = 2
 """History: 1, the first; 2, written by releases that follow machine version 2.
@@ -212,7 +212,7 @@ def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
     with typed_errors(path):
         source = path.open("rb")
     with source, typed_errors(target):
-        descriptor = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = os.open(target, CREATE_NEW, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             while chunk := source.read(min(_CHUNK, manifest.bytes - done)):
                 hasher.update(chunk)

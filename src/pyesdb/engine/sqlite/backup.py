@@ -18,6 +18,7 @@ from pyesdb.engine.sqlite.errors import FAILURES, system_errno, translate, typed
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
+from pyesdb.platform.files import CREATE_NEW, rename
 
 Progress = Callable[[int, int], None]
 """Called with (bytes done, bytes total)."""
@@ -109,7 +110,7 @@ def run_steps(steps: Steps, on_progress: Progress | None) -> None:
 
 def _create_target(path: Path, key: Key | None) -> files.Connection:
     """Create a file to copy into, and write its header, which enables page checksums."""
-    os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+    os.close(os.open(path, CREATE_NEW, 0o600))
     connection = files.open_new(path) if key is None else cipher.open_new(path, key)
     # Lock exclusively, so that ending the write in a forked child takes no new locks.
     pragmas = "journal_mode=OFF", "locking_mode=EXCLUSIVE", "synchronous=OFF", "cache_size=-2000"
@@ -148,13 +149,13 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
     checksums. An encrypted file has no checksums and keeps its key.
     """
     dense = Path(f"{path}{_DENSE}")
-    os.close(os.open(dense, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+    os.close(os.open(dense, CREATE_NEW, 0o600))
     connection.vacuum_into(dense)
     connection.close()
     for suffix in _SUFFIXES[:-1]:
         Path(f"{path}{suffix}").unlink(missing_ok=True)
     if encrypted:
-        os.rename(dense, path)
+        rename(dense, path)
         return
     with (
         closing(files.open_raw(dense)) as source,

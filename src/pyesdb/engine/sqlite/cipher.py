@@ -14,7 +14,6 @@ a file.
 """
 
 import hashlib
-import os
 import secrets
 import shlex
 import sys
@@ -27,15 +26,16 @@ import apsw
 import msgspec
 
 from pyesdb.engine.sqlite.connection import Connection
-from pyesdb.engine.sqlite.flushing import write_synced
 from pyesdb.model.error_text import UPGRADE, advice
 from pyesdb.model.errors import AccessDenied, Corrupt, Fault, NewerFormat, PyesdbError
 from pyesdb.model.keys import Key
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.files import OVERWRITE, write_synced
 
 CHECK = "key.json"
 CHECK_FORMAT = 1
 CIPHER = "chacha20"
-VFS = "multipleciphers-unix"
+VFS = "multipleciphers-" + ("win32" if IS_WINDOWS else "unix")
 T = TypeVar("T")
 Keys = Callable[[], Sequence[Key]]
 """The keys that may open a store's file, the current one first; called when a file is opened."""
@@ -99,7 +99,7 @@ def read_check(path: Path) -> KeyCheck | None:
 
 def write_key_check(path: Path, check: KeyCheck) -> None:
     """Write the key check beside a new store file. Durable."""
-    write_synced(key_check_path(path), msgspec.json.encode(check), os.O_TRUNC)
+    write_synced(key_check_path(path), msgspec.json.encode(check), OVERWRITE)
 
 
 def available() -> bool:

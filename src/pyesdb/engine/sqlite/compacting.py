@@ -24,6 +24,7 @@ from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.forking import in_sqlite, pause_for_fork
 from pyesdb.model.keys import Key
+from pyesdb.platform.files import CREATE_NEW
 
 STEP_PAGES = 1000
 """Maximum number of pages that one step copies or frees."""
@@ -82,7 +83,7 @@ class Compactor:
         connection = self.connection
         with typed_errors(self.path):
             try:
-                os.close(os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+                os.close(os.open(aside, CREATE_NEW, 0o600))
                 connection.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").fetchall()
                 connection.vacuum_into(aside, self._vacuum_target(aside))
                 with (

@@ -17,6 +17,7 @@ import apsw
 from pyesdb.engine.sqlite import descriptor_locks, forking, formats
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.model.errors import Forked
+from pyesdb.platform.forks import leak
 
 BUSY_MS = 5000
 """How long a statement waits for a SQLite lock."""
@@ -285,7 +286,7 @@ class Connection(apsw.Connection):
                 pass
         self.shut = _skip_close
         _unusable_files.add(self.file)
-        forking.leak(self)
+        leak(self)
 
 
 Connection.shut = apsw.Connection.close  # pyright: ignore[reportAttributeAccessIssue]

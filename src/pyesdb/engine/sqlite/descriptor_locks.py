@@ -11,24 +11,20 @@ The locks' descriptors are closed only when the process has no other connection 
 closing them drops SQLite's own locks. Invariant: no lock outlives the connections.
 """
 
-import fcntl
 import os
-import struct
-import sys
 from contextlib import suppress
 
 from pyesdb.engine.sqlite.forking import InheritedConnection, register_child_hook
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.mutexes import new_rlock
+from pyesdb.platform.files import READ
+from pyesdb.platform.locks import has_descriptor_locks, is_byte_locked, share_range, unlock_ranges
 
 Key = tuple[int, int]
 """Device and inode of a database."""
 
 _SHARED, _SHARED_BYTES = 0x40000002, 510
 _INDEX_IN_USE_BYTE = 128
-_OFD_SETLK: int | None = getattr(fcntl, "F_OFD_SETLK", None)
-_IS_MACOS = sys.platform == "darwin"
-"""In `struct flock`, the range precedes the type on macOS, and follows it on Linux."""
 
 
 class _OpenFile:
@@ -63,7 +59,7 @@ def in_use(key: Key) -> bool:
 
 def lock_files(key: Key, path: str) -> bool:
     """Lock the files until their last connection is closed; returns whether both are locked."""
-    if _OFD_SETLK is None:
+    if not has_descriptor_locks():
         return False
     with _mutex:
         file = _files.get(key)
@@ -77,17 +73,17 @@ def lock_files(key: Key, path: str) -> bool:
             file.held = True
             # A read-only connection reads an index without a lock if no process uses it, because a
             # crash may have left it. A lock held here would make SQLite treat the index as valid.
-            index_in_use = _is_locked(index, _INDEX_IN_USE_BYTE)
+            index_in_use = is_byte_locked(index, _INDEX_IN_USE_BYTE)
             if index_in_use:
-                _lock(index, fcntl.F_RDLCK, _INDEX_IN_USE_BYTE, 1)
-            _lock(_get_descriptor(file, path), fcntl.F_RDLCK, _SHARED, _SHARED_BYTES)
+                share_range(index, _INDEX_IN_USE_BYTE, 1)
+            share_range(_get_descriptor(file, path), _SHARED, _SHARED_BYTES)
             file.locked = index_in_use
         return file.locked
 
 
 def _get_descriptor(file: _OpenFile, name: str) -> int:
     if name not in file.descriptors:
-        file.descriptors[name] = os.open(name, os.O_RDONLY | os.O_CLOEXEC)
+        file.descriptors[name] = os.open(name, READ)
     return file.descriptors[name]
 
 
@@ -105,7 +101,7 @@ def unregister(connection: InheritedConnection, key: Key) -> None:
                 # Unlock explicitly, because a child may have a copy of the descriptor.
                 for descriptor in file.descriptors.values():
                     with suppress(OSError):  # a system without such locks has granted none
-                        _lock(descriptor, fcntl.F_UNLCK, 0, 0)
+                        unlock_ranges(descriptor)
 
 
 def close_descriptors(key: Key) -> None:
@@ -116,24 +112,6 @@ def close_descriptors(key: Key) -> None:
             del _files[key]
             for descriptor in file.descriptors.values():
                 os.close(descriptor)
-
-
-def _lock(descriptor: int, kind: int, first: int, count: int) -> None:
-    if _OFD_SETLK is not None:
-        fcntl.fcntl(descriptor, _OFD_SETLK, _pack_flock(kind, first, count))
-
-
-def _is_locked(descriptor: int, byte: int) -> bool:
-    """Whether a byte is locked by any process, including SQLite in this process."""
-    command: int = fcntl.F_OFD_GETLK
-    flock = fcntl.fcntl(descriptor, command, _pack_flock(fcntl.F_WRLCK, byte, 1))
-    return struct.unpack_from("20xh" if _IS_MACOS else "h", flock)[0] != fcntl.F_UNLCK
-
-
-def _pack_flock(kind: int, first: int, count: int) -> bytes:
-    if _IS_MACOS:
-        return struct.pack("qqihh", first, count, 0, kind, os.SEEK_SET)
-    return struct.pack("hhqqi4x", kind, os.SEEK_SET, first, count, 0)
 
 
 def _close_in_child(_: object) -> None:

@@ -20,6 +20,7 @@ from pyesdb.model.errors import (
     PyesdbError,
     Unavailable,
 )
+from pyesdb.platform.files import is_in_use
 
 FAILURES = (apsw.Error, OSError, MemoryError)
 """Errors that SQLite and the OS raise; `translate` turns them into PyESDB errors."""
@@ -79,6 +80,11 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             return Unavailable(
                 f"{path} is being opened for writing by another process: try again. If the error "
                 "persists, open the database once without read_only."
+            )
+        case OSError() if is_in_use(error):
+            return Unavailable(
+                f"A file of {path} is open or protected, so Windows cannot move or delete it: "
+                "close the programs that use it, then try again."
             )
         case apsw.ReadOnlyError() | apsw.PermissionsError() | apsw.AuthError() | PermissionError():
             return AccessDenied(f"{path} cannot be written: check its owner and mode ({error}).")

@@ -24,7 +24,6 @@ from pyesdb.engine.sqlite import cipher, formats
 from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.connection import BUSY_MS, Connection
 from pyesdb.engine.sqlite.errors import index_is_not_ready, typed_errors
-from pyesdb.engine.sqlite.flushing import flush
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.formats import FIRST_FORMAT, FORMAT
 from pyesdb.engine.sqlite.statements import statement
@@ -32,6 +31,8 @@ from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import AccessDenied, Corrupt, NewerFormat, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.files import OVERWRITE
+from pyesdb.platform.files import sync as sync  # noqa: PLC0414  (callers use `files.sync`)
 from pyesdb.runtime.telemetry.log import logger
 
 MACHINE = 2
@@ -361,7 +362,7 @@ def create(path: Path, identity: Mapping[str, int | str], key: Key | None = None
 
 def _write_new(path: Path, content: bytes) -> None:
     """Write an owner-only file. Use a raw descriptor: a file object may warn if interrupted."""
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    descriptor = os.open(path, OVERWRITE, 0o600)
     try:
         while content:
             content = content[os.write(descriptor, content) :]
@@ -421,15 +422,6 @@ def _make_encrypted(path: Path, key: Key) -> None:
 def identity_of(connection: Connection) -> dict[str, int | str]:
     """The identity that `create` has written into the file."""
     return {str(k): v for k, v in connection.execute(statement("meta")).fetchall()}  # type: ignore[misc]
-
-
-def sync(path: Path) -> None:
-    """Fsync a file or a directory."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        flush(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def size_of(path: Path | str) -> int:

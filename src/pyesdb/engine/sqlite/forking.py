@@ -24,8 +24,6 @@ its parent.
 from __future__ import annotations
 
 import atexit
-import ctypes
-import os
 import threading
 import time
 from collections.abc import Callable, Generator
@@ -38,7 +36,7 @@ import apsw
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.errors import Forked
 from pyesdb.model.mutexes import new_rlock
-from pyesdb.model.process import fork_mark
+from pyesdb.platform.forks import fork_mark, leak, on_fork
 
 WAIT_S = 10.0
 """How long a fork waits for threads that are inside SQLite. It is long, because an fsync can take
@@ -288,16 +286,11 @@ def _reset_in_child(reason: str, error: Forked) -> None:
     _is_resetting = False
 
 
-def leak(part: object) -> None:
-    """Leak a reference to an object, so that its destructor never closes it."""
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(part))
-
-
 def _register_hooks() -> None:
     # A fork calls the last hook first. The hook of thread pools blocks `submit`, which a sweep
     # (`store.writing.pool`) calls inside SQLite, so that hook must be registered before this one.
     import_module("concurrent.futures.thread")
-    os.register_at_fork(
+    on_fork(
         before=_before_fork,
         after_in_parent=_after_fork_in_parent,
         after_in_child=_after_fork_in_child,

@@ -1,4 +1,4 @@
-"""Lock files: which process may write to a store (POSIX record locks, fcntl(2)).
+"""Lock files: which process may write to a store (record locks, `platform.locks`).
 
 A lock file has two bytes. Byte 1 is the lock, and byte 0 a gate in front of it. A process that
 waits holds the gate, and every process must pass the gate to lock again, so a busy process cannot
@@ -7,13 +7,9 @@ there is one `LockFile` per path and process, and nothing else may open and clos
 """
 
 import errno
-import fcntl
 import os
-import struct
-import sys
 import threading
 import time
-from contextlib import suppress
 from pathlib import Path
 from weakref import WeakSet
 
@@ -21,6 +17,8 @@ from pyesdb.engine.sqlite.errors import translate, typed_errors
 from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.mutexes import new_lock
+from pyesdb.platform import locks
+from pyesdb.platform.files import OPEN_OR_CREATE, READ, read_at, write_at
 
 _GATE, _LOCK = 0, 1
 _BUSY_ERRNOS = (errno.EACCES, errno.EAGAIN)
@@ -51,16 +49,16 @@ class LockFile:
             if self._closed:
                 raise OSError(errno.EBADF, "the lock file was closed")
             if self._fd < 0:
-                flags = os.O_RDWR | os.O_CREAT if self.writable else os.O_RDONLY
+                flags = OPEN_OR_CREATE if self.writable else READ
                 with typed_errors(self.path):
-                    self._fd = os.open(self.path, flags | os.O_CLOEXEC, 0o600)
+                    self._fd = os.open(self.path, flags, 0o600)
             return self._fd
 
     def _lock(self, byte: int, kind: int, count: int = 1) -> bool:
         while True:
             descriptor = self._fd
             try:
-                fcntl.lockf(self._open() if descriptor < 0 else descriptor, kind, count, byte)
+                locks.lockf(self._open() if descriptor < 0 else descriptor, kind, count, byte)
             except PyesdbError:  # the open failed; some of these errors subclass OSError
                 raise
             except OSError as error:
@@ -86,8 +84,8 @@ class LockFile:
             if self._owner is not None or self._queue:
                 return False
             self._owner = owner
-        if self._lock(_GATE, fcntl.LOCK_EX | fcntl.LOCK_NB, 2):  # both bytes, or none
-            self._lock(_GATE, fcntl.LOCK_UN)
+        if self._lock(_GATE, locks.EXCLUSIVE | locks.NO_WAIT, 2):  # both bytes, or none
+            self._lock(_GATE, locks.UNLOCK)
             return True
         self._clear_owner()
         return False
@@ -105,9 +103,9 @@ class LockFile:
             finally:
                 self._queue.remove(ticket)
         try:
-            self._lock(_GATE, fcntl.LOCK_EX)
-            self._lock(_LOCK, fcntl.LOCK_EX)
-            self._lock(_GATE, fcntl.LOCK_UN)
+            self._lock(_GATE, locks.EXCLUSIVE)
+            self._lock(_LOCK, locks.EXCLUSIVE)
+            self._lock(_GATE, locks.UNLOCK)
         except BaseException:
             self.release(owner)
             raise
@@ -135,7 +133,7 @@ class LockFile:
         if self._owner is owner:
             try:
                 if self._fd >= 0:
-                    fcntl.lockf(self._fd, fcntl.LOCK_UN, 2, _GATE)
+                    locks.lockf(self._fd, locks.UNLOCK, 2, _GATE)
             except (OSError, ValueError):  # closed meanwhile: no lock is held any more
                 if not self._closed:
                     raise
@@ -164,11 +162,11 @@ class LockFile:
 
     def try_shared(self) -> bool:
         """Take the lock in shared mode (used for the lock file of the database)."""
-        return self._lock(_LOCK, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        return self._lock(_LOCK, locks.SHARED | locks.NO_WAIT)
 
     def share(self, owner: object) -> None:
         """Downgrade the lock of `owner` to shared mode atomically."""
-        self._lock(_LOCK, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        self._lock(_LOCK, locks.SHARED | locks.NO_WAIT)
         self._clear_owner()
 
     def make_writable(self) -> None:
@@ -183,54 +181,36 @@ class LockFile:
             self.writable = True
             previous_fd, self._fd = self._fd, -1
         if previous_fd >= 0:
-            os.close(previous_fd)
+            locks.close(previous_fd)
             self.try_shared()
 
     def holder(self) -> int | None:
-        """The pid that holds the lock, if another process does (F_GETLK)."""
-        return self._conflicting_pid(fcntl.F_WRLCK)
+        """The pid that holds the lock, if another process does."""
+        with self._mutex:  # so that the file is not closed meanwhile
+            return locks.find_holder(self._open(), _LOCK)
 
     def exclusive_holder(self) -> int | None:
         """The pid of another process that holds the lock exclusively; 0 if the pid is unknown."""
-        return self._conflicting_pid(fcntl.F_RDLCK)
-
-    def _conflicting_pid(self, lock_type: int) -> int | None:
-        """The pid of a process whose lock conflicts with a lock of this type."""
-        is_linux = sys.platform.startswith("linux")
-        layout = "hhqqi4x" if is_linux else "qqihh"
-        values = (lock_type, os.SEEK_SET, _LOCK, 1, 0)
-        if not is_linux:
-            values = (_LOCK, 1, 0, lock_type, os.SEEK_SET)
-        with self._mutex:  # so that the file is not closed meanwhile
-            flock = fcntl.fcntl(self._open(), fcntl.F_GETLK, struct.pack(layout, *values))
-        fields = struct.unpack(layout, flock)
-        kind, pid = (fields[0], fields[4]) if is_linux else (fields[3], fields[2])
-        return None if kind == fcntl.F_UNLCK else pid
+        with self._mutex:
+            return locks.find_holder(self._open(), _LOCK, exclusive_only=True)
 
     def holders(self) -> list[int]:
         """The pids of all other processes that hold the lock, as far as the system lists them."""
         first = self.holder()
         if first is None:
             return []
-        pids = {first}
-        with suppress(OSError, ValueError, IndexError), open("/proc/locks", "rb") as file:
-            inode = os.stat(self.path).st_ino
-            for line in file:  # 1: POSIX  ADVISORY  READ 4711 08:01:1234 1 1
-                words = line.split()
-                if words[1] == b"POSIX" and int(words[5].split(b":")[2]) == inode:
-                    pids.add(int(words[4]))
-        return [first, *sorted(pids - {first, os.getpid()})]
+        return [first, *sorted(locks.list_holders(self.path) - {first, os.getpid()})]
 
     def read(self) -> bytes:
         """Return the file's content, a human-readable description of the lock holder."""
         with self._mutex:  # if it were closed meanwhile, its number might be another file's
-            return os.pread(self._open(), 4096, 0).rstrip(b" ")
+            return read_at(self._open(), 4096, 0).rstrip(b" ")
 
     def write(self, content: bytes) -> None:
         """Replace the content of the file; a concurrent reader never finds it empty."""
         with self._mutex:
             descriptor = self._open()
-            os.pwrite(descriptor, content.ljust(os.fstat(descriptor).st_size), 0)
+            write_at(descriptor, content.ljust(os.fstat(descriptor).st_size), 0)
             os.ftruncate(descriptor, len(content))
 
     def close(self) -> None:
@@ -241,7 +221,7 @@ class LockFile:
     def _close_descriptor(self) -> None:
         descriptor, self._fd = self._fd, -1  # first: another file may get the number at once
         if descriptor >= 0:
-            os.close(descriptor)
+            locks.close(descriptor)
 
 
 class NoLockFile(LockFile):
@@ -277,19 +257,3 @@ def _close_in_child(_: object) -> None:
 
 
 register_child_hook(_close_in_child)
-
-
-def command_of(pid: int) -> str:
-    """The command line of a process as one line; "unknown" if it cannot be read.
-
-    If the line has more than 80 characters, paths lose their folders, so that the program can be
-    recognized however deep it is installed, and then the line is truncated.
-    """
-    try:
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode().split()
-    except (OSError, UnicodeDecodeError):
-        return "unknown"
-    if len(" ".join(words)) > 80:  # for `python -c` one argument is a whole program
-        words = [Path(word).name if word.startswith("/") else word for word in words]
-    line = " ".join(words)
-    return line if len(line) <= 80 else f"{line[:77]}..."

@@ -12,6 +12,7 @@ from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import RequestError
+from pyesdb.platform.files import publish, rename
 
 _NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK)
 """Errors of file systems that have no hard links."""
@@ -40,7 +41,7 @@ def rename_into_place(part: Path, target: Path) -> None:
     """Rename a complete file to its final name, unless that is taken."""
     with typed_errors(target):
         try:
-            os.link(part, target)  # never overwrites, as a rename would
+            publish(part, target)  # never overwrites, as a rename would
         except FileExistsError:
             raise exists_error(target) from None
         except OSError as error:
@@ -48,7 +49,7 @@ def rename_into_place(part: Path, target: Path) -> None:
                 raise
             if os.path.lexists(target):
                 raise exists_error(target) from None
-            os.rename(part, target)
+            rename(part, target)
         files.sync(target.parent)
 
 

@@ -15,6 +15,7 @@ from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model.keys import Key
+from pyesdb.platform.files import CREATE_NEW, rename
 
 _CHECK = "PRAGMA quick_check"
 
@@ -25,7 +26,7 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
     The key check is written beside it. Raises AccessDenied, DiskFull, Corrupt (the source).
     """
     with closing(files.open_reader(source, keys=keys)) as connection, typed_errors(target):
-        os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        os.close(os.open(target, CREATE_NEW, 0o600))
         name = f"file:{quote(str(target))}?{cipher.uri_parameters(key)}"
         connection.execute("PRAGMA query_only=0").fetchall()
         connection.vacuum_into(target, name)
@@ -49,7 +50,7 @@ def rekey_staging(path: Path, keys: cipher.Keys | None, key: Key) -> None:
         for name in (f"{path.name}-wal", f"{path.name}-shm"):
             path.with_name(name).unlink(missing_ok=True)
         for file in sorted(temp_dir.iterdir()):
-            os.rename(file, path.with_name(file.name))
+            rename(file, path.with_name(file.name))
         temp_dir.rmdir()
 
 

@@ -11,7 +11,6 @@ Invariant: except after a crash, one of the two directories is always back in pl
 """
 
 import os
-import shutil
 import time
 from collections.abc import Callable
 from functools import lru_cache
@@ -19,6 +18,7 @@ from pathlib import Path
 
 from pyesdb.engine.sqlite import files
 from pyesdb.model.system_entries import is_system_entry
+from pyesdb.platform.files import remove_tree, rename
 
 _POLL_S = 0.002
 _TIMEOUT_S = 1.0
@@ -43,13 +43,13 @@ def replace(folder: Path, hook: Callable[[str], None]) -> None:
     new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
     files.sync(new.parent)
     files.sync(new.parent.parent)
-    os.rename(folder, old)
+    rename(folder, old)
     hook("old one aside")
-    os.rename(new, folder)
+    rename(new, folder)
     hook("new one in place")
     files.sync(folder.parent)
     files.sync(new.parent)
-    shutil.rmtree(old)
+    remove_tree(old)
 
 
 def is_pending(folder: Path) -> bool:
@@ -61,12 +61,12 @@ def finish(folder: Path) -> None:
     """Finish an interrupted replacement: put one directory in place and delete the other one."""
     new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
     if old.exists() and not folder.exists():
-        os.rename(new if new.exists() else old, folder)
+        rename(new if new.exists() else old, folder)
         files.sync(folder.parent)
         files.sync(new.parent)
     for leftover in (new, old):
         if leftover.exists():
-            shutil.rmtree(leftover)
+            remove_tree(leftover)
 
 
 def unfinished_ids(base: Path) -> list[str]:

@@ -8,10 +8,7 @@ Invariants:
 """
 
 import re
-import resource
-import signal
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +23,7 @@ from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import VIEWS, Parameters, SqlResult
-
-OUT_OF_TIME = signal.SIGPROF
-"""The signal that ends the process when the statement has used its CPU time."""
+from pyesdb.platform.processes import limit_cpu_time, limit_memory
 
 _TABLE_FUNCTIONS = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
 _UNSAFE_FUNCTIONS = {"load_extension", "sqlite_log"}
@@ -62,29 +57,17 @@ class Reply(msgspec.Struct, frozen=True):
 def main(request_bytes: int) -> None:
     """Answer the request on stdin."""
     request = msgspec.msgpack.decode(sys.stdin.buffer.read(request_bytes), type=Request)
-    _limit_process(request.cpu_s)
-    try:
-        reply = Reply(run(request))
-    except PyesdbError as error:
-        reply = Reply(None, error.code, str(error))
-    signal.setitimer(signal.ITIMER_PROF, 0)
+    apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)  # works on every system
+    limit_memory(2 * limits.SQL_MEMORY_BYTES_MAX)  # SQLite's heap, and Python's copy of a row
+    # SQLite's progress handler could not end a single slow function call. Neither Python's start
+    # nor a busy machine uses up CPU time.
+    with limit_cpu_time(request.cpu_s):
+        try:
+            reply = Reply(run(request))
+        except PyesdbError as error:
+            reply = Reply(None, error.code, str(error))
     sys.stdout.buffer.write(msgspec.msgpack.encode(reply))
     sys.stdout.buffer.flush()
-
-
-def _limit_process(cpu_s: float) -> None:
-    """Limit memory, and the CPU time from now on.
-
-    A signal also ends a single slow function call, which SQLite's progress handler cannot do.
-    Neither Python's start nor a busy machine uses up the time. The heap limit also works on macOS.
-    """
-    apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)
-    with suppress(ValueError, OSError):  # macOS may refuse this limit, or a lower one is set
-        max_bytes = 2 * limits.SQL_MEMORY_BYTES_MAX  # SQLite's heap, and Python's copy of a row
-        resource.setrlimit(resource.RLIMIT_DATA, (max_bytes, max_bytes))
-    signal.signal(OUT_OF_TIME, signal.SIG_DFL)  # the parent may ignore or block the signal
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [OUT_OF_TIME])
-    signal.setitimer(signal.ITIMER_PROF, cpu_s)
 
 
 def run(request: Request) -> SqlResult:

@@ -23,9 +23,9 @@ import apsw
 
 from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.flushing import flush
 from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.model.errors import Corrupt
+from pyesdb.platform.files import READ, READ_WRITE, flush, read_at, write_at
 
 _HEADER, _FRAME = 32, 24
 _LITTLE, _BIG = 0x377F0682, 0x377F0683
@@ -51,7 +51,7 @@ class _Wal(NamedTuple):
 
     def frame(self, number: int) -> bytes:
         """A frame, numbered from 0; incomplete or empty at the end of the file."""
-        return os.pread(self.descriptor, self.size, _HEADER + number * self.size)
+        return read_at(self.descriptor, self.size, _HEADER + number * self.size)
 
     def is_current(self, frame: bytes) -> bool:
         """Whether a frame was written since the WAL last restarted."""
@@ -134,12 +134,12 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
 
 
 def _copy_in_place(path: Path, frames: int) -> None:
-    descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+    descriptor = os.open(path, READ_WRITE)
     try:
         log = _open_wal(descriptor)
         end, offset = 0 if log is None else _HEADER + frames * log.size, 0
-        while content := os.pread(descriptor, min(_CHUNK, end - offset), offset):
-            offset += os.pwrite(descriptor, content, offset)
+        while content := read_at(descriptor, min(_CHUNK, end - offset), offset):
+            offset += write_at(descriptor, content, offset)
         flush(descriptor)
     finally:
         os.close(descriptor)
@@ -152,12 +152,12 @@ def write_zeros(log: str, size: int) -> int:
     zeros until the zeros are used up. SQLite treats the zeros as the end of the WAL. Call this only
     within a write transaction, because otherwise another program may write at the same offset.
     """
-    descriptor = os.open(log, os.O_RDWR | os.O_CLOEXEC)
+    descriptor = os.open(log, READ_WRITE)
     try:
         # Write page by page. Linux may cache a large write as one unit, and then counts the whole
         # unit as written at each later COMMIT into that unit.
         for offset in range(size, size + _ZERO_BYTES, len(_ZEROS)):
-            os.pwrite(descriptor, _ZEROS, offset)
+            write_at(descriptor, _ZEROS, offset)
         return size + _ZERO_BYTES
     finally:
         os.close(descriptor)
@@ -175,7 +175,7 @@ def _frame_count(connection: apsw.Connection) -> int:
 def _recovered_end(path: Path) -> int:
     """Number of frames that SQLite will accept when it recovers a WAL; -1 without a WAL."""
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(path, READ)
     except FileNotFoundError:
         return -1
     try:
@@ -183,7 +183,7 @@ def _recovered_end(path: Path) -> int:
         if log is None:
             return -1
         end = number = 0
-        last = log.checksum if _is_valid_header(os.pread(descriptor, _HEADER, 0)) else b""
+        last = log.checksum if _is_valid_header(read_at(descriptor, _HEADER, 0)) else b""
         while last and log.follows(frame := log.frame(number), last):
             last, number = frame[16:24], number + 1
             if any(frame[4:8]):
@@ -200,20 +200,20 @@ def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
         _, frames, copied = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
         if not isinstance(frames, int) or not isinstance(copied, int) or frames <= copied:
             return set()
-        descriptor = os.open(f"{path}-wal", os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(f"{path}-wal", READ)
         try:
             log = _open_wal(descriptor)
             if log is None:
                 return set()
             offsets = (_HEADER + number * log.size for number in range(copied, frames))
-            return {int.from_bytes(os.pread(descriptor, 4, offset)) for offset in offsets}
+            return {int.from_bytes(read_at(descriptor, 4, offset)) for offset in offsets}
         finally:
             os.close(descriptor)
 
 
 def _is_damaged(path: Path, end: int) -> bool:
     try:  # closing the file drops no lock: SQLite has none on a WAL
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(path, READ)
     except FileNotFoundError:
         return False
     try:
@@ -244,7 +244,7 @@ def _commit_follows(log: _Wal, end: int) -> bool:
 
 
 def _open_wal(descriptor: int) -> _Wal | None:
-    header = _correct_header(os.pread(descriptor, _HEADER, 0))
+    header = _correct_header(read_at(descriptor, _HEADER, 0))
     if header is None:
         return None
     order = "<" if int.from_bytes(header[:4]) == _LITTLE else ">"

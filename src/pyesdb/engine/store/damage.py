@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from pyesdb.platform.files import replace_file
+
 NAME = "damage.json"
 
 
@@ -25,7 +27,7 @@ def record(path: Path, reason: str) -> None:
         note_path = path.parent / NAME
         temp_path = note_path.with_suffix(f".{os.getpid()}")
         temp_path.write_bytes(msgspec.json.encode(_DamageRecord(reason, path.stat().st_ino)))
-        os.replace(temp_path, note_path)
+        replace_file(temp_path, note_path)
 
 
 def read_reason(path: Path) -> str:

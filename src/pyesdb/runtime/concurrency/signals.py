@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol
 
 from pyesdb.model.mutexes import new_rlock
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.signals import wait_interruptibly
 from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:  # a program without an event loop does not load asyncio
@@ -48,6 +50,8 @@ class SyncWaiter:
 
     def wait(self, timeout_s: float | None) -> bool:
         """Wait until woken. Returns False if `timeout_s` seconds passed first (None: no limit)."""
+        if IS_WINDOWS:  # other systems save the calls
+            return wait_interruptibly(lambda s: self._gate.acquire(timeout=s or 0), timeout_s)
         if timeout_s is None:
             return self._gate.acquire()
         return self._gate.acquire(timeout=min(max(0.0, timeout_s), threading.TIMEOUT_MAX))

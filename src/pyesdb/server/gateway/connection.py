@@ -7,14 +7,13 @@ defines. So it depends on no class of uvicorn.
 from __future__ import annotations
 
 import asyncio
-import socket
-import sys
 import time
 import weakref
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
+from pyesdb.platform.sockets import limit_unsent
 from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.gateway.exchange import CONNECTION, PART_BYTES
 
@@ -31,8 +30,6 @@ READ_BYTES = 8 << 10
 
 The parser is written in Python, so a large read of tiny headers or chunks would delay all clients.
 """
-_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else -1)
-"""Some builds of Python for Linux, such as conda-forge's, lack this constant."""
 STEP_S = 0.001
 """After parsing for this long, a connection yields to other connections."""
 HEAD_S = 10.0
@@ -194,8 +191,7 @@ class HttpConnection(asyncio.BufferedProtocol):
             self._listener.admit(self._transport)
             # Limit the kernel's buffering: with megabytes queued, a slow reader looks stalled.
             with suppress(AttributeError, OSError):
-                option = socket.IPPROTO_TCP, _NOTSENT_LOWAT, PART_BYTES
-                self._transport.get_extra_info("socket").setsockopt(*option)
+                limit_unsent(self._transport.get_extra_info("socket"), PART_BYTES)
         self._traffic = traffic
 
     def request_began(self, exchange: Exchange) -> None:

@@ -9,7 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
-import os
+import shutil
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -388,8 +388,7 @@ def _server_metrics(
     for code, count in sorted(meter.errors.items()):
         errors.add_metric([code], count)
     yield errors
-    disk = os.statvfs(base)
-    free, size = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+    size, _, free = shutil.disk_usage(base)
     yield GaugeMetricFamily("pyesdb_disk_free_bytes", "Free on the disk of the stores.", free)
     yield GaugeMetricFamily("pyesdb_disk_size_bytes", "Size of that disk.", size)
     yield from ProcessCollector(registry=None).collect()

@@ -5,18 +5,15 @@ three turns of the event loop per call. A `Session` may therefore handle small m
 arrive, and send small answers at once. Everything else goes through the application.
 """
 
-import fcntl
-import sys
-import termios
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, cast
 
 from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIOProtocol
 from websockets.frames import CloseCode, Frame
 from websockets.protocol import State
 
+from pyesdb.platform.sockets import queued_bytes
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.sending import DIRECT
 from pyesdb.wire.frames import CONTROL_BYTES_MAX, FrameSplitter, encode_binary
@@ -61,10 +58,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         """See `sending.DirectSocket`."""
         if self.transport.is_closing():
             return 0
-        queued = 0
-        with suppress(OSError):  # Linux reports the queue of a socket, other systems do not
-            number = fcntl.ioctl(self.transport.get_extra_info("socket"), termios.TIOCOUTQ, b"0000")
-            queued = int.from_bytes(number, sys.byteorder)
+        queued = queued_bytes(self.transport.get_extra_info("socket"))
         return self.transport.get_write_buffer_size() + queued
 
     def data_received(self, data: bytes) -> None:

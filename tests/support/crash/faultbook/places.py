@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import errno
-import fcntl
 import os
 import resource
 import shutil
@@ -17,6 +16,7 @@ from typing import Any
 import apsw
 
 from pyesdb.engine.store.offline.commit import incarnation_of
+from pyesdb.platform import locks as record_locks
 from pyesdb.transfer import export_events
 from tests.support.crash.faultbook.book import Skipped, entry
 from tests.support.crash.faultbook.disk import DOUBT
@@ -275,17 +275,17 @@ def descriptors_in_use(scene: Scene) -> None:
     "The kernel has no lock left for lock files", r"Unavailable: locks/orders.lock .*check the disk"
 )
 def locks(scene: Scene) -> None:
-    real = fcntl.lockf
+    real = record_locks.lockf
 
     def lockf(descriptor: int, *args: Any) -> None:
         if (
             os.readlink(f"/proc/self/fd/{descriptor}").endswith("orders.lock")
-            and args[0] != fcntl.LOCK_UN
+            and args[0] != record_locks.UNLOCK
         ):
             raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
         real(descriptor, *args)
 
-    with patched(fcntl, "lockf", lockf):
+    with patched(record_locks, "lockf", lockf):
         scene.append()
         scene.append(count=3)
         scene.reads_go_on()

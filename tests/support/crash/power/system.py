@@ -7,6 +7,7 @@ file, opens it through the VFS, or when the power goes.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -127,5 +128,8 @@ def watch(disk: Disk, cut: Cut) -> PowerVFS:
     apsw.set_default_vfs(default)
     os.open, os.mkdir, os.rename, os.replace = _open, _mkdir, _rename, _rename
     os.link, os.unlink, os.rmdir, os.fsync = _link, _remover("unlink"), _remover("rmdir"), _fsync
-    os.remove, os.pwrite = os.unlink, _pwrite
+    os.remove = os.unlink
+    for module in list(sys.modules.values()):
+        if vars(module).get("write_at") is os.pwrite:
+            vars(module)["write_at"] = _pwrite
     return vfs

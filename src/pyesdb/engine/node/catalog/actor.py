@@ -1,6 +1,5 @@
 """The actor of a catalog change: user, host, process, program. Shown in the audit."""
 
-import getpass
 import os
 import socket
 import sys
@@ -9,6 +8,8 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, TypeVar
+
+from pyesdb.platform.processes import user_name
 
 T = TypeVar("T")
 _reason: ContextVar[str] = ContextVar("pyesdb_reason", default="")
@@ -19,12 +20,8 @@ _request: ContextVar[str] = ContextVar("pyesdb_request", default="")
 
 @lru_cache(maxsize=1)
 def _process_identity(pid: int) -> dict[str, Any]:
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError):
-        user = f"uid {os.getuid()}"
     return {
-        "user": user,
+        "user": user_name(),
         "host": socket.gethostname(),
         "pid": pid,
         "program": os.path.basename(sys.argv[0]) if sys.argv else "",

@@ -9,8 +9,6 @@ Invariants: an intact catalog is not replaced; no store's file is changed; the d
 kept; the new catalog is complete before it is in place, and knows every store that exists.
 """
 
-import os
-import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -49,6 +47,7 @@ from pyesdb.model.events import NewEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.outcomes import Outcome
+from pyesdb.platform.files import remove_tree, rename
 from pyesdb.runtime.telemetry.clock import now_us
 
 Identity = dict[str, int | str]
@@ -138,7 +137,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
         [old.position, *(max(file.incarnation, file.revision) for file in stores)], default=0
     )
     draft = layout.stores / f".{SYSTEM}.0.new"  # after a crash the next open deletes the draft
-    shutil.rmtree(draft, ignore_errors=True)
+    remove_tree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)
     try:
         _write_catalog(
@@ -155,7 +154,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
         files.sync(draft)
         old_catalog_path = _install_catalog(layout, draft)
     finally:
-        shutil.rmtree(draft, ignore_errors=True)
+        remove_tree(draft, ignore_errors=True)
     in_trash = [file for file in stores if file.removed and file.incarnation not in old.erased]
     return Rebuilt(
         tuple(file.store_id for file in stores if not file.removed),
@@ -184,9 +183,9 @@ def _install_catalog(layout: Layout, draft: Path) -> str:
     folder, old_catalog_path = layout.folder(SYSTEM), ""
     if folder.exists():
         aside = layout.trash / f"{SYSTEM}.unknown.{uuid7_bytes().hex()}"
-        os.rename(folder, aside)
+        rename(folder, aside)
         old_catalog_path = str(aside)
-    os.rename(draft, folder)
+    rename(draft, folder)
     files.sync(layout.stores)
     files.sync(layout.trash)
     return old_catalog_path

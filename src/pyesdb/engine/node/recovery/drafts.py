@@ -14,7 +14,6 @@ Invariant: no draft is deleted whose owner is alive or that the catalog refers t
 
 import os
 import re
-import shutil
 import time
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -34,6 +33,7 @@ from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.files import remove_tree
 from pyesdb.runtime.telemetry.log import logger
 
 _TRIES = 10
@@ -130,7 +130,7 @@ def _clean_up_draft(node: Context, draft: Draft) -> None:
     """Delete what is left of a draft. In a forked child the catalog raises Forked, so it stays."""
     try:
         if draft.name not in _referenced_drafts(node):
-            shutil.rmtree(draft.folder, ignore_errors=True)
+            remove_tree(draft.folder, ignore_errors=True)
         draft.lock.path.unlink(missing_ok=True)
     except (PyesdbError, OSError) as error:  # the next sweep cleans up
         logger.warning("Draft %s could not be removed: %s", draft.folder, error)
@@ -168,7 +168,7 @@ def _delete_if_orphaned(node: Context, path: Path, name: str) -> None:
     lock = LockFile(path)
     try:
         if lock.try_acquire(lock) and name not in _referenced_drafts(node):
-            shutil.rmtree(node.layout.draft_dir(name), ignore_errors=True)
+            remove_tree(node.layout.draft_dir(name), ignore_errors=True)
             path.unlink(missing_ok=True)
     finally:
         lock.close()
@@ -191,4 +191,4 @@ def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -
     """Delete an unfinished store unless the catalog needs it. The caller holds the lock."""
     record = node.catalog.get(store_id)
     if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):
-        shutil.rmtree(folder, ignore_errors=True)
+        remove_tree(folder, ignore_errors=True)

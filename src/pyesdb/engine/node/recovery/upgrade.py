@@ -30,12 +30,13 @@ from pyesdb.engine.node.directory import (
 )
 from pyesdb.engine.node.recovery.system_store import catalog_lost_error
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.copied_directory import CopyCheck
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import DatabaseLocked
 from pyesdb.model.names import SYSTEM
+from pyesdb.platform.processes import command_of
 from pyesdb.runtime.telemetry.log import logger
 
 

@@ -12,7 +12,6 @@ from another node instead, as after a take-over.
 
 from __future__ import annotations
 
-import shutil
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -29,6 +28,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.system_entries import is_system_entry
+from pyesdb.platform.files import remove_tree
 from pyesdb.runtime.telemetry.log import logger
 
 _RETRY_S = 0.5
@@ -140,14 +140,14 @@ def _reset_to_first_entry(node: Context, begins: int) -> None:
 
 def _fetch_catalog(node: Context, replication: Replication) -> None:
     draft = node.layout.stores / f".{SYSTEM}.0.new"
-    shutil.rmtree(draft, ignore_errors=True)
+    remove_tree(draft, ignore_errors=True)
     draft.mkdir(mode=0o700)
     backup, path = draft / "backup", draft / "store.db"
     replication.fetch(SYSTEM, 0, backup)
     unpacking.unpack(backup, path)
     backup.unlink()
     if commit.incarnation_of(path, None, node.database) != 0:
-        shutil.rmtree(draft)
+        remove_tree(draft)
         raise Unavailable("The catalog of the other nodes belongs to another database.")
     files.sync(path)
     files.sync(draft)

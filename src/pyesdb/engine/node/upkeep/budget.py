@@ -3,7 +3,7 @@
 import time
 from typing import Literal, NamedTuple
 
-from pyesdb.engine.node.upkeep.resources import descriptor_limit, memory_limit
+from pyesdb.platform.resources import descriptor_limit, memory_limit
 from pyesdb.runtime.telemetry.log import logger
 
 STORES_MAX = 20_000

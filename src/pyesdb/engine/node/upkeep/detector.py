@@ -18,8 +18,8 @@ from os.path import dirname
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from pyesdb.engine.node.upkeep.inotify import DirectoryWatcher
 from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.platform.inotify import DirectoryWatcher
 from pyesdb.runtime.telemetry.clock import now_us
 
 K = TypeVar("K", bound=Hashable)

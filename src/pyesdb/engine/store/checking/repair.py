@@ -36,6 +36,7 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import RecordSnapshot, with_digest
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.forks import on_fork
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
@@ -50,7 +51,7 @@ _locks: dict[Path, threading.Lock] = {}
 """One lock per file, so that one thread examines the file while the others wait for the result."""
 _outcomes: dict[Path, tuple[Stamp, PageVerdict]] = {}
 """The last result for each file, valid while the file's stamp is the same."""
-os.register_at_fork(after_in_child=_locks.clear)
+on_fork(after_in_child=_locks.clear)
 
 
 def run_with_repair(path: Path, action: Callable[[], T]) -> T:

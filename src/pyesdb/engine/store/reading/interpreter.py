@@ -4,6 +4,7 @@ import os
 import sys
 
 from pyesdb.model.errors import Unavailable
+from pyesdb.platform.processes import installed_pythons
 
 
 def python_executable() -> str:
@@ -12,8 +13,8 @@ def python_executable() -> str:
     A host that embeds Python sets `sys.executable` to its own program (uWSGI), or to any Python on
     the path (mod_wsgi). The prefixes name the installation that is really in use.
     """
-    name = f"python{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
-    paths = [os.path.join(base, "bin", name) for base in (sys.exec_prefix, sys.base_exec_prefix)]
+    paths = installed_pythons()
+    name = os.path.basename(paths[0])
     if "python" in os.path.basename(sys.executable or "").lower():
         is_ours = os.path.dirname(sys.executable) == os.path.dirname(paths[0])
         paths.insert(0 if is_ours else len(paths), sys.executable)

@@ -25,6 +25,7 @@ from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unava
 from pyesdb.model.keys import Key
 from pyesdb.model.queries import Sql
 from pyesdb.model.sql import SqlResult, check_statement
+from pyesdb.platform.processes import DETACHED, OUT_OF_TIME
 from pyesdb.runtime.telemetry.log import logger
 
 _POLL_S = 0.05
@@ -96,7 +97,7 @@ def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None])
         finally:
             child.kill()
             child.wait()
-    if child.returncode == -sandbox.OUT_OF_TIME:
+    if child.returncode == OUT_OF_TIME:
         raise DeadlineExceeded(
             f"The statement was stopped after {request.cpu_s:g} s of CPU time. Let it read fewer "
             "events: add a condition on `position`, `stream` or `type`.",
@@ -129,7 +130,7 @@ def _spawn_child(request_bytes: int) -> "subprocess.Popen[bytes]":
             stdin=pipe,
             stdout=pipe,
             stderr=pipe,
-            start_new_session=True,  # Ctrl-C is for the parent, which may finish its calls first
+            **DETACHED,  # Ctrl-C is for the parent, which may finish its calls first
         )
     except OSError as error:
         raise Unavailable(
@@ -141,7 +142,7 @@ def _communicate(
     child: "subprocess.Popen[bytes]", request: bytes, check_cancelled: Callable[[], None]
 ) -> tuple[bytes, bytes]:
     """Send the request, and return the child's stdout and stderr once the child has ended."""
-    with suppress(BrokenPipeError):  # the child has ended, and its status says why
+    with suppress(OSError):  # the child has ended, and its status says why
         while request and child.stdin is not None:
             request = request[child.stdin.write(request) :]
     while True:

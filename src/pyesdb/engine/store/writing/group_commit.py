@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.machine.state import MACHINE_VERSION
-from pyesdb.engine.sqlite.locks import LockFile, command_of
+from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.batch import WriteBatch, internal_error
 from pyesdb.engine.store.writing.pending import (
@@ -52,6 +52,7 @@ from pyesdb.model.errors import DeadlineExceeded, Internal, PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Appended, Outcome, Refused, error_of
+from pyesdb.platform.processes import command_of
 from pyesdb.runtime.concurrency.threads import run_despite_signals, run_on_thread, start_thread
 from pyesdb.runtime.telemetry.log import logger
 

@@ -27,6 +27,7 @@ from pyesdb.engine.sqlite import cipher
 from pyesdb.model.commands import Entry, RedactEvents, decode_entry, encode_entry
 from pyesdb.model.errors import Corrupt, InvalidConfig, PyesdbError
 from pyesdb.model.keys import Key
+from pyesdb.platform.files import APPEND, rename
 from pyesdb.runtime.telemetry.log import logger
 
 NAME = "journal"
@@ -47,7 +48,6 @@ _HEAD = Layout(">qq16s16s?")
 _BODY = _FRAME.size + _HEAD.size
 _NONCE_BYTES = 12
 _CLOSED = re.compile(rf"{NAME}\.([0-9]+)\.([0-9]+)")
-_APPEND = os.O_WRONLY | os.O_APPEND | os.O_CREAT
 
 
 class Record(NamedTuple):
@@ -155,7 +155,7 @@ class Journal:
             self.close()
             self._size = FILE_BYTES
         if self._descriptor < 0:
-            self._descriptor = os.open(self._name, _APPEND, 0o600)
+            self._descriptor = os.open(self._name, APPEND, 0o600)
         self._size += os.write(self._descriptor, record)
         self._last = seq
         if self._size >= FILE_BYTES:
@@ -167,7 +167,8 @@ class Journal:
         self.close()
         folder = self._path.parent
         older = closed_files(folder)
-        newest = Path(self._name).rename(f"{self._name}.{seq}.{self._size}")
+        newest = Path(f"{self._name}.{seq}.{self._size}")
+        rename(self._name, newest)
         self._size = 0
         if older and _is_over_limit(older, newest):
             for file in older:

@@ -1,26 +1,46 @@
-"""The memory and the file descriptors that the operating system grants this process."""
+"""The memory, the cores and the file descriptors that the operating system grants this process."""
 
 import ctypes
 import os
-import resource
+import platform
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path, PurePosixPath
 
+if sys.platform == "win32":
+    from pyesdb.platform import win32
+else:
+    import resource
+
 UNLIMITED = 2**31
 _DESCRIPTORS_WANTED = (1 << 18, 40_000, 10_240)
 """Soft limits to try in turn, because macOS enforces a lower hard limit than it reports."""
+_WINDOWS_DESCRIPTORS = 8192
+"""The fixed limit of the C runtime of Windows."""
 
 
 def descriptor_limit() -> int:
     """Return how many descriptors this process may have open."""
+    if sys.platform == "win32":
+        return _WINDOWS_DESCRIPTORS
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return UNLIMITED if soft == resource.RLIM_INFINITY else soft
 
 
+def hard_descriptor_limit() -> int:
+    """Return up to which number this process may raise its limit."""
+    if sys.platform == "win32":
+        return _WINDOWS_DESCRIPTORS
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return UNLIMITED if hard == resource.RLIM_INFINITY else hard
+
+
 def raise_descriptor_limit() -> int:
     """Raise and return the soft limit. For the CLI only: embedding programs keep their limits."""
+    if sys.platform == "win32":
+        return _WINDOWS_DESCRIPTORS
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for target in _DESCRIPTORS_WANTED:
         soft = target if hard == resource.RLIM_INFINITY else min(hard, target)
@@ -33,6 +53,8 @@ def raise_descriptor_limit() -> int:
 @cache
 def memory_limit(root: Path = Path("/")) -> int:
     """Return the machine's memory in bytes, or the lower limit of a container or service."""
+    if sys.platform == "win32":
+        return win32.physical_memory()
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     for file in _cgroup_limit_files(root):
         with suppress(OSError, ValueError):  # the file is missing, or contains "max"
@@ -60,6 +82,38 @@ def _cgroup_limit_files(root: Path) -> Iterator[Path]:
 
 def return_free_memory() -> None:
     """Return freed memory to the system. Otherwise the allocator of glibc keeps it."""
+    if sys.platform == "win32":
+        return
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(ctypes.c_size_t(0))
+
+
+def cpu() -> str:
+    """The name of the processor."""
+    try:
+        lines = Path("/proc/cpuinfo").read_text("utf-8").splitlines()
+    except OSError:
+        return platform.processor() or platform.machine()
+    names = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
+    return names[0] if names else platform.machine()
+
+
+def cores() -> int:
+    """How many cores this process may use."""
+    if hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
+def total_cpu_s() -> float | None:
+    """The time that all cores were busy since the machine started. Only Linux reports it."""
+    if sys.platform != "linux":
+        return None
+    try:
+        fields = Path("/proc/stat").read_text("utf-8").splitlines()[0].split()[1:9]
+    except OSError:
+        return None
+    user, nice, kernel, _idle, _wait, irq, soft_irq, steal = map(int, fields)
+    ticks = user + nice + kernel + irq + soft_irq + steal
+    return ticks / os.sysconf("SC_CLK_TCK")

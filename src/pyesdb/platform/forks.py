@@ -7,6 +7,8 @@ the system can clear a page of memory in the child, a check needs no system call
 
 import mmap
 import os
+import sys
+from collections.abc import Callable
 from contextlib import suppress
 
 _WIPE_ON_FORK = 18
@@ -24,6 +26,19 @@ class _PidForkMark:
 
     def __setitem__(self, _: int, value: int) -> None:
         self._pid = os.getpid()
+
+
+def on_fork(**hooks: Callable[[], object]) -> None:
+    """Register hooks as `os.register_at_fork` does, if the system can fork."""
+    if sys.platform != "win32":
+        os.register_at_fork(**hooks)
+
+
+def leak(inherited: object) -> None:
+    """Leak a reference to an object, so that its destructor never closes what the parent uses."""
+    import ctypes  # `import pyesdb` does not need it
+
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
 def fork_mark() -> mmap.mmap | _PidForkMark:

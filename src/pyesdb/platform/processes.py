@@ -1,0 +1,118 @@
+"""Starts, limits and describes processes."""
+
+import getpass
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import TypedDict
+
+
+class _Detached(TypedDict, total=False):
+    creationflags: int
+    start_new_session: bool
+
+
+if sys.platform == "win32":
+    DETACHED = _Detached(
+        creationflags=subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW
+    )
+    OUT_OF_TIME = 124
+else:
+    import resource
+
+    DETACHED = _Detached(start_new_session=True)
+    """The arguments of `Popen` for a child that does not receive its parent's Ctrl-C."""
+    OUT_OF_TIME = -signal.SIGPROF
+    """The `returncode` of a process that `limit_cpu_time` has ended."""
+
+_POLL_S = 0.02
+
+
+def user_name() -> str:
+    """The name of this process's user."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError, ImportError):  # on Windows, it imports `pwd` if USERNAME is not set
+        return "unknown" if sys.platform == "win32" else f"uid {os.getuid()}"
+
+
+def installed_pythons() -> list[str]:
+    """Where the executable of this Python may be: in its environment, then in its installation."""
+    if sys.platform == "win32":
+        folders = os.path.join(sys.exec_prefix, "Scripts"), sys.base_exec_prefix
+        return [os.path.join(folder, "python.exe") for folder in folders]
+    name = f"python{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
+    return [os.path.join(base, "bin", name) for base in (sys.exec_prefix, sys.base_exec_prefix)]
+
+
+def limit_memory(max_bytes: int) -> None:
+    """Limit the memory of this process, if the system can."""
+    if sys.platform != "win32":
+        with suppress(ValueError, OSError):  # macOS may refuse this limit, or a lower one is set
+            resource.setrlimit(resource.RLIMIT_DATA, (max_bytes, max_bytes))
+
+
+@contextmanager
+def limit_cpu_time(cpu_s: float) -> Generator[None]:
+    """End this process if a block uses more CPU time, even inside a single call of C code.
+
+    On Windows, that call must release the interpreter lock, as SQLite's calls do.
+    """
+    if sys.platform == "win32":
+        limit_s, finished = time.process_time() + cpu_s, threading.Event()
+
+        def watch() -> None:
+            while not finished.wait(_POLL_S):
+                if time.process_time() > limit_s:
+                    os._exit(OUT_OF_TIME)
+
+        threading.Thread(target=watch, daemon=True).start()
+        yield
+        finished.set()
+    else:
+        signal.signal(signal.SIGPROF, signal.SIG_DFL)  # the parent may ignore or block the signal
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGPROF])
+        signal.setitimer(signal.ITIMER_PROF, cpu_s)
+        yield
+        signal.setitimer(signal.ITIMER_PROF, 0)
+
+
+def command_of(pid: int) -> str:
+    """The command line of a process as one line; "unknown" if it cannot be read.
+
+    If the line has more than 80 characters, paths lose their folders, so that the program can be
+    recognized however deep it is installed, and then the line is truncated.
+    """
+    try:
+        if sys.platform == "linux":
+            line = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode()
+        elif pid == os.getpid():
+            line = " ".join(sys.orig_argv).encode(errors="replace").decode()
+        else:
+            return "unknown"
+    except (OSError, UnicodeDecodeError):
+        return "unknown"
+    words = line.split()
+    if len(" ".join(words)) > 80:  # for `python -c` one argument is a whole program
+        words = [Path(word).name if os.path.isabs(word) else word for word in words]
+    line = " ".join(words)
+    return line if len(line) <= 80 else f"{line[:77]}..."
+
+
+def read_command_line(pid: int) -> list[bytes]:
+    """Return the command line of a process; empty once it has exited, even as a zombie."""
+    if os.path.isdir("/proc/self"):
+        try:
+            with open(f"/proc/{pid}/cmdline", "rb") as file:
+                return file.read().split(b"\0")
+        except OSError:
+            return []
+    command = ["ps", "-ww", "-o", "args=", "-p", str(pid)]
+    result = subprocess.run(command, capture_output=True, check=False)
+    return result.stdout.strip().split(b" -c ")

@@ -1,0 +1,52 @@
+"""Signals that stop or reload a process, and waits that Ctrl-C can interrupt."""
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable
+
+if sys.platform == "win32":
+    TERMINATE = signal.SIGBREAK
+    """Ctrl-Break. It is the only way to ask another process to stop: SIGTERM cannot be handled."""
+    HANGUP: tuple[signal.Signals, ...] = ()
+else:
+    TERMINATE = signal.SIGTERM
+    """The signal with which a supervisor asks a process to stop."""
+    HANGUP: tuple[signal.Signals, ...] = (signal.SIGHUP,)
+    """SIGHUP, where the system has it."""
+
+_SLICE_S = 0.2
+
+
+def wait_interruptibly(wait: Callable[[float | None], object], timeout_s: float | None) -> bool:
+    """Call `wait(timeout)`, which returns a true value unless its time has passed.
+
+    On Windows no signal interrupts a wait for a lock or thread, so the wait is cut into slices.
+    """
+    if sys.platform != "win32":
+        return bool(wait(timeout_s))
+    deadline = time.monotonic() + (float("inf") if timeout_s is None else timeout_s)
+    while (left_s := deadline - time.monotonic()) > _SLICE_S:
+        if wait(_SLICE_S):
+            return True
+    return bool(wait(max(0.0, left_s)))
+
+
+# -- for clusters, which do not run on Windows
+
+
+def terminate(pid: int) -> None:
+    """Ask a process to stop."""
+    os.kill(pid, signal.SIGTERM)
+    os.kill(pid, signal.SIGCONT)  # a paused process cannot handle SIGTERM
+
+
+def kill(pid: int) -> None:
+    """End a process at once."""
+    os.kill(pid, signal.SIGKILL)
+
+
+def request_reload(pid: int) -> None:
+    """Ask a process to read its configuration again."""
+    os.kill(pid, signal.SIGHUP)
