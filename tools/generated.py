@@ -203,7 +203,9 @@ def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
 
 def settings_page() -> str:
     """docs/reference/settings.md, from the table of pyesdb.config.settings."""
+    from pyesdb.cli.options.settings import flag
     from pyesdb.config.load import OTHER_VARIABLES
+    from pyesdb.config.serve_table import KINDS
     from pyesdb.config.settings import PROCESS, SERVER, TABLE
 
     lines = [
@@ -226,6 +228,16 @@ def settings_page() -> str:
         "[`pyesdb serve`](../howto/server.md) uses them; `open()` ignores them.",
         "",
         *_settings_table(SERVER, flags=False),
+        "",
+        "## The table `[serve]`",
+        "",
+        "Each key is an option of [`pyesdb serve`](cli.md#pyesdb-serve), and `open()` ignores it.",
+        "The command line and variables override it.",
+        "A relative path starts at the file's folder.",
+        "",
+        "| key | type | option |",
+        "|---|---|---|",
+        *(f"| `{name}` | {kind} | `{flag(name)}` |" for name, kind in KINDS.items()),
         "",
         "## Variables that are no settings",
         "",

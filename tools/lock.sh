@@ -26,6 +26,6 @@ lock generator --no-deps requirements/generator.in
 lock lock requirements/lock.in
 lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \
     --extra postgres --extra sqlalchemy --extra zstd --extra backup --extra client --extra server \
-    --extra cluster --extra mcp --extra kurrent --extra kurrent-import requirements/lowest.in
+    --extra cluster --extra cluster-init --extra mcp --extra kurrent --extra kurrent-import requirements/lowest.in
 npm install --silent --prefix requirements --package-lock-only --omit-lockfile-registry-resolved
 echo "requirements/package-lock.json"

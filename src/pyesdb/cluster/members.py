@@ -95,13 +95,13 @@ def cluster_of(
     if len(secret) < SECRET_MIN:
         raise RequestError(
             f"The cluster secret has {len(secret)} characters, and needs at least {SECRET_MIN}: "
-            "anyone who knows it can change every store. `openssl rand -hex 32` generates a "
+            "anyone who knows it can change every store. `pyesdb cluster init` generates a "
             "suitable secret."
         )
     if not (secret.isascii() and secret.isprintable()):
         raise RequestError(
             "The cluster secret must be one line of letters, digits and ASCII punctuation: clients "
-            "send it as an access token. `openssl rand -hex 32` generates a suitable secret."
+            "send it as an access token. `pyesdb cluster init` generates a suitable secret."
         )
     cluster = Cluster(name, node, checked, Secret(secret))
     return cluster._replace(replicas=_check_replica_count(replicas, len(checked)))

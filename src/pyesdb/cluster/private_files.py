@@ -6,6 +6,9 @@ from uuid import uuid4
 from pyesdb.engine.sqlite.files import sync
 from pyesdb.platform.files import publish, replace_file, write_synced
 
+DRAFT_PREFIX = ".pyesdb."
+"""Identifies temporary files, also in a database directory."""
+
 
 def write_private(path: Path, text: str, *, replace: bool = True) -> None:
     """Write a file atomically and durably: after a crash it contains the old text or the new text.
@@ -13,8 +16,7 @@ def write_private(path: Path, text: str, *, replace: bool = True) -> None:
     If `replace` is false and the file exists, raises FileExistsError. Two processes may write the
     same file concurrently.
     """
-    # this prefix identifies temporary files in a database directory
-    draft = path.with_name(f".pyesdb.{path.name}.{uuid4().hex}")
+    draft = path.with_name(f"{DRAFT_PREFIX}{path.name}.{uuid4().hex}")
     try:
         write_synced(draft, text.encode())
         if replace:

@@ -11,11 +11,13 @@ import os
 from collections.abc import Mapping
 from difflib import get_close_matches
 from os import PathLike
+from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
 from pyesdb.config import text
 from pyesdb.config.mistyped_addresses import looks_like_an_address
 from pyesdb.config.paths import expand_home
+from pyesdb.config.serve_table import SERVE, check_serve_table
 from pyesdb.config.settings import BY_NAME, SETTINGS, explain_unknown
 from pyesdb.model.errors import InvalidConfig
 
@@ -52,6 +54,8 @@ class LoadedConfig(NamedTuple):
 
     given: dict[str, SettingValue]
     encryption: Mapping[str, Any] | None = None
+    serve: Mapping[str, Any] = MappingProxyType({})
+    """Options of `pyesdb serve`. Other programs ignore them."""
 
     def server(self) -> dict[str, Any]:
         """Return the configured defaults for new stores (the "server" layer)."""
@@ -84,9 +88,9 @@ def load(config: Config | None, environ: Mapping[str, str]) -> LoadedConfig:
         return LoadedConfig(from_environ)
     if isinstance(config, Mapping):
         layer = _from_mapping(config, CODE)
-        return LoadedConfig({**from_environ, **layer.given}, layer.encryption)
+        return layer._replace(given={**from_environ, **layer.given})
     layer = _from_file(config)
-    return LoadedConfig({**layer.given, **from_environ}, layer.encryption)
+    return layer._replace(given={**layer.given, **from_environ})
 
 
 def _from_environ(environ: Mapping[str, str]) -> dict[str, SettingValue]:
@@ -125,22 +129,26 @@ def _from_file(path: str | PathLike[str]) -> LoadedConfig:
         raise InvalidConfig(
             f"{origin} cannot be read: {error.strerror}; `pyesdb config example` prints an example."
         ) from None
-    return _from_mapping(values, origin)
+    # Links are not resolved, because a mounted secret is updated by changing a link.
+    return _from_mapping(values, origin, os.path.dirname(expand_home(origin)))
 
 
-def _from_mapping(values: Mapping[str, Any], origin: str) -> LoadedConfig:
+def _from_mapping(values: Mapping[str, Any], origin: str, folder: str = "") -> LoadedConfig:
     settings: dict[str, SettingValue] = {}
+    serve: dict[str, Any] = {}
     encryption: Mapping[str, Any] | None = None
     for name, value in values.items():
         if name == ENCRYPTION:
-            encryption = _check_table(value, origin)
+            encryption = _check_table(name, value, origin)
+        elif name == SERVE:
+            serve = check_serve_table(_check_table(name, value, origin), origin, folder)
         elif name not in SETTINGS:
-            text = explain_unknown(name, [*SETTINGS, ENCRYPTION])
+            text = explain_unknown(name, [*SETTINGS, ENCRYPTION, SERVE])
             # Examples in released manuals assert this exact message.
             raise InvalidConfig(f"{origin}: {text[0].lower()}{text[1:]}")
         else:
             settings[name] = SettingValue(_check_value(name, value, origin, is_text=False), origin)
-    return LoadedConfig(settings, encryption)
+    return LoadedConfig(settings, encryption, serve)
 
 
 def _check_value(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
@@ -153,12 +161,12 @@ def _check_value(name: str, value: Any, origin: str, *, is_text: bool) -> Any:
         raise InvalidConfig(f"{origin}: {error}") from None
 
 
-def _check_table(value: object, origin: str) -> Mapping[str, Any]:
+def _check_table(name: str, value: object, origin: str) -> Mapping[str, Any]:
     """Check a nested table. Its values may be secret, so no message contains them."""
     table = cast("Mapping[object, Any]", value) if isinstance(value, Mapping) else None
     if table is None or not all(isinstance(key, str) for key in table):
         kind = "keys that are not text" if table else f"a {type(cast('Any', value)).__name__}"
-        raise InvalidConfig(f"{origin}: {ENCRYPTION} must be a table of names, not {kind}.")
+        raise InvalidConfig(f"{origin}: {name} must be a table of names, not {kind}.")
     return cast("Mapping[str, Any]", table)
 
 

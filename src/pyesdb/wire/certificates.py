@@ -93,8 +93,8 @@ def check_for_nodes(
         raise RequestError(
             f"The other nodes would refuse the certificate {cert}: {reason}. It must be signed by "
             f"{authority} (--tls-ca names another), name {host} in its subjectAltName, and be "
-            "allowed for servers and clients. Its authority needs keyUsage=keyCertSign. See "
-            '"Three machines" in the manual for commands that make such certificates.'
+            "allowed for servers and clients. Its authority needs keyUsage=keyCertSign. "
+            "`pyesdb cluster init` makes such certificates."
         )
     warning = (
         f"Clients and nodes on Python 3.13 or later will refuse the certificate {cert}: "

@@ -121,6 +121,7 @@ ELSEWHERE = {
     "backup ship file:///nowhere": "the server's machine",
     "bench": "the server's machine",
     "cluster dev": "no database",
+    "cluster init shop": "no database",
     "completion bash": "no database",
     "config example": "no database",
     "config show": "the server",

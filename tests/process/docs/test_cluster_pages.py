@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -12,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-import pyesdb
 from pyesdb.cluster.certificates import Tls, check_tls
-from pyesdb.cluster.members import cluster_of, parse_members
-from pyesdb.wire import certificates
+from pyesdb.cluster.members import parse_members
+from pyesdb.config.load import load
+from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import program  # noqa: F401  (a fixture)
 from tests.support.docs.commands import HOWTO, typed
 
@@ -28,36 +27,17 @@ def block(heading: str, kind: str = "text", number: int = 0) -> str:
     return re.findall(rf"^```{kind}\n(.*?)^```$", below, re.MULTILINE | re.DOTALL)[number]
 
 
-def test_the_secret_and_the_certificates_fit_to_the_service(tmp_path: Path) -> None:
-    if shutil.which("openssl") is None:
-        pytest.skip("openssl makes the certificates")
-    commands = block("**1. A secret", "sh")
-    subprocess.run(["sh", "-ec", commands], cwd=tmp_path, check=True, capture_output=True)
-    (serve,) = [line for line in typed(PAGE) if line[0] == "serve"]
-    given = dict(zip(serve[1::2], serve[2::2], strict=True))
-    secret = (tmp_path / "cluster.secret").read_text().strip()
-    members = parse_members(given["--nodes"])
-    for member in members:
-        assert cluster_of(given["--cluster"], member.name, members, secret).own == member
-        files = [tmp_path / f"{member.name}.{kind}" for kind in ("pem", "key")]
-        assert not check_tls(Tls(files[0], files[1], tmp_path / "ca.pem"), member.host).warnings
-
-
-def test_an_authority_that_is_made_again_keeps_its_certificates(
+def test_the_commands_that_write_folders_work_in_their_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    if shutil.which("openssl") is None:
-        pytest.skip("openssl makes the certificates")
-    lax = block("**1. A secret", "sh").replace("-addext keyUsage=critical,keyCertSign,cRLSign", "")
-    subprocess.run(["sh", "-ec", lax], cwd=tmp_path, check=True, capture_output=True)
-    tls = Tls(tmp_path / "a.pem", tmp_path / "a.key", tmp_path / "ca.pem")
-    monkeypatch.setattr(certificates, "IS_STRICT", True)
-    with pytest.raises(pyesdb.RequestError, match="needs keyUsage"):
-        check_tls(tls, "a.example.com")
-    text = (HOWTO / "cluster-operating.md").read_text("utf-8")
-    (again,) = re.findall(r"^openssl req -x509 -key .*", text, re.MULTILINE)
-    subprocess.run(["sh", "-ec", again], cwd=tmp_path, check=True, capture_output=True)
-    check_tls(tls, "a.example.com")
+    monkeypatch.chdir(tmp_path)
+    lines = [*typed(PAGE), *typed(HOWTO / "cluster-operating.md")]
+    for words in [line for line in lines if line[:2] == ["cluster", "init"]]:
+        assert run_here(*words).code == 0
+    for node in "abcde":
+        table = load(f"shop/{node}/pyesdb.toml", {}).serve
+        tls = Tls(*[Path(table[key]) for key in ("tls_cert", "tls_key", "tls_ca")])
+        assert not check_tls(tls, f"{node}.example.com").warnings
 
 
 def test_the_nodes_of_the_example_for_kubernetes_are_its_pods() -> None:

@@ -89,6 +89,12 @@ class Machines:
         """The address of a node."""
         return f"{self._net}.{self._names.index(name) + 10}"
 
+    def add_ipv6(self, name: str) -> str:
+        """Give a node an IPv6 address, too, and return it. Only other nodes can reach it."""
+        address = f"2001:2::{self._names.index(name) + 10}"
+        _ip("-n", self._space(name), "addr", "add", f"{address}/64", "dev", "eth0", "nodad")
+        return address
+
     def wrapper(self, name: str) -> list[str]:
         """What runs a command where a node is."""
         return [_TOOL, "netns", "exec", self._space(name)]

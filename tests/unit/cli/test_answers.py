@@ -97,12 +97,13 @@ ENDLESS = {"serve", "console", "cluster dev"}
 
 OF_A_CLUSTER = {
     "cluster drain",
+    "cluster init",
     "cluster recover",
     "cluster status",
     "cluster upgrade",
     "cluster verify",
 }
-"""tests/cluster/test_changing_nodes.py and tests/cluster/test_overview.py run them."""
+"""test_changing_nodes.py, test_init.py and test_overview.py in tests/cluster run them."""
 
 
 def test_every_command_with_json_has_a_type_and_a_line() -> None:

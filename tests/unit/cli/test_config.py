@@ -10,6 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cli.options.settings import flag
+from pyesdb.config import serve_table
 from pyesdb.config.load import OTHER_VARIABLES, load, variable
 from pyesdb.config.sample import format_duration, render_sample
 from pyesdb.config.settings import BY_NAME, SETTINGS
@@ -40,7 +41,7 @@ def test_durations_are_spelled_as_they_are_read() -> None:
 
 def test_the_page_has_a_row_for_every_setting() -> None:
     rows = re.findall(r"^\| `(\w+)` \|.*$", PAGE.read_text("utf-8"), re.MULTILINE)
-    assert rows == [*SETTINGS, *OTHER_VARIABLES]
+    assert rows == [*SETTINGS, *serve_table.KINDS, *OTHER_VARIABLES]
     text = PAGE.read_text("utf-8")
     for name, setting in SETTINGS.items():
         assert f"`{variable(name)}`" in text

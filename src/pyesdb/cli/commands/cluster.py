@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.commands import cluster_drain, cluster_recovery, cluster_state, cluster_upgrade
+from pyesdb.cli.commands import (
+    cluster_drain,
+    cluster_init,
+    cluster_recovery,
+    cluster_state,
+    cluster_upgrade,
+)
 from pyesdb.cli.failures import report_warning
 from pyesdb.cli.options.settings import (
     NO_DATABASE,
@@ -28,13 +34,14 @@ if TYPE_CHECKING:
 
 @click.group()
 def cluster() -> None:
-    """Inspect a cluster, or try one on this machine.
+    """Set up or inspect a cluster, or try one on this machine.
 
-    On several machines, each node is a `pyesdb serve --cluster`.
+    On several machines, each node is a `pyesdb serve` with a folder from `pyesdb cluster init`.
     """
 
 
 cluster.add_command(cluster_drain.drain)
+cluster.add_command(cluster_init.init)
 cluster.add_command(cluster_recovery.recover)
 cluster.add_command(cluster_state.status)
 cluster.add_command(cluster_upgrade.upgrade)

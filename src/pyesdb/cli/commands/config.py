@@ -12,6 +12,7 @@ from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Setting, Settings
 from pyesdb.config.load import load, unknown_variables
 from pyesdb.config.sample import render_sample
+from pyesdb.config.serve_table import SERVE
 from pyesdb.config.settings import SETTINGS
 
 
@@ -43,6 +44,8 @@ def show() -> None:
     else:
         loaded = load(settings.config, os.environ)
         rows = {name: tuple(loaded.effective(name)) for name in SETTINGS}
+        file = settings.config or os.environ.get("PYESDB_CONFIG")
+        rows |= {f"{SERVE}.{name}": (value, file) for name, value in loaded.serve.items()}
         head = {
             "encryption": loaded.encryption is not None,
             "unknown_variables": unknown_variables(os.environ),

@@ -17,6 +17,7 @@ import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.console import title_of
 from pyesdb.cli.options.cluster import cluster_from_options, cluster_options
+from pyesdb.cli.options.serve_table import with_serve_table
 from pyesdb.cli.options.settings import current, directory_options, local_directory
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
@@ -85,6 +86,7 @@ if TYPE_CHECKING:
 )
 @cluster_options
 @directory_options
+@with_serve_table
 def serve(
     host: str,
     port: int,
@@ -103,7 +105,7 @@ def serve(
     clients need a token (`pyesdb access add`), and other addresses also need TLS. The console is at
     http://HOST:PORT/, and the HTTP API under /api/v1. Other programs may use the directory at the
     same time. SIGHUP reloads the certificate. The command runs until SIGTERM or Ctrl-C, and then
-    finishes the calls in flight.
+    finishes the calls in flight. The table [serve] of the --config file may hold the options.
     """
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from pyesdb.cli.options.completion import complete_files
+from pyesdb.config.text import decode_file
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
@@ -109,7 +110,7 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
 
     file = Path(options["cluster_secret_file"])
     try:
-        secret = file.read_text("utf-8").strip()
+        secret = decode_file(file.read_bytes()).strip()
     except (OSError, UnicodeDecodeError) as error:
         raise click.UsageError(f"--cluster-secret-file {file} cannot be read: {error}") from None
     replicas = options.get("replicas")

@@ -129,6 +129,24 @@ class LocalNode(Document):
     pid: OptionalField[int] = UNSET
 
 
+class InitializedNode(Document):
+    """The folder of a node. `written`: the files that this run created or changed."""
+
+    name: str
+    folder: str
+    expires: datetime
+    written: list[str]
+
+
+class InitializedCluster(Document):
+    """The folders of a cluster. An administrator connects with `url` and `token_file`."""
+
+    cluster: str
+    url: str
+    token_file: str
+    nodes: list[InitializedNode]
+
+
 class ClusterNode(Document):
     """A node of a cluster. `clock_offset`: by how many seconds its clock is ahead, at least.
 

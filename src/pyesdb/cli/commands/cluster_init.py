@@ -1,0 +1,136 @@
+"""`pyesdb cluster init`: writes the certificates, the secret and the settings of each node."""
+
+import shlex
+from datetime import timedelta
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+import click
+
+from pyesdb.cli.failures import report_warning
+from pyesdb.cli.options.completion import complete_directories
+from pyesdb.cli.options.settings import NO_DATABASE, current, json_option, refuse_url
+from pyesdb.cli.options.values import DURATION_WITH_UNIT
+from pyesdb.cli.output import show, text
+from pyesdb.cli.output.documents import InitializedCluster, InitializedNode
+from pyesdb.config.mistyped_addresses import check_not_an_address
+from pyesdb.config.paths import expand_home
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.node_folders import NodeFolder
+
+
+@click.command(cls=show.JsonCommand, prints=InitializedCluster)
+@click.argument("folder", shell_complete=complete_directories)
+@click.option(
+    "--nodes",
+    metavar="LIST",
+    help="All nodes, old and new: a=HOST:PORT:LOGPORT,b=HOST,c=[IPV6]. Default: as before.",
+)
+@click.option("--cluster", metavar="NAME", help="The cluster's name. Default: the folder's name.")
+@click.option(
+    "--name",
+    "names",
+    multiple=True,
+    metavar="HOST",
+    help="A further name or address for all certificates, such as a load balancer's. Default: as "
+    "before.",
+)
+@click.option(
+    "--valid-for",
+    type=DURATION_WITH_UNIT,
+    default="365d",
+    show_default=True,
+    help="The lifetime of the node certificates that this run signs.",
+)
+@click.option("--renew", is_flag=True, help="Sign a new certificate for every node.")
+@refuse_url(NO_DATABASE)
+@json_option
+def init(
+    folder: str,
+    nodes: str | None,
+    cluster: str | None,
+    names: tuple[str, ...],
+    valid_for: float,
+    renew: bool,
+) -> None:
+    """Write certificates, secret and settings for each node.
+
+    Copy FOLDER/NODE to the node's machine, and start the node with `pyesdb serve --config
+    pyesdb.toml`. Keep FOLDER itself, which has the authority's key, away from the nodes. Run the
+    command again to add nodes, change an address or renew the certificates. It writes only what is
+    missing or outdated, never replaces a key or the secret, and contacts no node.
+    """
+    if find_spec("cryptography") is None:
+        raise click.UsageError(
+            'pyesdb cluster init needs more packages: pip install "pyesdb[cluster-init]"'
+        )
+    if "" in (folder, cluster):  # probably an unset shell variable
+        raise click.UsageError("The name of the folder or of the cluster is empty. Specify it.")
+    check_not_an_address(folder)
+    from pyesdb.cluster import node_folders
+    from pyesdb.cluster.members import parse_members
+
+    path = Path(expand_home(folder)).absolute()
+    result = node_folders.write_folders(
+        path,
+        cluster=cluster,
+        members=None if nodes is None else parse_members(nodes),
+        names=names,
+        valid_for=timedelta(seconds=valid_for),
+        renew=renew,
+    )
+    for warning in result.warnings:
+        report_warning(warning, RuntimeWarning, as_json=current().json)
+    document = InitializedCluster(
+        cluster=result.cluster,
+        url=f"{result.url}?tls_ca={quote(bytes(path / node_folders.AUTHORITY))}",
+        token_file=str(path / node_folders.SECRET),
+        nodes=[
+            InitializedNode(
+                name=node.name, folder=str(node.path), expires=node.expires, written=node.written
+            )
+            for node in result.nodes
+        ],
+    )
+    if current().json:
+        show.line(document)
+        return
+    show.print_table(
+        ("node", "folder", "valid until", "written"),
+        [
+            (node.name, str(Path(folder, node.name)), node.expires, " ".join(node.written) or "-")
+            for node in document.nodes
+        ],
+    )
+    for line in ["", *_next_steps(result.nodes), *_connection_lines(document)]:
+        click.echo(text.printable(line))
+
+
+def _next_steps(nodes: "list[NodeFolder]") -> list[str]:
+    """Return what the operator must do with the files that were written."""
+    from pyesdb.cluster.node_folders import SECRET, SETTINGS
+
+    steps: list[str] = []
+    if any(node.is_new for node in nodes):
+        command = f"pyesdb serve --config {SETTINGS}"
+        steps.append(f"Copy each new folder to its machine, and start the node there: {command}")
+    changed = {name for node in nodes if not node.is_new for name in node.written}
+    if SECRET in changed:
+        steps.append("If the secret is new, stop all nodes, copy the files, and start the nodes.")
+    elif SETTINGS in changed:
+        steps.append("Copy the files of the existing nodes, and restart these nodes one at a time.")
+    elif changed:
+        steps.append("Copy the files, and send each node SIGHUP (systemctl reload pyesdb-node).")
+    return steps or ["All folders are up to date."]
+
+
+def _connection_lines(cluster: InitializedCluster) -> list[str]:
+    return [
+        "To connect as an administrator:",
+        f"  export PYESDB_URL={shlex.quote(cluster.url)}",
+        f"  export PYESDB_TOKEN_FILE={shlex.quote(cluster.token_file)}",
+        "  pyesdb cluster status",
+    ]

@@ -1,0 +1,369 @@
+"""Writes the folder of `pyesdb cluster init`: the cluster's secrets, and a folder for each node.
+
+    FOLDER/cluster.json, cluster.secret, ca.key, ca.pem
+    FOLDER/NODE/pyesdb.toml, cluster.secret, ca.pem, node.key, node.pem
+
+A node's name has no dot, so its folder cannot collide with a file.
+
+Invariants:
+- A run compares the folder with what it should contain, and writes only the difference. So the
+  same code creates, extends and renews, and completes a run that was interrupted.
+- Everything is checked before the first write, and a key is written before what it has signed.
+- No key or secret is ever replaced, and the authority's key is in no node's folder.
+"""
+
+import json
+import re
+import secrets
+import tomllib
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from pyesdb.cluster import authority as ca
+from pyesdb.cluster.members import Member, cluster_of, parse_members, url_host
+from pyesdb.cluster.private_files import DRAFT_PREFIX, write_private
+from pyesdb.config.serve_table import SERVE
+from pyesdb.config.text import decode_file
+from pyesdb.engine.sqlite.files import sync
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.errors import RequestError
+from pyesdb.model.system_entries import is_system_entry
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.wire.certificates import WARN_BEFORE
+
+RECORD = "cluster.json"
+SECRET = "cluster.secret"
+AUTHORITY_KEY = "ca.key"
+AUTHORITY = "ca.pem"
+SETTINGS = "pyesdb.toml"
+NODE_KEY = "node.key"
+NODE_CERTIFICATE = "node.pem"
+
+_UNCHANGED = "Nothing was changed."
+_NODES_LINE = re.compile(r"^[ \t]*nodes[ \t]*=.*$", re.MULTILINE)
+_SETTINGS_TEXT = f"""\
+# Start this node with: pyesdb serve --config {SETTINGS}
+# Add other settings here, above [{SERVE}]. `pyesdb config example` lists them.
+
+# Options of `pyesdb serve`. Relative paths start at the folder of this file.
+# `pyesdb cluster init` updates the line `nodes`, and keeps your other changes.
+[{SERVE}]
+cluster = "{{cluster}}"
+node = "{{node}}"
+nodes = "{{nodes}}"
+data = "data"  # unless PYESDB_DATA_DIR is set
+cluster_secret_file = "{SECRET}"
+tls_cert = "{NODE_CERTIFICATE}"
+tls_key = "{NODE_KEY}"
+tls_ca = "{AUTHORITY}"
+"""
+
+
+class _Record(msgspec.Struct, frozen=True):
+    """The options of the last run, which a later run need not repeat."""
+
+    cluster: str
+    nodes: str
+    names: tuple[str, ...] = ()
+
+
+class NodeFolder(NamedTuple):
+    """The folder of one node after a run."""
+
+    name: str
+    path: Path
+    expires: datetime
+    """When the node's certificate or the authority expires."""
+    written: list[str]
+    """The names of the files that this run wrote."""
+    is_new: bool
+    """Whether the node could not have started from this folder before."""
+
+
+class ClusterFolder(NamedTuple):
+    """The result of a run."""
+
+    cluster: str
+    url: str
+    """The address of the cluster, without the authority's file."""
+    nodes: list[NodeFolder]
+    warnings: list[str]
+
+
+def write_folders(
+    folder: Path,
+    *,
+    cluster: str | None,
+    members: Sequence[Member] | None,
+    names: Sequence[str],
+    valid_for: timedelta,
+    renew: bool,
+) -> ClusterFolder:
+    """Create or update the folder of a cluster. Raises RequestError, OSError.
+
+    `cluster`, `members` and `names` default to the values of the last run. `names` are further
+    hosts for every certificate. `renew` also replaces certificates that are still correct.
+    """
+    record = _merge_record(folder, cluster, members, names)
+    run = _Run(folder, record, to_datetime(now_us()) + valid_for, renew=renew)
+    result = run.plan()
+    run.write()
+    return result
+
+
+def _merge_record(
+    folder: Path, cluster: str | None, members: Sequence[Member] | None, names: Sequence[str]
+) -> _Record:
+    """Combine the arguments with the record of the last run."""
+    previous = _read_record(folder)
+    if previous is None:
+        if members is None:
+            raise RequestError(
+                f"{folder} has no cluster yet. List its nodes: --nodes a=HOST,b=HOST,c=HOST"
+            )
+        return _Record(cluster or folder.resolve().name, _format_members(members), tuple(names))
+    if cluster not in (None, previous.cluster):
+        raise RequestError(
+            f"{folder} belongs to the cluster {previous.cluster}, which cannot be renamed. "
+            f"{_UNCHANGED} Use a new folder for another cluster."
+        )
+    current = parse_members(previous.nodes)
+    kept = {member.name for member in current} & {member.name for member in members or current}
+    if len(kept) <= len(current) // 2:
+        raise RequestError(
+            f"--nodes omits most nodes of the cluster, which has {previous.nodes}. {_UNCHANGED} "
+            "List the nodes that stay, too, or use a new folder for another cluster."
+        )
+    nodes = _format_members(members or current)
+    return _Record(previous.cluster, nodes, tuple(names) or previous.names)
+
+
+def _read_record(folder: Path) -> _Record | None:
+    """Return the record, or None for a folder that is new or has only an existing authority."""
+    if folder.exists() and not folder.is_dir():
+        raise RequestError(f"{folder} is not a folder. Specify a new or empty folder.")
+    path = folder / RECORD
+    if (text := _read_text(path)) is not None:
+        try:
+            return msgspec.json.decode(text, type=_Record)
+        except (msgspec.DecodeError, RecursionError):
+            raise RequestError(
+                f"{path} is damaged. {_UNCHANGED} Delete this file, and repeat the command with "
+                "--cluster, --nodes and any --name."
+            ) from None
+    entries = {entry.name for entry in folder.glob("*") if not is_system_entry(entry.name)}
+    if AUTHORITY_KEY not in entries and any(not name.startswith(DRAFT_PREFIX) for name in entries):
+        raise RequestError(
+            f"{folder} has other files, and neither {RECORD} nor {AUTHORITY_KEY}. {_UNCHANGED} "
+            "Specify the folder of the first run, or a new folder for a new cluster."
+        )
+    return None
+
+
+class _Run:
+    """Finds the files that are missing or outdated, and then writes them."""
+
+    def __init__(self, folder: Path, record: _Record, until: datetime, *, renew: bool) -> None:
+        self._folder, self._record, self._until, self._renew = folder, record, until, renew
+        self._members = parse_members(record.nodes)
+        self._writes: dict[Path, str] = {}
+        """The new text of each file, in the order of writing."""
+        self._keys: dict[Path, ca.Key] = {}
+        self._warnings: list[str] = []
+
+    def plan(self) -> ClusterFolder:
+        """Check the folder and decide what to write. Raises RequestError."""
+        folder, record = self._folder, self._record
+        self._update(folder / RECORD, json.dumps(msgspec.to_builtins(record), indent=2) + "\n")
+        if not (folder / ".gitignore").exists():
+            self._update(folder / ".gitignore", "# This folder holds secrets.\n*\n")
+        secret = self._plan_secret()
+        cluster_of(record.cluster, self._members[0].name, self._members, secret)
+        root = self._plan_authority()
+        reusable = {member: self._reusable_certificate(member, root) for member in self._members}
+        certificates = {member: signed for member, signed in reusable.items() if signed}
+        if unsigned := [member for member in self._members if member not in certificates]:
+            authority = self._renew_authority(root)
+            root = authority.certificate
+            certificates |= {each: self._plan_certificate(each, authority) for each in unsigned}
+        nodes = [self._plan_node(each, secret, root, certificates[each]) for each in self._members]
+        self._add_warnings(nodes)
+        hosts = ",".join(f"{url_host(member.host)}:{member.port}" for member in self._members)
+        return ClusterFolder(record.cluster, f"pyesdb://{hosts}", nodes, self._warnings)
+
+    def write(self) -> None:
+        """Write the planned files, each atomically."""
+        for path, text in self._writes.items():
+            if not path.parent.is_dir():
+                path.parent.mkdir(0o700, parents=True, exist_ok=True)
+                sync(path.parent.parent)
+            is_secret = path.name in (SECRET, AUTHORITY_KEY, NODE_KEY)
+            try:
+                write_private(path, text, replace=not is_secret)
+            except FileExistsError:
+                raise RequestError(
+                    f"Another program has just created {path}, and the file was kept. Repeat the "
+                    "command to complete the folder."
+                ) from None
+
+    def _update(self, path: Path, text: str) -> None:
+        if _read_text(path) != text:
+            self._writes[path] = text
+
+    def _plan_secret(self) -> str:
+        path = self._folder / SECRET
+        if (text := _read_text(path)) is not None:
+            return text.strip()
+        if copies := sorted(self._folder.glob(f"*/{SECRET}")):
+            raise RequestError(
+                f"{path} is missing, and a new secret would not match the nodes. {_UNCHANGED} "
+                f"Copy {copies[0]} there. To change the secret, delete it in every node's folder."
+            )
+        secret = secrets.token_hex(32)
+        self._writes[path] = f"{secret}\n"
+        return secret
+
+    def _plan_authority(self) -> ca.Certificate:
+        """Return the authority's certificate. An existing one does not need its key here."""
+        path, key_path = self._folder / AUTHORITY, self._folder / AUTHORITY_KEY
+        if path.exists():
+            root = ca.read_certificate(path)
+            if root is None or not ca.is_signed_by(root, root):
+                raise RequestError(
+                    f"{path} must contain one self-signed certificate in PEM format. {_UNCHANGED} "
+                    f"Restore it from the {AUTHORITY} of a node."
+                )
+            return root
+        if copies := sorted(self._folder.glob(f"*/{AUTHORITY}")):
+            raise RequestError(
+                f"{path} is missing, and the nodes would not trust a new authority. {_UNCHANGED} "
+                f"Copy {copies[0]} there."
+            )
+        key = self._plan_key(key_path)
+        root = ca.Authority.create(key, self._record.cluster, self._until).certificate
+        self._writes[path] = ca.to_pem(root)
+        return root
+
+    def _renew_authority(self, root: ca.Certificate) -> ca.Authority:
+        """Return the authority for signing. It is renewed if new certificates would outlast it."""
+        path, key_path = self._folder / AUTHORITY, self._folder / AUTHORITY_KEY
+        has_key = key_path.exists() or key_path in self._writes
+        if not has_key or not ca.has_key(root, key := self._plan_key(key_path)):
+            raise RequestError(
+                f"{key_path} is missing, or is not the key of {path}, so no certificate can be "
+                f"signed. {_UNCHANGED} Put the authority's key there."
+            )
+        authority = ca.Authority(key, root)
+        if path in self._writes or (renewed := authority.renewed(self._until)) is authority:
+            return authority
+        self._writes[path] = ca.to_pem(renewed.certificate)
+        self._warnings.append(
+            f"The authority's certificate was renewed, too. Give {path} to all clients. Their old "
+            f"file works until {root.not_valid_after_utc:%Y-%m-%d}."
+        )
+        return renewed
+
+    def _plan_key(self, path: Path) -> ca.Key:
+        if path not in self._keys:
+            if path.exists():
+                self._keys[path] = ca.read_key(path)
+            else:
+                self._keys[path] = ca.new_key()
+                self._writes[path] = ca.to_pem(self._keys[path])
+        return self._keys[path]
+
+    def _hosts(self, member: Member) -> list[str]:
+        return [member.host, *self._record.names]
+
+    def _reusable_certificate(self, member: Member, root: ca.Certificate) -> ca.Certificate | None:
+        """Return the node's certificate, or None if it needs a new one."""
+        folder = self._folder / member.name
+        key = self._plan_key(folder / NODE_KEY)
+        certificate = None if self._renew else ca.read_certificate(folder / NODE_CERTIFICATE)
+        is_correct = (
+            certificate is not None
+            and ca.is_signed_by(certificate, root)
+            and ca.has_key(certificate, key)
+            and ca.has_hosts(certificate, self._hosts(member))
+        )
+        return certificate if is_correct else None
+
+    def _plan_certificate(self, member: Member, authority: ca.Authority) -> ca.Certificate:
+        folder, cluster = self._folder / member.name, self._record.cluster
+        key = self._plan_key(folder / NODE_KEY)
+        certificate = authority.sign(key, cluster, member.name, self._hosts(member), self._until)
+        self._writes[folder / NODE_CERTIFICATE] = ca.to_pem(certificate)
+        return certificate
+
+    def _plan_node(
+        self, member: Member, secret: str, root: ca.Certificate, certificate: ca.Certificate
+    ) -> NodeFolder:
+        folder = self._folder / member.name
+        if (text := _read_text(folder / SECRET)) is None:
+            self._writes[folder / SECRET] = f"{secret}\n"
+        elif text.strip() != secret:
+            raise RequestError(
+                f"{folder / SECRET} differs from {self._folder / SECRET}. {_UNCHANGED} Replace the "
+                "wrong file with the secret that the cluster uses."
+            )
+        self._update(folder / AUTHORITY, ca.to_pem(root))
+        # The settings file is last, so that a node cannot start from an incomplete folder.
+        self._update(folder / SETTINGS, _settings_text(folder / SETTINGS, self._record, member))
+        written = sorted(path.name for path in self._writes if path.parent == folder)
+        expires = min(certificate.not_valid_after_utc, root.not_valid_after_utc)
+        return NodeFolder(member.name, folder, expires, written, not (folder / SETTINGS).exists())
+
+    def _add_warnings(self, nodes: list[NodeFolder]) -> None:
+        soon = to_datetime(now_us()) + WARN_BEFORE
+        self._warnings += [
+            f"The certificate of node {node.name} is valid only until {node.expires:%Y-%m-%d}. "
+            "--renew replaces it."
+            for node in nodes
+            if node.expires < soon and NODE_CERTIFICATE not in node.written
+        ]
+        self._warnings += [
+            f"Node {file.parent.name} is not in the list of nodes. Its folder {file.parent} was "
+            "kept, and has the cluster's secret. Delete it when the node has been drained."
+            for file in sorted(self._folder.glob(f"*/{SECRET}"))
+            if file.parent not in [node.path for node in nodes]
+        ]
+
+
+def _settings_text(path: Path, record: _Record, member: Member) -> str:
+    """Return a node's settings with the current list of nodes. Other lines stay as they are."""
+    text = _read_text(path)
+    if text is None:
+        return _SETTINGS_TEXT.format(cluster=record.cluster, node=member.name, nodes=record.nodes)
+    line = f'nodes = "{record.nodes}"'
+    try:
+        expected = tomllib.loads(text)
+        expected[SERVE]["nodes"] = record.nodes
+        for candidate in (text, _NODES_LINE.sub(line, text, count=1)):
+            if tomllib.loads(candidate) == expected:
+                return candidate
+    except (tomllib.TOMLDecodeError, KeyError, TypeError, RecursionError):
+        pass
+    raise RequestError(
+        f"{path} is not valid TOML, or its table [{SERVE}] lacks the line {line}. {_UNCHANGED} "
+        "Correct the file, or delete it to get a new one."
+    )
+
+
+def _format_members(members: Sequence[Member]) -> str:
+    return ",".join(map(str, members))
+
+
+def _read_text(path: Path) -> str | None:
+    """Return a file's text, or None if it is missing. Raises RequestError, OSError."""
+    try:
+        return decode_file(path.read_bytes())
+    except FileNotFoundError:
+        return None
+    except UnicodeDecodeError:
+        raise RequestError(
+            f"{path} is not text in UTF-8. {_UNCHANGED} Restore the file from your copy."
+        ) from None
