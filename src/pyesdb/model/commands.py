@@ -80,6 +80,8 @@ class EventKeys(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 class AppendEvents(Base, frozen=True, tag="append"):
     """Append to one or more streams, all or nothing.
 
+    `many`: the caller used `append_many`. Otherwise the command has exactly one part.
+
     `begins`: streams whose first part gives its first event the version after `expected`, even if
     the stream has never had events.
 

@@ -217,7 +217,7 @@ class SubscriptionFigures(msgspec.Struct, frozen=True):
 
 
 class StoreFigures(msgspec.Struct, frozen=True):
-    """The figures of a store for monitoring; see `StoreStats`."""
+    """A store's statistics for monitoring. `StoreStats` describes the counts."""
 
     store_id: str
     status: StoreStatus

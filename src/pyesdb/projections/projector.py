@@ -288,14 +288,14 @@ class ProjectorCall(ModelAccess):
         `waits`: whether to wait for an unreachable server.
         """
 
-        async def ask(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        async def call_store(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
             return await (self._retry_outages(call) if waits else call())
 
-        self._history = await ask(self._origin.history)
+        self._history = await call_store(self._origin.history)
         try:
             await self._do(self._open(rebuilding=rebuilding))
             if not rebuilding:  # read the head after the checkpoint, which may just have moved
-                await ask(lambda: self._check_head(self._history, self._position))
+                await call_store(lambda: self._check_head(self._history, self._position))
             yield
         finally:
             await self.close()

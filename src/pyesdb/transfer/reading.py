@@ -132,8 +132,9 @@ class _CarriageReturnConverter:
 class LineReader(Iterator[bytes]):
     """The lines of a file in UTF-8, with their line ends. Errors name file and line.
 
-    `encoding`: for a file without a byte order mark, by default UTF-8. Use it as a context manager:
-    it closes a path, but not a file object.
+    `encoding` applies only if the file has no byte order mark. By default, the reader detects
+    UTF-16, and otherwise assumes UTF-8. Use the reader as a context manager. It closes a file that
+    it has opened, but not the caller's file object.
     """
 
     def __init__(self, source: PathOrFile, encoding: str | None = None) -> None:

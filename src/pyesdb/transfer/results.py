@@ -32,9 +32,10 @@ class ImportedGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ImportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The result of an import or copy.
 
-    `events` were stored now, `skipped` by earlier runs of the same source; `duplicates` were at the
-    end of their streams already, with the same ids. `position` is the cursor that the target
-    records for `source`: a position of the source store, or a line number.
+    `events` counts the events that this run stored, and `skipped` the events that earlier runs of
+    the same source stored. `duplicates` counts the events that were already at the end of their
+    streams, with the same ids. `position` is the cursor that the target records for `source`: a
+    position of the source store, or a line number.
 
     Only an import from KurrentDB sets the other fields: how many `hidden` events the import has
     left out, the source's persistent subscriptions (`groups`), `warnings` about what else was not

@@ -303,7 +303,8 @@ def replay(name: str, positions: Sequence[int], everything: bool) -> None:
     with database() as db:
         count = db.store(current().store).replay_parked(name, selected_positions)
     show.print_result(
-        f"{count} of {name} are tried again", Unparked(subscription=name, events=count)
+        f"Requeued {formats.plural(count, 'parked event')} of {name}.",
+        Unparked(subscription=name, events=count),
     )
 
 
@@ -322,7 +323,10 @@ def discard(name: str, positions: Sequence[int], everything: bool, yes: bool) ->
     show.confirm(f"Never deliver the parked events of {name}?", yes=yes)
     with database() as db:
         count = db.store(current().store).discard_parked(name, selected_positions)
-    show.print_result(f"{count} of {name} are discarded", Unparked(subscription=name, events=count))
+    show.print_result(
+        f"Discarded {formats.plural(count, 'parked event')} of {name}.",
+        Unparked(subscription=name, events=count),
+    )
 
 
 def _selected_positions(positions: Sequence[int], everything: bool) -> list[int] | None:

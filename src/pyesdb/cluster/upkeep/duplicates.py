@@ -40,7 +40,8 @@ def check_no_duplicate(cluster: Cluster, peers: Peers) -> None:
             raise duplicate_node_error(cluster.node, hosts)
         if not is_logged:
             logger.info(
-                "The other nodes are still connected to a node %s; waiting until it is gone.",
+                "The cluster is still connected to another log server with this node's name, %s. "
+                "Waiting for that connection to end.",
                 cluster.node,
             )
             is_logged = True

@@ -160,7 +160,8 @@ class PeriodCloser:
         """When to ask again for the replicas of a store whose streams are still needed."""
         self._closed_at: dict[tuple[int, Period, bool], float] = {}
         """The time of the last close attempt, by (incarnation, period, has a runtime)."""
-        self._closes_many = False
+        self._has_close_backlog = False
+        """Whether more periods must be closed than this node closes in one round."""
         self._silent: set[str] = set()
         """The nodes that did not answer the last request for replicas."""
         self._unfit: set[int] = set()
@@ -198,7 +199,7 @@ class PeriodCloser:
         self._records.refresh()
         logs = self._periods.due_for_upkeep() | self._find_unfit_logs()
         pause_s = min(len(logs) / _VISITED_PER_S, CALM_S / 2)
-        if not self._closes_many:  # else a retired stream would keep growing
+        if not self._has_close_backlog:  # else a retired stream would keep growing
             pause_s = max(pause_s, sum(len(log.periods) for log in logs.values()) / _PERIODS_PER_S)
         for incarnation in self._node.catalog.erased_among(logs):
             self._erase_log(incarnation, logs.pop(incarnation))
@@ -265,9 +266,9 @@ class PeriodCloser:
                 awake[incarnation] = previous if previous and previous[0] == entry else (entry, now)
         busy_first = sorted(unfit, key=unfit.__getitem__, reverse=True)  # they fill the stream
         self._close_periods({store: periods[store] for store in busy_first})
-        self._closes_many = len(unfit) > self._closed_max
+        self._has_close_backlog = len(unfit) > self._closed_max
         for runtime, waited_s in closed.items():
-            if not self._closes_many or waited_s >= WAKING_S:
+            if not self._has_close_backlog or waited_s >= WAKING_S:
                 self._record_end(runtime)
         self._last_writes = awake
         self._close_idle(periods)
@@ -381,7 +382,7 @@ class PeriodCloser:
             for store, period in reversed(newest_first)
             if store not in self._writing
             and store not in self._retry_at
-            and (not self._closes_many or waited[store, period] >= CLOSING_S)
+            and (not self._has_close_backlog or waited[store, period] >= CLOSING_S)
             and self._is_my_turn(("delete", store, period.after))
         ]
         selected = self._pick_stores({store: logs[store].periods[0] for store in due}, needing_all)

@@ -3,8 +3,8 @@
 SQLite leaves removed rows in free pages, between the rows of other pages, and in the write-ahead
 log. So the file is rewritten: `VACUUM INTO` writes a compact temporary copy, and SQLite's online
 backup writes the copy's pages over those of the store in one transaction. Readers keep their
-snapshot, a crash leaves the old or the new content, and every process keeps its open file, whatever
-its version. Writers wait.
+snapshot, and writers wait. A crash leaves the old or the new content. The file is not replaced, so
+other processes can keep it open, even if they run another version of PyESDB.
 
 Free pages can also be released in small steps (`PRAGMA incremental_vacuum`). New files support
 that, at a small cost for each append. Files of older versions support it after their first rewrite.

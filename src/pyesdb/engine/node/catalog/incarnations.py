@@ -17,8 +17,11 @@ _GAP = 1_000_000
 """The minimum distance from a known position, because a damaged catalog may have had later ones."""
 _SHARE = 16
 """A catalog begins in the first sixteenth of the free range, which leaves room for rebuilds."""
-_NEAR = 4
-"""More than the number of events that a restore appends up to its StoreCreated."""
+_SKIP_DISTANCE = 4
+"""A restore skips a backup's incarnation if it is at most this many positions ahead.
+
+A restore appends fewer events than this, up to and including its StoreCreated.
+"""
 _SKIPPED_STREAM, _SKIPPED = "$catalog-positions", "PositionSkipped"
 
 
@@ -30,5 +33,5 @@ def random_start_position(after: int = 0) -> int:
 def skip_past(catalog: Catalog, system: StoreRuntime, incarnation: int) -> None:
     """Skip past a backup's incarnation, because catalogs of earlier releases all begin at 1."""
     with first_event.outside_request():
-        while 0 < incarnation - catalog.count()[1] <= _NEAR:
+        while 0 < incarnation - catalog.count()[1] <= _SKIP_DISTANCE:
             append_to_catalog(system, _SKIPPED_STREAM, ANY, _SKIPPED, {})

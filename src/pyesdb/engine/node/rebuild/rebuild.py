@@ -231,7 +231,7 @@ def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, 
 
 
 def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[str, Any]:
-    """The record of a store for its first event.
+    """Build a store's record for the new catalog, from its file and its old record.
 
     The newer source wins: the file may have a change whose event was lost, and the old catalog a
     change that had not reached the file.

@@ -36,6 +36,6 @@ def adopt(
 
     This also unseals the file, which is sealed if its source was being removed.
     """
-    store = identity.get("database"), identity["incarnation"]
-    command = catalog_command(Adopt, store, 0, dict(identity), *control)
+    store_key = identity.get("database"), identity["incarnation"]
+    command = catalog_command(Adopt, store_key, 0, dict(identity), *control)
     commit_into(path, [command], keys)
