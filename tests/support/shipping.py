@@ -44,6 +44,10 @@ class Site:
             operations.restore_store(target, store_id, at=at, url=self.url)
             return texts_in(target.store(store_id))
 
+    def warnings(self, store_id: str, at: datetime) -> tuple[str, ...]:
+        (store,) = operations.verify_restore(self.url, stores=[store_id], at=at).stores
+        return store.warnings
+
     def window(self, store_id: str) -> operations.BackupWindow:
         return operations.backup_windows(self.url, store_id)[-1]
 

@@ -159,7 +159,7 @@ def restore_store(
         _check_no_database(database)
         return backend.administer(a.RestoreToTime(store_id, at, as_), on_progress)
     _check_id_unused(db, target)
-    database = replay.choose_database(url, database, backend.identity)
+    database = replay.choose_database(url, database)
     with _open_for_restore(db, url, database, time) as (source, keys):
         keys_of = partial(keys.of, target)
         with source.rebuilt(source.find(store_id), keys_of, on_progress) as rebuilt:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import closing
 
+import httpx
 import pytest
 
 import pyesdb
@@ -101,6 +102,17 @@ def test_pages_warn_while_shipping_fails(site: Site, operator: Browser) -> None:
         site.write("acme", "second")
     for address in "/", "/server", TAB:
         assert "fails. The bucket is up to 10 s" in operator.get(address).one(".attention").text
+
+
+def test_the_metrics_show_the_lag(site: Site, port: int) -> None:
+    token = operations.add_token(site.db, "ops", stores=["*"], may=["admin"])
+    site.bucket.rename(site.bucket.with_name("moved"))
+    site.bucket.touch()
+    with pytest.raises(pyesdb.PyesdbError):
+        site.write("acme", "second")
+    headers = {"Authorization": f"Bearer {token}"}
+    lines = httpx.get(f"http://127.0.0.1:{port}/metrics", headers=headers).text.splitlines()
+    assert {"pyesdb_backup_lag_seconds 10.0", "pyesdb_backup_failing 1.0"} <= set(lines)
 
 
 def test_a_tenant_sees_its_window_but_not_the_bucket(site: Site, port: int) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import socket
+import subprocess
+import sys
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -62,6 +64,21 @@ def test_a_prefix_may_have_any_characters(s3: S3, shop: pyesdb.Database, prefix:
     s3 = S3(s3.port, f"{s3.prefix}/{prefix}")
     operations.ship(shop, s3.url())
     assert restored(s3, "acme") == ["a"]
+
+
+def test_a_writer_does_not_import_the_cloud_library(
+    s3: S3, shop: pyesdb.Database, tmp_path: Path
+) -> None:
+    """The library hangs in a forked child, and writers may fork."""
+    operations.ship(shop, s3.url())
+    program = (
+        "import sys, pyesdb\n"
+        "with pyesdb.open(sys.argv[1]) as db:\n"
+        "    db.store('acme').append('s', pyesdb.NewEvent('E', b'needle'))\n"
+        "assert 'obstore' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", program, tmp_path / "shop"], check=True)
+    assert b"needle" in journal_content(tmp_path / "shop")
 
 
 def test_only_one_of_concurrent_writers_creates_an_object(s3: S3) -> None:

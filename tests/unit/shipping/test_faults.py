@@ -19,7 +19,7 @@ from pyesdb.engine.shipping.bucket import DirectoryBucket
 from pyesdb.engine.store.writing import applier
 from pyesdb.model.commands import Entry
 from tests.support.clock import Clock
-from tests.support.shipping import Site, bucket_content
+from tests.support.shipping import Site, bucket_content, texts_in
 
 
 class Killed(BaseException):
@@ -153,6 +153,18 @@ def test_a_restored_database_leaves_the_history_of_its_source_alone(site: Site) 
     assert not operations.verify_restore(site.url, database=folder.name).errors
 
 
+def test_a_server_on_an_empty_disk_does_not_hide_the_lost_database(site: Site) -> None:
+    site.write("default", "a")
+    (folder,) = site.bucket.iterdir()
+    with pyesdb.open(":memory:") as new:
+        operations.ship(new, site.url)
+        for database, problem in (None, "several databases"), (folder.name[:8], "no database"):
+            with pytest.raises(pyesdb.RequestError, match=f"{problem}.*{folder.name}"):
+                operations.restore_store(new, "default", url=site.url, database=database)
+        operations.restore_store(new, "default", url=site.url, database=folder.name)
+        assert texts_in(new.store()) == ["a"]
+
+
 def flip(path: Path) -> None:
     content = path.read_bytes()
     path.write_bytes(content[:-9] + bytes([content[-9] ^ 1]) + content[-8:])
@@ -192,6 +204,22 @@ def test_a_shipper_repairs_the_loss_of_a_pack(site: Site) -> None:
     site.write("default", "y")
     assert not operations.verify_restore(site.url).errors
     assert site.restored("acme") == ["a", "b"]
+
+
+def test_a_removed_store_does_not_replace_its_lost_successor(site: Site) -> None:
+    before = site.write("acme", "old")
+    site.clock.move(seconds=1)
+    site.db.remove_store("acme")
+    site.shipper.ship()
+    earlier = set(site.objects("pack.*"))
+    site.write("acme", "new")
+    lost = set(site.objects("pack.*")) - earlier
+    site.write("acme", "newer")
+    for path in lost:
+        path.unlink()
+    with pytest.raises(pyesdb.Corrupt):
+        site.restored("acme")
+    assert site.restored("acme", before) == ["old"]
 
 
 def test_a_replay_that_differs_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.ciphers import aead
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.shipping import bases
-from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping import bases, packing
+from pyesdb.engine.shipping.bucket import DirectoryBucket, open_bucket
 from pyesdb.engine.shipping.local_stores import LocalStores
 from pyesdb.engine.shipping.rounds import Options, RoundRunner
 from pyesdb.engine.shipping.view import BucketView
@@ -34,6 +34,42 @@ def test_a_store_that_left_the_trash_unshipped_ends_with_a_gap(
         assert site.restored("acme", shipped) == ["a"]
         with pytest.raises(pyesdb.RequestError):
             site.restored("acme", unshipped)
+
+
+def test_a_store_that_was_removed_while_the_backup_was_off_ends_with_a_gap(site: Site) -> None:
+    shipped = site.write("acme", "a")
+    site.shipper.close()
+    operations.stop_shipping(site.db)
+    unshipped = site.write("acme", "b", ship=False)
+    site.db.remove_store("acme")
+    site.restart_shipper()
+    site.write("other", "x")
+    assert site.restored("acme", shipped) == ["a"]
+    with pytest.raises(pyesdb.RequestError):
+        site.restored("acme", unshipped)
+
+
+def test_a_round_that_ends_between_its_packs_leaves_a_warning(site: Site) -> None:
+    def create_once(bucket: DirectoryBucket, name: str, content: bytes) -> bool:
+        patch.setattr(DirectoryBucket, "create", Mock(side_effect=pyesdb.Unavailable("Down.")))
+        return create(bucket, name, content)
+
+    ids, create = ("acme", "zeta"), DirectoryBucket.create
+    for text in "ab":
+        for store_id in ids:
+            site.write(store_id, text, ship=text == "a")
+    time = site.write("default", "x", ship=False)
+    site.clock.move(minutes=30)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(packing, "PACK_BYTES", 1)
+        patch.setattr(DirectoryBucket, "create", create_once)
+        with pytest.raises(pyesdb.Unavailable):
+            site.shipper.ship()
+    assert ["a"] in [site.restored(store_id, time) for store_id in ids]
+    assert all(site.warnings(store_id, time) for store_id in ids)
+    site.shipper.ship()
+    site.shipper.fold()
+    assert not any(site.warnings(store_id, time) for store_id in ids)
 
 
 def test_a_store_has_a_gap_while_the_shipper_cannot_read_it(site: Site) -> None:

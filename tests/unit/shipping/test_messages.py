@@ -1,6 +1,7 @@
 """The warnings, advice and times that continuous backup shows to an operator."""
 
 import shutil
+from datetime import datetime
 
 import pytest
 
@@ -55,3 +56,11 @@ def test_the_listed_start_can_be_restored(site: Site) -> None:
     site.write("acme", "first")
     _, day, time, *_ = run_here("backup", "list", "acme", "--from", site.url).lines[1].split()
     assert run_here("backup", "test", "acme", "--from", site.url, "--at", f"{day} {time}").code == 0
+
+
+def test_the_listed_end_includes_the_last_change(site: Site) -> None:
+    site.clock.move(seconds=0.25)
+    for text in "ab":
+        site.write("acme", text)
+    *_, day, time = run_here("backup", "list", "acme", "--from", site.url).lines[1].split()
+    assert site.restored("acme", datetime.fromisoformat(f"{day}T{time}Z")) == ["a", "b"]

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 import pyesdb
+from pyesdb import operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import folding
 from pyesdb.engine.shipping.bucket import open_bucket
@@ -37,6 +40,31 @@ def test_another_node_ships_what_the_home_has_not(site: Site) -> None:
         site.clock.move(minutes=1)
         site.shipper.flush(0, 60)
         assert site.restored("acme") == ["a", "b"]
+
+
+@pytest.mark.parametrize("last_shipper", ["single", "other"])
+def test_a_pack_does_not_vouch_for_a_store_that_waits(site: Site, last_shipper: str) -> None:
+    continue_as(site, last_shipper)
+    site.write("default", "x", ship=False)
+    site.write("acme", "a")
+    continue_as(site, "other", is_home=False)
+    with site.shipper.running():
+        time = site.write("acme", "b", ship=False)
+        site.write("default", "y", ship=False)
+        site.shipper.flush(site.window("default").incarnation, 60)
+        assert (site.restored("default"), site.restored("acme", time)) == (["x", "y"], ["a"])
+        assert site.warnings("acme", time)
+
+
+def test_a_node_without_a_majority_reports_no_success(site: Site) -> None:
+    site.write("acme", "a")
+    site.clock.move(seconds=10)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node_of(site.db), "replication", Mock(**{"stale_since.return_value": 1}))
+        with pytest.raises(pyesdb.Unavailable, match="majority"):
+            site.shipper.ship()
+    status = operations.backup_status(site.db)
+    assert (status.lag, bool(status.error)) == (10, True)
 
 
 def test_a_fold_that_is_overtaken_loses_nothing(site: Site) -> None:

@@ -7,11 +7,13 @@ import shutil
 from datetime import timedelta
 from itertools import product
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
+from pyesdb.config.load import load
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.bucket import DirectoryBucket
@@ -91,9 +93,9 @@ def test_a_round_writes_one_pack_and_an_idle_round_sends_nothing(
     site.shipper.ship()
     assert len(site.objects("*")) == count + 1
     site.clock.move(minutes=1)
-    with monkeypatch.context() as patch:
+    with monkeypatch.context() as context:
         for request in "names", "read", "create", "upload":
-            patch.delattr(DirectoryBucket, request)
+            context.delattr(DirectoryBucket, request)
         site.shipper.ship()
         site.shipper.ship()
     assert not journal_content(site.data)
@@ -169,6 +171,40 @@ def test_expiry_keeps_the_newest_base_before_the_window(site: Site) -> None:
     with pytest.raises(pyesdb.RequestError):
         site.restored("acme", times[1])
     assert (site.restored("idle"), len(site.objects("*", "idle"))) == (["only"], 1)
+
+
+def test_an_idle_shipper_folds_after_an_hour_and_renews_a_base_after_a_week(site: Site) -> None:
+    for text in "ab":
+        site.write("acme", text)
+    for minutes, has_packs in (58, True), (2, False):
+        site.clock.move(minutes=minutes)
+        site.shipper.ship()
+        assert bool(site.objects("pack.*")) == has_packs
+    for days, count in (6, 1), (1, 2):
+        site.clock.move(days=days)
+        site.shipper.ship()
+        assert len(site.objects("*.base.*", "acme")) == count
+    assert len(site.objects("*.base.*", "default")) == 1
+
+
+def test_by_default_a_round_begins_every_ten_seconds(site: Site) -> None:
+    """This leaves a round five seconds to ship what was acknowledged 15 seconds ago."""
+    wake = site.shipper._wake
+    with patch.object(wake, "wait", wraps=wake.wait) as wait, site.shipper.running():
+        until(lambda: wait.called)
+    assert load(None, {}).process("backup_round") == 10
+    assert wait.call_args_list[0].args[0] < 10  # the round's own duration is subtracted
+
+
+def test_a_restore_reports_its_progress(site: Site) -> None:
+    for text in "ab":
+        site.write("acme", text)
+    shares: list[float] = []
+    operations.restore_store(
+        site.db, "acme", as_="copy", on_progress=lambda done, total: shares.append(done / total)
+    )
+    assert shares == sorted(shares)
+    assert (shares[0] < 0.5, shares[-1]) == (True, 1)
 
 
 def test_entries_that_outgrow_their_base_get_a_new_one(

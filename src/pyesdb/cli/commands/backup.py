@@ -129,11 +129,12 @@ def list_(store_id: str | None, bucket: str | None, database_id: str | None) -> 
     for window in windows:
         # Starts are rounded up, because a restore refuses a time just before a base.
         since = window.since and next_second(window.since)
+        until = window.until and next_second(window.until)  # so that it includes the last change
         gaps = [
             f"{formats.when(start)} to {formats.when(next_second(end))}"
             for start, end in window.gaps
         ]
-        times = since, window.until, ", ".join(gaps), window.removed
+        times = since, until, ", ".join(gaps), window.removed
         rows.append((window.store_id, *times, window.problem))
     show.print_table(("store", "since", "last change", "gaps", "removed", "problem"), rows)
 

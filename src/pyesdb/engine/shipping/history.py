@@ -105,6 +105,8 @@ class History(msgspec.Struct, omit_defaults=True):
     erasure: int = 0
     """The catalog position of its last erasure. Spans from before that erasure are dropped."""
     redacted: int = 0
+    node: str = ""
+    """The node that last shipped a base or entries of the store."""
 
     def find(self, span_id: str) -> Span | None:
         """The span with an id, unless it has expired or was erased."""

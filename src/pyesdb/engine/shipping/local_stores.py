@@ -77,6 +77,10 @@ class LocalStore:
         check = cipher.read_check(self.folder / "store.db")
         return check.salt if check else ""
 
+    def was_removed_without_journal(self) -> bool:
+        """Whether the store is in the trash, and its journal lacks even the sealing entry."""
+        return not self.record.ready and self.folder.exists() and journal.is_empty(self.folder)
+
     def read_after(self, end: Point, state: Point, size: int) -> list[journal.Record]:
         """The committed records after `end`, up to `state` or about `size` bytes.
 

@@ -49,6 +49,11 @@ class Pack(msgspec.Struct, frozen=True):
     """Omitted (None) if the catalog is large and unchanged."""
     changes: list[Change]
     parts: list[Part]
+    complete_until: int = 0
+    """With this pack, the bucket has all earlier changes of the writer's stores, except for gaps.
+
+    It is 0 if the round has further packs.
+    """
 
 
 class Index(msgspec.Struct):
@@ -65,6 +70,8 @@ class Index(msgspec.Struct):
     stores: dict[int, History] = {}
     to_sweep: set[int] = set()
     """The incarnations with objects that the fold of this index must delete."""
+    complete_until: dict[str, int] = {}
+    """By node: the latest `Pack.complete_until`."""
 
 
 class _Versioned(msgspec.Struct):

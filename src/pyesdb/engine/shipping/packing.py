@@ -96,7 +96,7 @@ class PackWriter:
                 "not. Stop the copy that should not run, or back up to a new URL."
             )
 
-    def write(self) -> None:
+    def write(self, complete_until: int = 0) -> None:
         """Store the pack, unless it has nothing new, and apply it to the view."""
         if not (self.changes or self._parts or self._is_newer(self._read_catalog())):
             return
@@ -106,7 +106,7 @@ class PackWriter:
         catalog = self._read_catalog()
         if len(catalog.summary.tokens or ()) > REPEATED_TOKENS_MAX and not self._is_newer(catalog):
             catalog = None
-        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts)
+        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts, complete_until)
         name, header = objects.pack_name(self._name, number), objects.encode(pack)
         self._save_receipt(number)
         bucket, content = self._view.bucket, header + self._frames

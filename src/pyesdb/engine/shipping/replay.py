@@ -57,11 +57,11 @@ def list_databases(url: str) -> list[str]:
     )
 
 
-def choose_database(url: str, wanted: str | None, own: str = "") -> str:
-    """The id of the database to read: `wanted`, else `own` if it is there, else the only one."""
+def choose_database(url: str, wanted: str | None) -> str:
+    """The id of the database to read: `wanted`, or else the only one. Raises RequestError."""
     ids = list_databases(url)
-    if (wanted or own) in ids:
-        return wanted or own
+    if wanted is not None and wanted in ids:
+        return wanted
     if len(ids) == 1 and wanted is None:
         return ids[0]
     views = {id_: BucketView(open_bucket(url, id_)).refresh() for id_ in ids}
@@ -69,7 +69,8 @@ def choose_database(url: str, wanted: str | None, own: str = "") -> str:
         f"{id_} (stores: {len(view.windows())}, last written {format_time(view.index.time)})"
         for id_, view in views.items()
     )
-    raise RequestError(f"Specify which database in {url} to use: {choices}.")
+    problem = "several databases" if wanted is None else f"no database {wanted!r:.60}"
+    raise RequestError(f"{url} has {problem}. Specify one by its whole id: {choices}.")
 
 
 def format_time(time: int) -> str:
@@ -118,6 +119,7 @@ class RestoreSource:
         """Return the id's latest incarnation as of the restore time. Raises StoreNotFound."""
         if key := self.existing().get(store_id):
             return key
+        self.check_complete()  # a lost pack may have given the id to another store
         created = {
             key: record.created
             for key, history in self._stores.items()
@@ -126,7 +128,6 @@ class RestoreSource:
             if record.store_id == store_id
         }
         if not created:
-            self.check_complete()
             raise StoreNotFound("The continuous backup has no store " + _in_bucket(store_id) + ".")
         earlier = [key for key, time in created.items() if self._at is None or time <= self._at]
         return max(earlier, default=min(created))
@@ -175,7 +176,7 @@ class RestoreSource:
                         break
                     continue
                 warnings = self._collect_warnings(
-                    history, span, record.store_id, live_chain
+                    incarnation, span, record.store_id, live_chain
                 ) + tuple(
                     f"The object {name} is missing or damaged. An older base has replaced it."
                     for _, name in failures
@@ -212,9 +213,9 @@ class RestoreSource:
                 raise DamagedObjectError(name)
 
     def _collect_warnings(
-        self, history: History, span: Span, store_id: str, live_chain: bytes | None
+        self, incarnation: int, span: Span, store_id: str, live_chain: bytes | None
     ) -> tuple[str, ...]:
-        at, written = self._at, self.view.index.time
+        at, history = self._at, self._stores[incarnation]
         warnings: list[str] = []
         if at is not None and at < history.redacted:
             warnings.append(
@@ -237,10 +238,11 @@ class RestoreSource:
                 f"A clock was ahead, so changes of {store_id} have times up to "
                 f"{format_time(span.until)}. To include them, restore without a time."
             )
-        if at is not None and at > written and span.end.chain != live_chain:
+        complete = self.view.complete_until(incarnation)
+        if at is not None and at > complete and span.end.chain != live_chain:
             warnings.append(
-                f"The bucket was last written at {format_time(written)}. That is normal for an "
-                "idle database. Later changes, if any, are not included."
+                f"The backup was last known to be complete at {format_time(complete)}. That is "
+                "normal for an idle database. Later changes, if any, are not included."
             )
         return tuple(warnings)
 

@@ -61,7 +61,7 @@ def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> Restor
         ):
             raise StoreNotFound(f"The backups of store {request.store_id!r} are being erased.")
         keys_of = partial(node.keys.of, target)
-        is_recent = at is not None and at > source.view.index.time
+        is_recent = at is not None and at > source.view.complete_until(incarnation)
         chain = _read_live_chain(node, request.store_id) if is_recent else None
         with source.rebuilt(incarnation, keys_of, context.on_progress, chain) as rebuilt:
             context = context._replace(on_progress=replay.second_half(context.on_progress))

@@ -79,15 +79,25 @@ class RoundRunner:
             self.packer.check_only_shipper()
             changed |= self._compare_catalog()
             changed |= self._record_bases()
+            waiting = set(self.stores.active)
             for store in changed:
-                self._ship(store, is_urgent=urgent is None or store.record.incarnation in urgent)
+                if self._ship(
+                    store, is_urgent=urgent is None or store.record.incarnation in urgent
+                ):
+                    waiting.discard(store)
             self.packer.changes += self._gaps_of_unreadable_stores()
-            self.packer.write()
+            self.packer.write(self._complete_until(waiting, began))
             for store in changed:
                 self._after_shipping(store, began)
             self._generation, self._position = self._view.generation, self.stores.position
             self.must_refresh = False
         self.checked = began
+
+    def _complete_until(self, waiting: set[LocalStore], began: int) -> int:
+        """See `Pack.complete_until`. The pack has no entries of the `waiting` stores."""
+        # A store with a gap holds back no other store, because its restore reports the gap.
+        behind = [(store.record.incarnation, store.behind[1]) for store in waiting if store.behind]
+        return min([began, *(time for key, time in behind if self._gap(key))])
 
     def _has_other_changes(self) -> bool:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
@@ -198,6 +208,8 @@ class RoundRunner:
         fields = record.store_id, record.created, settings_of(record, template)
         description = Description(position, time, *fields, 0 if record.ready else record.removed)
         self.packer.changes.append(Change(record.incarnation, description))
+        if not node.replication and store.was_removed_without_journal():
+            self.packer.changes += self._gap(record.incarnation)
 
     def _record_vanished_stores(self, erasures: dict[int, int]) -> None:
         """Record the removal of stores that have left the trash before a round saw them there."""
@@ -239,19 +251,20 @@ class RoundRunner:
         is_overdue = waited > rounds * self._options.round_us
         return is_overdue or self._options.is_home(store.record.incarnation)
 
-    def _ship(self, store: LocalStore, *, is_urgent: bool) -> None:
+    def _ship(self, store: LocalStore, *, is_urgent: bool) -> bool:
+        """Add a store's entries to the pack, or order a base. Returns whether none is left."""
         key, state, span = store.record.incarnation, store.state, self._usable_span(store)
         if state is None or self._is_shipped(store):
-            return
+            return state is not None
         if span and store.behind and span.end.seq >= store.behind[0] and span.end.seq < state.seq:
             store.behind = state.seq, max(store.behind[1], min(span.end.time, self.checked))
         if not (is_urgent or self._is_home_or_overdue(store, TAKE_OVER_ROUNDS)):
-            return
+            return False
         if span and self._add_entries(store, span, state):
             store.unlinked_rounds = 0
-            return
+            return store.state is not None
         if span and self._may_link_later(store, span, state):
-            return
+            return False
         self.packer.changes += self._gap(key)
         if span and not is_urgent and bases.is_delayed(self._view.index.stores[key], now_us()):
             store.error = (
@@ -260,6 +273,7 @@ class RoundRunner:
             )
         elif self._is_home_or_overdue(store, TAKE_OVER_BASE_ROUNDS):
             self._order_base(store, "")
+        return False
 
     def _may_link_later(self, store: LocalStore, span: Span, state: Point) -> bool:
         """Whether to wait: another node may have the missing entry, or this replica may lag."""

@@ -173,16 +173,20 @@ class BucketView:
         name = objects.pack_name(node, index.packs[node])
         self._applied.add(name)
         index.time, self.oldest = max(index.time, pack.time), self.oldest or pack.time
+        index.complete_until[node] = max(index.complete_until.get(node, 0), pack.complete_until)
         if pack.catalog and (not index.catalog or pack.catalog.position >= index.catalog.position):
             index.catalog = pack.catalog
         for part in pack.parts:
             self._apply_part(name, part, frames[offset : offset + part.stored])
+            index.stores[part.incarnation].node = node
             offset += part.stored
         self.size += offset
         for change in pack.changes:
             history = index.stores.setdefault(change.incarnation, History())
             erasure = history.erasure
             history.apply(change)
+            if change.new_span:
+                history.node = node
             if erasure != history.erasure or (erasure and not history.spans):
                 self.erased.add(change.incarnation)
 
@@ -200,6 +204,12 @@ class BucketView:
         """The span that a store's next entries continue."""
         history = self.index.stores.get(incarnation)
         return history.spans[-1] if history and history.spans else None
+
+    def complete_until(self, incarnation: int) -> int:
+        """The time up to which a store is known to have no unshipped changes, except for gaps."""
+        history = self.index.stores[incarnation]
+        shipped = history.spans[-1].until if history.spans else 0
+        return max(shipped, self.index.complete_until.get(history.node, 0))
 
     def erasure_of(self, incarnation: int) -> int:
         """See `History.erasure`."""

@@ -226,7 +226,7 @@ def _restore_from_bucket(
     url: str | None, store_id: str | None, as_: str | None, at: datetime | None, source: str | None
 ) -> int:
     from pyesdb import operations
-    from pyesdb.engine.shipping.replay import choose_database, list_databases
+    from pyesdb.engine.shipping.replay import choose_database
 
     if store_id is None:
         if url is None or as_ is not None:
@@ -243,7 +243,7 @@ def _restore_from_bucket(
         _print_catalog(report.catalog, report.written)
         return report_problems(report)
     if url is not None:
-        list_databases(url)
+        source = choose_database(url, source)
     with database(create=url is not None) as db:
         with progress("restoring") as bar:
             restored = operations.restore_store(
