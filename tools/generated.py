@@ -30,6 +30,8 @@ def _bytes(value: float) -> str:
 def _value(name: str, value: float) -> str:
     if name.endswith("_US"):
         return f"{value / 1_000_000:,g} s"
+    if name.endswith("_S") and value > 365 * 86_400:
+        return f"{value / 86_400:,g} days"
     if name.endswith("_S"):
         return f"{value:,g} s"
     return _bytes(value) if "BYTES" in name else f"{value:,}"
@@ -67,6 +69,7 @@ _LIMITS = {
     "TOKEN_BYTES_MAX": ("bytes in flight for a token", "calls wait"),
     "CLIENT_UNREAD_BYTES_MAX": ("unread answers of a connection", "calls wait"),
     "TOKEN_UNREAD_BYTES_MAX": ("unread answers of a token", "queries wait"),
+    "TOKEN_LIFETIME_MAX_S": ("lifetime in a token's `expires`", "RequestError"),
     "CLIENT_HELLO_MAX_S": ("time until a client's first message", "disconnected"),
     "CLIENT_READ_MAX_S": ("time in which a client reads nothing", "disconnected"),
     "CLIENT_SUBSCRIPTIONS_MAX": ("subscriptions consumed on a connection", "RequestError"),
@@ -85,7 +88,7 @@ _LIMITS = {
 _INNER = {
     "ENTRY_BYTES_MAX",
     "CLAIM_EVENTS_MAX", "BATCH_COMMANDS_MAX", "BATCH_EVENTS_MAX", "BATCH_BYTES_MAX", "EXPIRES_US",
-    "DEDUP_WINDOW_S", "POSITION_MAX", "CONTROL_CALL_BYTES_MAX",
+    "DEDUP_WINDOW_S", "POSITION_MAX", "CONTROL_CALL_BYTES_MAX", "TOKEN_WARNING_S",
 }  # fmt: skip
 """What nobody runs into, or what another page says."""
 

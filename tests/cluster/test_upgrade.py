@@ -6,7 +6,7 @@ import os
 import shutil
 import signal
 import sys
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -22,13 +22,17 @@ from pyesdb import (
     NewEvent,
     OutcomeUnknown,
     Unavailable,
+    operations,
     select,
 )
+from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.sqlite import formats
 from pyesdb.engine.store.reading import answers
+from pyesdb.model.administration import RestoreExpiringTokens
+from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.commands import (
     EventKeys,
     Nack,
@@ -215,6 +219,32 @@ def test_newer_arguments_are_refused_until_the_upgrade(nodes: Nodes) -> None:
         call(store)
     assert versions(nodes, "shop") == {TODAY}
     assert {db.store("shop").stream_info("kept").revision for db in nodes.databases} == {3}
+
+
+def test_no_token_expires_before_the_upgrade(nodes: Nodes) -> None:
+    db, expires = nodes.databases[0], datetime(2400, 1, 1, tzinfo=UTC)
+    grant: dict[str, Any] = {"stores": ["*"], "may": ["read"]}
+    operations.add_token(db, "renewed", **grant)
+    restored = TokenDigest("restored", bytes(32), ("*",), ("read",), None, expires)
+    calls = (
+        lambda: operations.add_token(db, "added", **grant, expires=expires),
+        lambda: operations.rotate_token(db, "renewed", expires=expires),
+        lambda: backend_of(db).administer(RestoreExpiringTokens((restored,))),
+    )
+    before = operations.tokens(db)
+    for call in calls:
+        with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+            call()
+    options = ServiceOptions({"cluster": "secret"}, overview=overview(nodes))
+    with serving(db, options=options) as server, http_client(server.port, "secret") as client:
+        response = client.put("/token", params={"name": "a"}, json=grant | {"expires_in": 60})
+        problem(response, 409, "newer_format")
+    assert operations.tokens(db) == before
+    overview(nodes).upgrade()
+    for call in calls:
+        call()
+    nodes.catch_up()
+    assert [t.expires for one in nodes.databases for t in operations.tokens(one)] == [expires] * 9
 
 
 def test_nothing_is_redacted_before_the_upgrade(nodes: Nodes) -> None:

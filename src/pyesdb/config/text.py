@@ -1,18 +1,20 @@
 """The text format of settings and durations in variables, options and files.
 
-Invariant: this module only parses. Only the checks in the settings table validate values.
+Invariant: this module only parses settings. Only the checks in the settings table validate them.
 """
 
 import codecs
 import json
 import re
+from datetime import datetime, tzinfo
 from decimal import Decimal
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 from pyesdb.model.config import ServerSettings
 from pyesdb.model.durations import Duration
 from pyesdb.model.error_text import AN_INT
-from pyesdb.model.errors import InvalidConfig
+from pyesdb.model.errors import InvalidConfig, RequestError
+from pyesdb.model.token_expiry import Expiry, check_expiry
 
 Kind = Literal["duration", "size", "int", "bool", "list", "text"]
 
@@ -53,6 +55,31 @@ def parse_duration(text: str, what: str) -> float:
             f'"PT15M", not {text!r:.60}.'
         )
     return sum(float(number) * _UNITS[unit] for number, unit in parts)
+
+
+def parse_expiry(text: str, zone: tzinfo) -> Expiry:
+    """Parse "90d", "2013-01-31 12:00" (in `zone`) or "never". Raises RequestError."""
+    value = text.strip()
+    if value.lower() == "never":
+        return "never"
+    if _PLAIN.fullmatch(value):
+        raise RequestError(f"The expiry {value} has no unit. Write 90d for days, or 12h for hours.")
+    if match := re.fullmatch(rf"({_NUMBER}) ?m", value):
+        raise RequestError(
+            f"The expiry {value} could mean minutes or months. Write {match[1]}min, or days: 90d."
+        )
+    try:
+        if re.match(r"[0-9]{4}-", value):
+            moment = datetime.fromisoformat(value)
+            expires = moment.replace(tzinfo=moment.tzinfo or zone)
+        else:
+            expires = parse_duration(value, "it")
+    except (InvalidConfig, ValueError):
+        raise RequestError(
+            f"{text!r:.60} is not an expiry. Write a duration in days or hours (90d, 12h), a time "
+            "(2013-01-31, 2013-01-31T12:00Z), or never."
+        ) from None
+    return check_expiry(expires)
 
 
 _BYTES = {

@@ -61,6 +61,8 @@ class AccessToken(msgspec.Struct, frozen=True):
     """Limits the calls of all the token's clients together."""
     created: datetime
     """When the token was added, or rotated."""
+    expires: datetime | None = None
+    """From this time on, servers refuse the token. None if it never expires."""
 
 
 def new_secret() -> Secret:

@@ -346,11 +346,28 @@ class AddToken(Request[None], frozen=True):
     calls_per_second: int | None = None
 
 
+class AddExpiringToken(Request[None], frozen=True):
+    """Add a token that expires. An older server would ignore a further field of `AddToken`."""
+
+    token: AddToken
+    expires: datetime | float
+    """A time, or seconds from now."""
+
+
 class RotateToken(Request[None], frozen=True):
-    """Replace an access token by a new one with the same rights."""
+    """Replace an access token by a new one with the same rights and expiry."""
 
     name: str
     digest: bytes
+
+
+class RenewToken(Request[None], frozen=True):
+    """Replace an access token by a new one with the same rights, and with another expiry."""
+
+    name: str
+    digest: bytes
+    expires: datetime | float | None
+    """A time, or seconds from now. None if the new token never expires."""
 
 
 class RemoveToken(Request[None], frozen=True):
@@ -372,6 +389,9 @@ class SummarizeCatalog(Request[CatalogSummary], frozen=True):
     CHANGES = False
     RIGHT = None
 
+    knows_expiry: bool = False
+    """Otherwise expiring tokens are left out: an older client would record them as permanent."""
+
 
 class RestoreCatalog(Request[None], frozen=True):
     """Add the templates and access tokens whose names the catalog does not know.
@@ -382,6 +402,12 @@ class RestoreCatalog(Request[None], frozen=True):
     templates: dict[str, dict[str, Any]] = {}
     tokens: tuple[TokenDigest, ...] = ()
     guarded: bool = False
+
+
+class RestoreExpiringTokens(Request[None], frozen=True):
+    """Like `RestoreCatalog`, if a token expires. An older server refuses this request."""
+
+    tokens: tuple[TokenDigest, ...]
 
 
 class Audit(Request[Page], frozen=True):

@@ -1,5 +1,7 @@
 """The catalog data that store backups omit. Each backup round records it separately."""
 
+from collections.abc import Iterable
+from datetime import datetime
 from typing import Any
 
 import msgspec
@@ -13,6 +15,7 @@ class TokenDigest(msgspec.Struct, frozen=True):
     stores: tuple[str, ...]
     may: tuple[str, ...]
     calls_per_second: int | None = None
+    expires: datetime | None = None
 
 
 class CatalogSummary(msgspec.Struct, frozen=True):
@@ -26,3 +29,8 @@ class CatalogSummary(msgspec.Struct, frozen=True):
     """The settings of each template, by name."""
     erased: dict[str, tuple[int, ...]] = {}
     """The incarnations that were erased with `purge=True`, under each id that they have had."""
+
+
+def any_expires(tokens: Iterable[TokenDigest] | None) -> bool:
+    """True if an earlier release must not get these tokens, because it would ignore an expiry."""
+    return any(token.expires is not None for token in tokens or ())

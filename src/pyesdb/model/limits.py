@@ -100,6 +100,12 @@ CLIENT_UNREAD_BYTES_MAX = 16 << 20
 TOKEN_UNREAD_BYTES_MAX = 64 << 20
 """Beyond it, only clients that have read everything get another large answer."""
 
+TOKEN_LIFETIME_MAX_S = 3660 * 86_400
+"""A longer lifetime is probably a timestamp, or in milliseconds. A date may be later."""
+
+TOKEN_WARNING_S = 14 * 86_400
+"""This long before a token expires, lists, the console and `doctor` warn."""
+
 CLIENT_HELLO_MAX_S = 10.0
 CLIENT_READ_MAX_S = 60.0
 """A client that is stuck must not keep its connection and its memory."""

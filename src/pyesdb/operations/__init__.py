@@ -1,16 +1,21 @@
 """Operating many stores: clean-up policies, backups, `doctor`, the catalog and access tokens.
 
 Built on the public interface (`import pyesdb`), like a user's program; synchronous. With asyncio
-use `await asyncio.to_thread(back_up, db, directory)`.
+use `await asyncio.to_thread(back_up, db, directory)`. The functions for access tokens also have
+variants for an `AsyncDatabase`.
 """
 
 from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, RestoredStore
 from pyesdb.operations.access import (
     AccessToken,
     add_token,
+    add_token_async,
     remove_token,
+    remove_token_async,
     rotate_token,
+    rotate_token_async,
     tokens,
+    tokens_async,
 )
 from pyesdb.operations.backup_files import backups_in
 from pyesdb.operations.backups import BackedUp, back_up, newest_backups
@@ -47,6 +52,7 @@ __all__ = [
     "RestoreReport",
     "RestoredStore",
     "add_token",
+    "add_token_async",
     "back_up",
     "backup_status",
     "backup_windows",
@@ -60,13 +66,16 @@ __all__ = [
     "newest_backups",
     "rebuild_catalog",
     "remove_token",
+    "remove_token_async",
     "restore_database",
     "restore_store",
     "rotate_token",
+    "rotate_token_async",
     "ship",
     "shipping",
     "stop_shipping",
     "tokens",
+    "tokens_async",
     "verify_catalog",
     "verify_restore",
 ]

@@ -3,17 +3,29 @@
 They work on the directory, even while a server uses it, and on a server with the right "admin".
 """
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
 
+from pyesdb.api.aio.database import async_backend_of
 from pyesdb.api.sync.database import backend_of
 from pyesdb.model import administration as a
+from pyesdb.model import token_expiry
 from pyesdb.model.access import AccessToken, check_grant, check_token_name, digest_of, new_secret
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.token_expiry import Expiry, with_expiry
+from pyesdb.operations.diagnosis import Finding
+from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
     import pyesdb
 
-T = TypeVar("T")
+_ALL_EXPIRED = "All access tokens have expired, so a server refuses their clients."
+_WAY_BACK = (
+    "Renew one: pyesdb access rotate NAME --expires 90d --data DIRECTORY. In a cluster, use --url "
+    "with the cluster secret as the token."
+)
+ALL_EXPIRED = f"{_ALL_EXPIRED} {_WAY_BACK}"
+_RENEW = "Renew a token with `pyesdb access rotate NAME --expires 90d`, or remove it."
 
 
 def add_token(
@@ -23,36 +35,105 @@ def add_token(
     stores: Iterable[str],
     may: Iterable[str],
     calls_per_second: int | None = None,
+    expires: Expiry | None = None,
 ) -> str:
     """Add an access token and return it. The token is not stored, and cannot be shown again.
 
     `stores`: ids or patterns ("tenant-*"). `may`: "read", "write", "manage" (includes both),
-    "admin" (includes everything, for the stores "*"). Raises ConflictError for a name in use.
+    "admin" (includes everything, for the stores "*"). `expires`: a lifetime (timedelta or seconds),
+    or an aware datetime. By default, the token never expires. Raises ConflictError for a name in
+    use, and NewerFormat if the server or the cluster is too old for an expiry.
     """
-    check_token_name(name)
-    patterns, rights = check_grant(stores, may, calls_per_second)
-    secret = new_secret()
-    _administer(db, a.AddToken(name, digest_of(secret), patterns, rights, calls_per_second))
-    return str(secret)
+    secret, request = _addition(name, stores, may, calls_per_second, expires)
+    backend_of(db).administer(request)
+    return secret
 
 
-def rotate_token(db: "pyesdb.Database", name: str) -> str:
-    """Return a new secret for a token, and end the old secret's connections. Raises NotFound."""
+async def add_token_async(
+    db: "pyesdb.AsyncDatabase",
+    name: str,
+    *,
+    stores: Iterable[str],
+    may: Iterable[str],
+    calls_per_second: int | None = None,
+    expires: Expiry | None = None,
+) -> str:
+    """Like `add_token`, for an `AsyncDatabase`."""
+    secret, request = _addition(name, stores, may, calls_per_second, expires)
+    await async_backend_of(db).administer(request)
+    return secret
+
+
+def _addition(
+    name: str, stores: Iterable[str], may: Iterable[str], rate: int | None, expires: Expiry | None
+) -> tuple[str, a.Request[None]]:
+    check_token_name(name)
+    patterns, rights = check_grant(stores, may, rate)
+    secret = new_secret()
+    request = a.AddToken(name, digest_of(secret), patterns, rights, rate)
+    return str(secret), with_expiry(request, expires)
+
+
+def rotate_token(db: "pyesdb.Database", name: str, *, expires: Expiry | None = None) -> str:
+    """Return a new secret for a token, and end the old secret's connections.
+
+    The token keeps its time of expiry, unless `expires` sets another, or is "never". Raises
+    NotFound, NewerFormat like `add_token`, and ConflictError if it has expired and `expires` is
+    not given.
+    """
+    secret, request = _rotation(name, expires)
+    backend_of(db).administer(request)
+    return secret
+
+
+async def rotate_token_async(
+    db: "pyesdb.AsyncDatabase", name: str, *, expires: Expiry | None = None
+) -> str:
+    """Like `rotate_token`, for an `AsyncDatabase`."""
+    secret, request = _rotation(name, expires)
+    await async_backend_of(db).administer(request)
+    return secret
+
+
+def _rotation(name: str, expires: Expiry | None) -> tuple[str, a.Request[None]]:
     check_token_name(name)
     secret = new_secret()
-    _administer(db, a.RotateToken(name, digest_of(secret)))
-    return str(secret)
+    return str(secret), with_expiry(a.RotateToken(name, digest_of(secret)), expires)
 
 
 def remove_token(db: "pyesdb.Database", name: str) -> None:
     """Remove an access token: its connections end, and the token is refused. Raises NotFound."""
-    _administer(db, a.RemoveToken(check_token_name(name)))
+    backend_of(db).administer(a.RemoveToken(check_token_name(name)))
+
+
+async def remove_token_async(db: "pyesdb.AsyncDatabase", name: str) -> None:
+    """Like `remove_token`, for an `AsyncDatabase`."""
+    await async_backend_of(db).administer(a.RemoveToken(check_token_name(name)))
 
 
 def tokens(db: "pyesdb.Database") -> list[AccessToken]:
-    """The access tokens by name, without their secrets."""
-    return _administer(db, a.ListTokens())
+    """The access tokens by name, without their secrets. Expired tokens are included."""
+    return backend_of(db).administer(a.ListTokens())
 
 
-def _administer(db: "pyesdb.Database", request: a.Request[T]) -> T:
-    return backend_of(db).administer(request)
+async def tokens_async(db: "pyesdb.AsyncDatabase") -> list[AccessToken]:
+    """Like `tokens`, for an `AsyncDatabase`."""
+    return await async_backend_of(db).administer(a.ListTokens())
+
+
+def check_expiries(listed: list[AccessToken]) -> Iterator[Finding]:
+    """Report the tokens that have expired or soon will, and the next expiry."""
+    now = to_datetime(now_us())
+    if listed and all(token_expiry.has_expired(token.expires, now) for token in listed):
+        yield Finding("access", "problem", _ALL_EXPIRED, _WAY_BACK)
+        return
+    for warning in token_expiry.expiry_warnings(listed, now):
+        yield Finding("access", "hint", warning, _RENEW)
+    if upcoming := token_expiry.next_to_expire(listed, now):
+        name, time = upcoming[0], token_expiry.format_time(upcoming[1])
+        yield Finding("access", "ok", f"The next token to expire is {name}, at {time}.")
+
+
+def expiry_warnings(listed: list[AccessToken]) -> list[str]:
+    """The findings of `check_expiries` that need attention, each with its advice."""
+    return [f"{one.what} {one.advice}" for one in check_expiries(listed) if one.level != "ok"]

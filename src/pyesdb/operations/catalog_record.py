@@ -20,12 +20,13 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.administration import SummarizeCatalog
-from pyesdb.model.catalog_summary import CatalogSummary
+from pyesdb.model.catalog_summary import CatalogSummary, any_expires
 from pyesdb.model.durations import to_datetime
 from pyesdb.platform.files import replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
 
-VERSION = 1
+VERSION = 2
+"""Only a record with an expiring token has version 2, so that earlier releases refuse it."""
 
 
 class CatalogRecord(msgspec.Struct, frozen=True):
@@ -51,7 +52,7 @@ def identity_of(db: pyesdb.Database) -> str:
 def summarize(db: pyesdb.Database) -> CatalogSummary | None:
     """The summary of a database's catalog; None if its server is too old for summaries."""
     try:
-        return backend_of(db).administer(SummarizeCatalog())
+        return backend_of(db).administer(SummarizeCatalog(knows_expiry=True))
     except pyesdb.NewerFormat:
         return None
 
@@ -74,7 +75,8 @@ def write(directory: Path, database: str, summary: CatalogSummary, *, always: bo
     if not always and previous is not None and encode(previous.catalog) == encode(catalog):
         return
     body = msgspec.json.format(encode(CatalogRecord(database, to_datetime(now_us()), catalog)))
-    content = encode(_File(VERSION, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
+    version = VERSION if any_expires(catalog.tokens) else 1
+    content = encode(_File(version, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
     _replace_file(path_of(directory, database), content)
 
 

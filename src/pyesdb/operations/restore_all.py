@@ -15,12 +15,16 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.sqlite.archive import Manifest
-from pyesdb.model.administration import RestoreCatalog
-from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
+from pyesdb.model.administration import RestoreCatalog, RestoreExpiringTokens
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest, any_expires
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.token_expiry import has_expired
 from pyesdb.operations import catalog_record
+from pyesdb.operations.access import ALL_EXPIRED
 from pyesdb.operations.backup_files import backups_in, ids_in, try_read_manifest
 from pyesdb.operations.catalog_record import CatalogRecord
 from pyesdb.operations.erased_backups import is_erased
+from pyesdb.runtime.telemetry.clock import now_us
 
 _REQUEST_BYTES = 48 << 10
 """Tokens are sent in requests of about this size, because a server accepts at most 64 KiB."""
@@ -129,11 +133,16 @@ class CatalogRestore:
                 "The database has had access tokens, and none is left. A server refuses clients "
                 "without one, also with --insecure. Add one: pyesdb access add"
             )
+        elif all(has_expired(token.expires, to_datetime(now_us())) for token in after):
+            self.outcome.warnings.append(ALL_EXPIRED)
 
     def _send_tokens(self, batch: tuple[TokenDigest, ...]) -> None:
         """Send the tokens. Raises Unauthenticated if adding them has turned on authentication."""
         try:
-            self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
+            if any_expires(batch):
+                self._backend.administer(RestoreExpiringTokens(batch))
+            else:
+                self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
         except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
             current = catalog_record.summarize(self._db) if self._tokens_last else None
             if current is None or not (current.guarded and set(batch) <= set(current.tokens or ())):

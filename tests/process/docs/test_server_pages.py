@@ -57,6 +57,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         with db.store().consume("s") as consumer:
             consumer.defer(next(consumer), until=datetime(2100, 1, 1, tzinfo=UTC))
         operations.ship(db, (tmp_path / "bucket").as_uri())
+        operations.add_token(db, "shop", stores=["*"], may=["read"], expires=86_400)
         application = app(db, lambda _: Identity("operator"))
         meter = application.service.shared.meter
         application.service.shared.find("default")

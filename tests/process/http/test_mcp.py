@@ -14,6 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from tests.support.cli.fixtures import run_here
+from tests.support.clock import Clock
 from tests.support.programs import library
 from tests.support.server.tools import serving
 
@@ -137,6 +138,17 @@ def test_a_token_limits_what_the_assistant_reads(tmp_path: Path) -> None:
             assert len(call("read_events", store="mine")["events"]) == 1
             assert "access_denied" in call("read_events", store="default")
             assert "access_denied" in call("run_sql", store="mine", sql="SELECT 1")
+
+
+def test_the_assistant_learns_that_its_token_has_expired(clock: Clock, tmp_path: Path) -> None:
+    with pyesdb.open(tmp_path / "data", durability="os") as db:
+        token = operations.add_token(db, "assistant", stores=["*"], may=["read"], expires=60)
+        with serving(db) as server, pyesdb.open(server.url(token), read_only=True) as remote:
+            call = caller(remote)
+            assert call("read_events", store="default")["events"] == []
+            clock.move(seconds=60)
+            assert "'assistant' expired at" in call("read_events", store="default")
+            assert "unauthenticated" in call("list_stores")
 
 
 def test_without_the_sdk_the_command_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -133,6 +133,17 @@ def test_a_removed_token_ends_its_subscriptions(
         assert raw.response(stream).status[0] == 16
 
 
+def test_an_expired_token_ends_its_subscriptions(
+    tls_server: KurrentServer, db: pyesdb.Database
+) -> None:
+    store = new_store(db).id
+    token = operations.add_token(db, store, stores=[store], may=["read"], expires=1)
+    with tls_server.client(store, token) as client:
+        for call in (lambda: next(client.subscribe_to_all()), lambda: client.get_stream("a")):
+            with pytest.raises(errors.UnauthenticatedError, match="expired at"):
+                call()
+
+
 def test_only_discovery_needs_no_token(tls_server: KurrentServer) -> None:
     with tls_server.client(token="wrong") as client:
         for _ in range(50):

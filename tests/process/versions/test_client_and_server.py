@@ -14,8 +14,12 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 import pyesdb
+from pyesdb import operations
 from pyesdb.model.browsing import Previews
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.monitoring import SumUpStores
+from pyesdb.operations import catalog_record
+from pyesdb.operations.restore_all import CatalogRestore
 from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
@@ -327,3 +331,70 @@ def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> No
     worker.consumer("notes", pyesdb.select.everything)(print)
     with pytest.raises(pyesdb.NewerFormat, match="too old"):
         worker.run()
+
+
+LATER = datetime(2400, 1, 1, tzinfo=UTC)
+
+
+@pytest.mark.parametrize("release", ["a22f5762", slow("4356f45f")])
+def test_a_released_server_makes_no_permanent_token_of_an_expiring_one(
+    server: Server, release: str
+) -> None:
+    server.start(release)
+    with pyesdb.open(server.url(), timeout=60) as db:
+        operations.add_token(db, "shop", stores=["*"], may=["read"], expires="never")
+        before = operations.tokens(db)
+        with pytest.raises(pyesdb.NewerFormat, match="too old"):
+            operations.add_token(db, "new", stores=["*"], may=["read"], expires=LATER)
+        with pytest.raises(pyesdb.NewerFormat, match="too old"):
+            operations.rotate_token(db, "shop", expires=60)
+        if release == "4356f45f":  # the first that restores tokens
+            token = TokenDigest("new", bytes(32), ("*",), ("read",), None, LATER)
+            restore = CatalogRestore(db)
+            restore.record = catalog_record.CatalogRecord(
+                "", LATER, CatalogSummary(guarded=True, tokens=(token,), templates={})
+            )
+            with pytest.raises(pyesdb.NewerFormat, match="too old"):
+                restore.begin()
+        assert operations.tokens(db) == before
+        assert [token.expires for token in before] == [None, None]
+
+
+@pytest.mark.parametrize("release", ["a22f5762", slow("4356f45f")])
+def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
+    server: Server, connect: Callable[[str], Process], release: str
+) -> None:
+    server.start("today")
+    client = connect(release)
+    client("from pyesdb.operations import rotate_token, tokens")
+    with pyesdb.open(server.url(), timeout=60) as db:
+        operations.add_token(db, "shop", stores=["*"], may=["read"], expires=LATER)
+        brief = operations.add_token(db, "brief", stores=["*"], may=["read"], expires=1)
+        assert client("[token.name for token in tokens(db)]") == ["brief", "root", "shop"]
+        rotated = client("''.join(rotate_token(db, 'shop'))")
+        assert operations.tokens(db)[-1].expires == LATER
+    assert client(f"list(open({server.url(rotated)!r}, timeout=60).list_stores())") == ["default"]
+    for call in "next(open({!r}, timeout=60).store().follow())", "open({!r}, timeout=60)":
+        with pytest.raises(Raised, match=r"^Unauthenticated: .*'brief' expired at"):
+            client(call.format(server.url(brief)))
+    with pytest.raises(Raised, match=r"^ConflictError: .*new expiry"):
+        client("rotate_token(db, 'brief')")
+
+
+@pytest.mark.slow
+def test_the_backups_of_a_released_client_make_no_token_permanent(
+    server: Server, connect: Callable[[str], Process], tmp_path: Path
+) -> None:
+    server.start("today")
+    client = connect("4356f45f")
+    client("from pathlib import Path; from pyesdb.operations import back_up, catalog_record")
+    with pyesdb.open(server.url(), timeout=60) as db:
+        operations.add_token(db, "shop", stores=["*"], may=["read"], expires=LATER)
+        database = catalog_record.identity_of(db)
+        operations.back_up(db, tmp_path / "new")
+    assert client(f"[row.error for row in back_up(db, {str(tmp_path / 'old')!r})]") == [""]
+    record = catalog_record.read(tmp_path / "old", database)
+    assert record is not None
+    assert [token.name for token in record.catalog.tokens or ()] == ["root"]
+    with pytest.raises(Raised, match=r"^NewerFormat:"):
+        client(f"catalog_record.read(Path({str(tmp_path / 'new')!r}), {database!r})")

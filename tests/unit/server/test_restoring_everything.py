@@ -217,7 +217,9 @@ def test_a_damaged_record_stops_the_restore(
 def test_a_record_of_a_later_release_is_refused(database: Any, folder: Path) -> None:
     back_up(database, folder)
     path = record_of(database, folder)
-    path.write_text(json.dumps(json.loads(path.read_text()) | {"version": 2}))
+    path.write_text(
+        json.dumps(json.loads(path.read_text()) | {"version": catalog_record.VERSION + 1})
+    )
     with pytest.raises(pyesdb.NewerFormat):
         catalog_record.read(folder, catalog_record.identity_of(database))
 

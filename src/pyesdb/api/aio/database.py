@@ -192,3 +192,8 @@ class AsyncDatabase:
         backend = getattr(self, "_backend", None)
         if backend is not None:
             backend.warn_if_open()
+
+
+def async_backend_of(database: AsyncDatabase) -> "AsyncDatabaseBackend":
+    """Return a database's backend, for the requests that have no public method."""
+    return database._backend  # pyright: ignore[reportPrivateUsage]

@@ -2,9 +2,12 @@
 
 import click
 
+from pyesdb.cli.failures import report_warning
 from pyesdb.cli.options.settings import current, database, database_options
+from pyesdb.cli.options.values import EXPIRY
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Token, TokenRemoved, TokenSecret
+from pyesdb.model.token_expiry import Expiry
 
 _name = click.argument("name")
 
@@ -40,8 +43,19 @@ def access() -> None:
     metavar="N",
     help="Rate limit, shared by all clients that use the token.",
 )
+@click.option(
+    "--expires",
+    type=EXPIRY,
+    help="A lifetime such as 90d, or a time such as 2031-01-31 (UTC). The default is never.",
+)
 @database_options
-def add(name: str, stores: tuple[str, ...], may: str, calls_per_second: int | None) -> None:
+def add(
+    name: str,
+    stores: tuple[str, ...],
+    may: str,
+    calls_per_second: int | None,
+    expires: Expiry | None,
+) -> None:
     """Add a token and print it. It is not stored, and cannot be shown again."""
     from pyesdb import operations
 
@@ -50,7 +64,12 @@ def add(name: str, stores: tuple[str, ...], may: str, calls_per_second: int | No
         raise click.UsageError("--store is missing: specify the stores, as in --store 'tenant-*'")
     with database() as db:
         secret = operations.add_token(
-            db, name, stores=stores or ("*",), may=rights, calls_per_second=calls_per_second
+            db,
+            name,
+            stores=stores or ("*",),
+            may=rights,
+            calls_per_second=calls_per_second,
+            expires=expires,
         )
     show.print_result(secret, TokenSecret(name=name, token=secret))
 
@@ -58,28 +77,40 @@ def add(name: str, stores: tuple[str, ...], may: str, calls_per_second: int | No
 @access.command("list", cls=show.JsonCommand, prints=Token)
 @database_options
 def list_() -> None:
-    """List the tokens, without their secrets."""
+    """List the tokens, without their secrets. Warn of those that expire soon, or have expired."""
     from pyesdb import operations
+    from pyesdb.operations.access import expiry_warnings
 
     with database(read_only=True) as db:
         tokens = operations.tokens(db)
     if current().json:
         for token in tokens:
             show.line(Token.of(token))
-        return
-    rows = [(t.name, " ".join(t.stores), ",".join(t.may), t.created) for t in tokens]
-    show.print_table(("name", "stores", "may", "created"), rows)
+    else:
+        rows = [
+            (t.name, " ".join(t.stores), ",".join(t.may), t.created, t.expires or "never")
+            for t in tokens
+        ]
+        show.print_table(("name", "stores", "may", "created", "expires"), rows)
+    for warning in expiry_warnings(tokens):
+        report_warning(warning, RuntimeWarning, as_json=current().json)
 
 
 @access.command(cls=show.JsonCommand, prints=TokenSecret)
 @_name
+@click.option(
+    "--expires",
+    type=EXPIRY,
+    help="A new expiry: a lifetime such as 90d, a time (UTC), or never. By default, the token "
+    "keeps its time of expiry.",
+)
 @database_options
-def rotate(name: str) -> None:
+def rotate(name: str, expires: Expiry | None) -> None:
     """Replace a token and print the new one. Connections with the old one are closed."""
     from pyesdb import operations
 
     with database() as db:
-        secret = operations.rotate_token(db, name)
+        secret = operations.rotate_token(db, name, expires=expires)
     show.print_result(secret, TokenSecret(name=name, token=secret))
 
 

@@ -109,7 +109,6 @@ def serve(
     """
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
-    from pyesdb import operations
     from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.access.origins import check_origins
     from pyesdb.server.calls.shared import ServiceOptions
@@ -130,7 +129,7 @@ def serve(
         stack.enter_context(logging_to_stderr(form))
         clients_max = raise_file_limit()
         db, joined = stack.enter_context(_open_database(cluster))
-        unguarded = cluster is None and not operations.tokens(db)
+        unguarded = cluster is None and not _has_tokens(db)
         if unguarded and not (on_loopback or insecure):
             raise click.UsageError(
                 f"{host} can be reached from other machines, and there is no access token yet. Add "
@@ -243,6 +242,16 @@ def _may_print_link(form: "Form") -> bool:
     """True if the console is installed and stdout is a terminal. Piped output may be logged."""
     is_interactive = sys.stdout.isatty() and form == "text" and not current().json
     return is_interactive and all(map(find_spec, ("starlette", "jinja2")))
+
+
+def _has_tokens(db: pyesdb.Database) -> bool:
+    """True if the database has a token, even an expired one. Logs warnings about expiries."""
+    from pyesdb.operations.access import expiry_warnings, tokens
+
+    listed = tokens(db)
+    for warning in expiry_warnings(listed):
+        logger.warning("%s", warning)
+    return bool(listed)
 
 
 def _create_local_token(stack: ExitStack, address: str, port: int) -> str:

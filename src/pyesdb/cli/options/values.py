@@ -13,6 +13,7 @@ import pyesdb
 from pyesdb.config import text
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.json_text import explain_malformed
+from pyesdb.model.token_expiry import Expiry
 from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
@@ -118,6 +119,20 @@ class _Time(ParamType):
         return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
+class _Expiry(ParamType):
+    """When a token expires: a duration with a unit, a time (UTC without a zone), or never."""
+
+    name = "WHEN"
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> Expiry:
+        """Parse the value into seconds, a timezone-aware datetime, or "never"."""
+        try:
+            return text.parse_expiry(str(value), UTC)
+        except pyesdb.RequestError as error:
+            self.fail(str(error), param, ctx)
+
+
+EXPIRY = _Expiry()
 DURATION = _Duration()
 DURATION_WITH_UNIT = _DurationWithUnit()
 TIME = _Time()

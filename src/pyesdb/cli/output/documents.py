@@ -602,6 +602,7 @@ class Token(Document):
     may: tuple[str, ...]
     calls_per_second: int | None
     created: datetime
+    expires: datetime | None
 
 
 class TokenSecret(Document):

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import datetime
 from typing import NamedTuple
 
 from pyesdb.model import administration as a
 from pyesdb.model import commands as c
 from pyesdb.model import queries as q
 from pyesdb.model.access import RIGHTS, Need, Right, matches
-from pyesdb.model.errors import AccessDenied
+from pyesdb.model.errors import AccessDenied, Unauthenticated
 from pyesdb.model.names import SYSTEM
+from pyesdb.model.token_expiry import format_time, has_expired
 
 
 class Identity(NamedTuple):
@@ -28,6 +30,8 @@ class Identity(NamedTuple):
     """True for another node of the cluster, which forwards the calls of its clients."""
     is_forwarded: bool = False
     """True if the client is connected to another node, which forwards its calls."""
+    expires: datetime | None = None
+    """When the client's connections end, and new ones are refused. It needs a time zone."""
 
     def may(self, right: Right, store_id: str) -> bool:
         """True if the client has a right on a store. Access to the whole database needs "admin"."""
@@ -43,6 +47,15 @@ class Identity(NamedTuple):
     def may_see_all(self) -> bool:
         """True if the client may read all stores. It may then also read the server-wide metrics."""
         return "read" in self.rights and "*" in self.stores
+
+    def expiry_error(self, now: datetime) -> Unauthenticated | None:
+        """Return the error for this client if its token has expired."""
+        if self.expires is None or not has_expired(self.expires, now):
+            return None
+        return Unauthenticated(
+            f"The token {self.name!r} expired at {format_time(self.expires)}. Ask an administrator "
+            f"for a new one (`pyesdb access rotate {self.name} --expires 90d`)."
+        )
 
     def check(self, needs: Iterable[Need]) -> None:
         """Raise AccessDenied if a right is missing, without revealing whether the store exists."""

@@ -2,7 +2,8 @@
 
 Tokens are compared by digest. Every new WebSocket rereads the catalog, so a removed token is
 refused at once. Concurrent checks share one read. An HTTP request uses the last read if current.
-In a cluster, an unknown token is refused only after a barrier of the catalog.
+In a cluster, an unknown token is refused only after a barrier of the catalog. An expired token is
+still identified, so that `Service` can record its refusal under its name.
 """
 
 from __future__ import annotations
@@ -99,7 +100,15 @@ class Authenticator:
         token = self._by_digest.get(digest)
         if token is not None:
             rights = all_rights(token.may)
-            return Identity(token.name, token.stores, rights, host, digest, token.calls_per_second)
+            return Identity(
+                token.name,
+                token.stores,
+                rights,
+                host,
+                digest,
+                token.calls_per_second,
+                expires=token.expires,
+            )
         if self._is_open_to_all and not digest:
             return Identity(ANYBODY, host=host)
         raise Unauthenticated(

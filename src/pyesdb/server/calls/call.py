@@ -99,6 +99,8 @@ class ClientState:
         """The total size in bytes of the calls in flight."""
         self.deadlines = LoopDeadlines(self.loop, ClientCall.cancel)
         self.closed = False
+        self.secret_call: ClientCall | None = None
+        """The last call that sets a token's secret. Without its answer, the secret is lost."""
         self.gone = False
         """True if the client will not reconnect: it closed the connection, or was refused."""
         self.unflushed: set[Reply] = set()

@@ -25,6 +25,9 @@ from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.calls.watches import ClientWatches
 from pyesdb.wire import messages as m
 
+_SECRET_ANSWER_S, _SECRET_CHECK_S = 5.0, 0.01
+"""How long a revoked client may wait for the answer that sets a secret, and the poll interval."""
+
 
 class Observer:
     """Callbacks that concern a whole connection. A protocol overrides the methods that it needs."""
@@ -82,6 +85,47 @@ class Caller:
         self._callers = callers
         callers.add(self)
         shared.meter.connect(self)
+        self._is_revoked = False
+        self._expiry_timer: asyncio.TimerHandle | None = None
+        self._await_expiry()
+
+    def _await_expiry(self) -> None:
+        """End the connection at its token's expiry, even if the catalog cannot be read then."""
+        expires = self.client.identity.expires
+        self._check_expiry()
+        if expires is not None and not self.ended.done():
+            left_s = (expires - to_datetime(now_us())).total_seconds()
+            self._expiry_timer = self.client.loop.call_later(left_s, self._await_expiry)
+
+    def accepts_calls(self) -> bool:
+        """False if the connection has ended, or its token is no longer valid."""
+        self._check_expiry()  # the timer can be late, and the clock can jump
+        return not (self._is_revoked or self.ended.done())
+
+    def revoke(self, error: PyesdbError) -> None:
+        """End the connection because its token is gone. No further call begins.
+
+        A client that rotates its own token, or adds the first one, gets that answer first.
+        """
+        if not self._is_revoked:
+            self._is_revoked = True
+            self._end_after_secret(error, self.client.loop.time() + _SECRET_ANSWER_S)
+
+    def _end_after_secret(self, error: PyesdbError, deadline: float) -> None:
+        client, call = self.client, self.client.secret_call
+        is_pending = call is not None and (call in client.calls or self.observer.has_unsent)
+        if is_pending and not self.ended.done() and client.loop.time() < deadline:
+            client.loop.call_later(_SECRET_CHECK_S, self._end_after_secret, error, deadline)
+        else:
+            self.end(error)
+
+    def _check_expiry(self) -> None:
+        client, identity = self.client, self.client.identity
+        if identity.expires is None or self.ended.done():
+            return
+        if error := identity.expiry_error(to_datetime(now_us())):
+            client.shared.refusals.add(client.loop, identity.name, identity.host, str(error))
+            self.end(error)
 
     def start(self, what: m.Call, reply: Reply) -> ClientCall:
         """Begin a call. `reply` gets its result or its error later, never during this method."""
@@ -241,6 +285,7 @@ class Caller:
 
     def check(self) -> None:
         """End the connection if it is stuck, or if this node's tokens may be out of date."""
+        self._check_expiry()
         if self.ended.done():
             return
         self.observer.check_progress()
@@ -262,6 +307,8 @@ class Caller:
         if self.client.closed:
             return
         self.end(Unavailable("The connection is closed. Reconnect."))
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
         self._callers.discard(self)
         self.client.shared.meter.connected.discard(self)
         self.client.close()

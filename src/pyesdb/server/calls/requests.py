@@ -38,6 +38,7 @@ from pyesdb.wire import codec, files
 KEPT_S = 900.0
 """How long an answer is kept. Clients stop resending a request much sooner."""
 KEPT_MAX = 10_000
+_SETS_SECRET = a.AddToken, a.AddExpiringToken, a.RotateToken, a.RenewToken
 
 OnValue = Callable[[Any, BaseException | None], None]
 
@@ -53,6 +54,8 @@ class RequestRunner:
         """From any thread: run a request, or wait for the answer to its first attempt."""
         client, request = call.client, codec.decode_request(call.message.body)
         client.guard(required_rights(request, call.message.store))
+        if isinstance(request, _SETS_SECRET):
+            client.secret_call = call
         if _needs_other_node(call, request, router) and router is not None:
             client.post(router.forward, call, None)
             return

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.access import UNKNOWN
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
     AccessDenied,
     ConnectionLost,
@@ -18,6 +19,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.health import NodeHealth
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import Authenticator, check_browser
@@ -67,6 +69,16 @@ class Service:
         return await self._identify(scope, digest, is_request=True)
 
     async def _identify(self, scope: Scope, digest: bytes | None, *, is_request: bool) -> Identity:
+        identity = await self._find_identity(scope, digest, is_request=is_request)
+        if identity.expires and (error := identity.expiry_error(to_datetime(now_us()))):
+            loop = asyncio.get_running_loop()
+            self.shared.refusals.add(loop, identity.name, identity.host, str(error))
+            raise error
+        return identity
+
+    async def _find_identity(
+        self, scope: Scope, digest: bytes | None, *, is_request: bool
+    ) -> Identity:
         host = str((scope.get("client") or ("",))[0])
         try:
             if self._authenticate is None:
@@ -105,7 +117,7 @@ class Service:
 
     def _check_token(self, caller: Caller) -> None:
         if self._authenticate is None and not self.tokens.accepts(caller.client.identity):
-            caller.end(
+            caller.revoke(
                 Unauthenticated("The token was removed or replaced. Connect with a new one.")
             )
 

@@ -117,7 +117,7 @@ class Console:
             response = await handler(visit)
         except e.Unauthenticated as error:
             if visit.options.authenticate is None:
-                response = login.ask_to_log_in(visit)
+                response = login.ask_to_log_in(visit, error)
             else:  # the enclosing application handles login
                 response = await _render_error_page(visit, error)
         except e.PyesdbError as error:

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 
 from markupsafe import Markup, escape
 
+from pyesdb.model import token_expiry
 from pyesdb.model.durations import next_second as next_second  # noqa: PLC0414  (for templates)
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import Curve
@@ -108,6 +109,21 @@ def ago(moment: datetime | None) -> str:
         return "never"
     seconds = age_s(moment)
     return "just now" if seconds < 1 else f"{duration(seconds)} ago"
+
+
+def from_now(moment: datetime) -> str:
+    """Format the time until a moment: "in 3 d"."""
+    return f"in {duration(max(1.0, (moment - now()).total_seconds()))}"
+
+
+def is_expired(expires: datetime | None) -> bool:
+    """True if a token with this expiry is refused."""
+    return token_expiry.has_expired(expires, now())
+
+
+def is_expiring(expires: datetime | None) -> bool:
+    """True if a token with this expiry needs a warning."""
+    return token_expiry.expires_soon(expires, now())
 
 
 def in_zone(moment: datetime, zone: tzinfo) -> datetime:

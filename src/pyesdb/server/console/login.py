@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 _RECORD_S = 5.0
 """How long a logout waits for a majority of the nodes."""
+_REASON_S = 60
+"""How long the login form shows why a session has ended."""
 
 
 async def authenticate(handles: HandlePool, logouts: Logouts, visit: Visit) -> None:
@@ -46,9 +48,10 @@ def _has_ended(handles: HandlePool, logouts: Logouts, token: str, session: str) 
     return logouts.refuses(token, session, now) or handles.logouts.refuses(token, session, now)
 
 
-def ask_to_log_in(visit: Visit) -> Response:
-    """Redirect to the login form, which leads back to this page."""
+def ask_to_log_in(visit: Visit, error: Unauthenticated) -> Response:
+    """Redirect to the login form, which says why a session ended, and leads back to this page."""
     if visit.cookies.get("session"):
+        visit.cookies.set("ended", [str(error)], _REASON_S)
         visit.cookies.delete("session")
     next_url = visit.here() if visit.request.method != "POST" else None
     return RedirectResponse(
@@ -61,7 +64,7 @@ async def log_in(handles: HandlePool, logouts: Logouts, visit: Visit) -> Respons
     try:
         digest = await _read_token_digest(visit)
         if digest is None:
-            return await render(visit, View("login.html", error=None))
+            return await render(visit, View("login.html", error=_take_end_reason(visit)))
         identity = await handles.identify(visit.request.scope, digest)
         if identity.is_peer:
             raise AccessDenied("This token is reserved for the nodes. Use an access token.")
@@ -75,6 +78,14 @@ async def log_in(handles: HandlePool, logouts: Logouts, visit: Visit) -> Respons
         return await render(visit, View("login.html", error=error), status)
     visit.cookies.set("session", [digest.hex(), secrets.token_hex(8)], SESSION_S)
     return RedirectResponse(visit.local(visit.text("next")), 303)
+
+
+def _take_end_reason(visit: Visit) -> Unauthenticated | None:
+    """Return why the last session has ended, once. A script's request does not use it up."""
+    reason = visit.cookies.get("ended")
+    if reason and visit.request.headers.get("sec-fetch-dest", "document") == "document":
+        visit.cookies.delete("ended")
+    return Unauthenticated(reason[0]) if reason else None
 
 
 async def _read_token_digest(visit: Visit) -> bytes | None:

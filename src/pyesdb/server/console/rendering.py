@@ -48,7 +48,7 @@ def environment() -> jinja2.Environment:
     filters = (
         formats.bdi, formats.verbatim, formats.sentence, formats.number, formats.size,
         formats.duration, formats.ago, formats.age_s, formats.colour, formats.period,
-        formats.short_type,
+        formats.short_type, formats.from_now,
         wording.plural,
     )  # fmt: skip
     untyped_env: Any = env

@@ -57,7 +57,7 @@ class Handle:
         self.exchanges: set[BaseExchange] = set()
         """The requests that use this handle."""
         self.ended: asyncio.Future[PyesdbError] = asyncio.get_running_loop().create_future()
-        """Completes with an error when the token is removed or the server stops. Calls then fail.
+        """Completes with an error when the token is removed or expires, or the server stops.
 
         Requests share this future, so wait for it with `asyncio.wait`, which does not cancel it.
         """

@@ -13,14 +13,19 @@ import shutil
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from datetime import datetime
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol
 
+from pyesdb.engine.node.lifecycle.tokens import list_tokens
 from pyesdb.engine.node.periods.census import RaftGroupCensus, take_census
 from pyesdb.engine.shipping import control
 from pyesdb.model.continuous_backup import BackupStatus
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import OperationFigures
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
+from pyesdb.model.token_expiry import next_to_expire
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.monitoring.spans import record, tracer
 from pyesdb.wire.messages import package_version
 
@@ -154,16 +159,25 @@ def render_metrics(
     from prometheus_client.exposition import choose_encoder
 
     stores = database.statistics(identity.may_see)
-    clients = census = budget = backup = None
+    clients = census = budget = backup = token_expiry = None
     if identity.may_see_all:
         meter.forget({store.store_id for store in stores})
         clients = len(meter.connected)
         census = take_census(database.node.periods, database.node.catalog)
         budget = database.node.open_stores.budget
         backup = control.status(database.node)
+        if upcoming := next_to_expire(list_tokens(database.node), to_datetime(now_us())):
+            _, token_expiry = upcoming
     encode, content_type = choose_encoder(accept)
     metrics: Any = MetricsCollector(
-        meter, stores, str(database), clients=clients, census=census, budget=budget, backup=backup
+        meter,
+        stores,
+        str(database),
+        clients=clients,
+        census=census,
+        budget=budget,
+        backup=backup,
+        token_expiry=token_expiry,
     )
     return encode(metrics), content_type
 
@@ -181,11 +195,13 @@ class MetricsCollector:
         census: RaftGroupCensus | None = None,
         budget: ResourceBudget | None = None,
         backup: BackupStatus | None = None,
+        token_expiry: datetime | None = None,
     ) -> None:
         """If `clients` is None, server metrics are omitted. `census` is None outside a cluster."""
         self._census = census
         self._budget = budget
         self._backup = backup
+        self._token_expiry = token_expiry
         self._meter = meter
         self._figures = list(figures)
         self._base = base
@@ -207,6 +223,15 @@ class MetricsCollector:
             yield from _open_store_metrics(self._budget)
         if self._census is not None:
             yield from _raft_group_metrics(stores, self._census)
+        if self._token_expiry is not None:
+            yield _build_token_metric(self._token_expiry)
+
+
+def _build_token_metric(expiry: datetime) -> Metric:
+    from prometheus_client.core import GaugeMetricFamily
+
+    help_text = "When the next access token expires. Tokens that have expired do not count."
+    return GaugeMetricFamily("pyesdb_token_expiry_timestamp_seconds", help_text, expiry.timestamp())
 
 
 def _raft_group_metrics(stores: list[StoreFigures], census: RaftGroupCensus) -> Iterator[Metric]:

@@ -131,7 +131,7 @@ class Session(Observer):
             self._start_calls(batch)
 
     def _start_calls(self, batch: dict[int, m.Call]) -> None:
-        if batch and not self.caller.ended.done():  # else the client resends after reconnecting
+        if batch and self.caller.accepts_calls():  # else the client resends after reconnecting
             calls = self.caller.start_all(list(batch.values()), self.sender)
             self.sender.calls.update(zip(batch, calls, strict=True))
         batch.clear()

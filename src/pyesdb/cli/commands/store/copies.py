@@ -297,7 +297,14 @@ def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
     for token in outcome.tokens:
         rights = f"may {','.join(token.may)} on {' '.join(token.stores)}"
         message = f"access token {token.name} is restored as of {written}: {rights}"
-        say(message, token=token.name, stores=token.stores, may=token.may)
+        until = f", until {formats.when(token.expires)}" if token.expires else ""
+        say(
+            message + until,
+            token=token.name,
+            stores=token.stores,
+            may=token.may,
+            expires=token.expires,
+        )
     for warning in outcome.warnings:
         report_warning(warning, RuntimeWarning, as_json=as_json)
 

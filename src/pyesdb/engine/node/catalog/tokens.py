@@ -4,10 +4,14 @@
 
 `$system` keeps the digests only. Releases without a server ignore these streams.
 
+An event holds the expiry as a time. The expiry itself is no event: servers compare it with their
+clocks. An expired token still exists, so it keeps its name, and can be renewed.
+
 A database that has ever had a token is *guarded*: no server lets clients in without a token. A
 restored or rebuilt catalog that has no token records this as TokenRequired in the stream `$access`.
 """
 
+from datetime import datetime
 from typing import Any
 
 import msgspec
@@ -31,6 +35,7 @@ class TokenRecord(msgspec.Struct, frozen=True):
     calls_per_second: int | None
     created: int
     removed: bool = False
+    expires: datetime | None = None
 
 
 def token_stream(name: str) -> str:
@@ -42,6 +47,7 @@ def next_record(previous: TokenRecord | None, event: RecordedEvent) -> TokenReco
     """The state of a token after an event of its stream."""
     data: dict[str, Any] = event.json()
     created = event._created  # pyright: ignore[reportPrivateUsage]
+    expires = datetime.fromisoformat(data["expires"]) if data.get("expires") else None
     if event.type == ADDED:
         return TokenRecord(
             event.stream.removeprefix(PREFIX),
@@ -51,12 +57,14 @@ def next_record(previous: TokenRecord | None, event: RecordedEvent) -> TokenReco
             tuple(data["may"]),
             data.get("calls_per_second"),
             created,
+            expires=expires,
         )
     if previous is None:
         return None
     if event.type == ROTATED:
         digest = bytes.fromhex(data["sha256"])
+        expires = expires if "expires" in data else previous.expires
         return msgspec.structs.replace(
-            previous, version=event.version, digest=digest, created=created
+            previous, version=event.version, digest=digest, created=created, expires=expires
         )
     return msgspec.structs.replace(previous, version=event.version, removed=event.type == REMOVED)

@@ -13,20 +13,23 @@ from pyesdb.engine.node.catalog import tokens as t
 from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.lifecycle.settings import unsupported_settings
-from pyesdb.engine.node.lifecycle.tokens import token_added_data
+from pyesdb.engine.node.lifecycle.tokens import expiry_data, token_added_data
 from pyesdb.engine.node.node import Node
-from pyesdb.model.administration import RestoreCatalog, SummarizeCatalog
+from pyesdb.model.administration import RestoreCatalog, RestoreExpiringTokens, SummarizeCatalog
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.errors import WrongExpectedVersion
 from pyesdb.model.names import check_template_name
 
 
-def summarize(node: Node) -> CatalogSummary:
-    """Summarize the catalog for an administrator."""
+def summarize(node: Node, *, knows_expiry: bool = True) -> CatalogSummary:
+    """Summarize the catalog for an administrator. For `knows_expiry`, see `SummarizeCatalog`."""
     templates = {name: dict(settings) for name, settings in listing.list_templates(node).items()}
     tokens = tuple(
-        TokenDigest(token.name, token.digest, token.stores, token.may, token.calls_per_second)
+        TokenDigest(
+            token.name, token.digest, token.stores, token.may, token.calls_per_second, token.expires
+        )
         for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
+        if knows_expiry or token.expires is None
     )
     return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.purged_by_id())
 
@@ -50,7 +53,8 @@ def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
             yield c.template_stream(name), -1, c.TEMPLATE_SAVED, data
     for name, token in {token.name: token for token in request.tokens}.items():
         if catalog.token(name) is None:
-            yield t.token_stream(name), -1, t.ADDED, token_added_data(token)
+            expiry = {} if token.expires is None else expiry_data(node, token.expires)
+            yield t.token_stream(name), -1, t.ADDED, token_added_data(token) | expiry
     if request.guarded and not request.tokens and not catalog.is_guarded():
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
 
@@ -66,6 +70,15 @@ def _supported_settings(node: Node, settings: Mapping[str, Any]) -> dict[str, An
 
 
 HANDLERS = (
-    Handler(SummarizeCatalog, lambda context, _: summarize(context.node)),
+    Handler(
+        SummarizeCatalog,
+        lambda context, request: summarize(context.node, knows_expiry=request.knows_expiry),
+    ),
+    Handler(
+        RestoreExpiringTokens,
+        lambda context, request: restore_missing(
+            context.node, RestoreCatalog(tokens=request.tokens)
+        ),
+    ),
     Handler(RestoreCatalog, lambda context, request: restore_missing(context.node, request)),
 )

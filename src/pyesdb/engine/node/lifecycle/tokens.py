@@ -1,6 +1,7 @@
 """Access tokens: add, rotate, remove, list. Repeating a request is safe."""
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any
 
 from pyesdb.engine.node.catalog import tokens as t
@@ -10,19 +11,21 @@ from pyesdb.engine.node.node import Node
 from pyesdb.model import administration as a
 from pyesdb.model.access import AccessToken, check_grant, check_token_name
 from pyesdb.model.catalog_summary import TokenDigest
-from pyesdb.model.durations import to_datetime
-from pyesdb.model.errors import ConflictError, NotFound, RequestError
+from pyesdb.model.durations import to_datetime, to_us
+from pyesdb.model.errors import ConflictError, NewerFormat, NotFound, RequestError
+from pyesdb.model.token_expiry import EXPIRY_SINCE, expiry_time, format_time, has_expired
+from pyesdb.runtime.telemetry.clock import now_us
 
 _DIGEST_BYTES = 32
 
 
-def add_token(node: Node, request: a.AddToken) -> None:
+def add_token(node: Node, request: a.AddToken, expires: datetime | float | None = None) -> None:
     """Add a token; raises ConflictError if the name is taken."""
     data = token_added_data(request)
 
     def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
         if token is None or token.removed:
-            return t.ADDED, data
+            return t.ADDED, data if expires is None else data | _new_expiry_data(node, expires)
         if token.digest == request.digest:
             return None
         raise ConflictError(
@@ -43,14 +46,40 @@ def token_added_data(token: a.AddToken | TokenDigest) -> dict[str, Any]:
     return data
 
 
-def rotate_token(node: Node, request: a.RotateToken) -> None:
-    """Replace the secret of a token; raises NotFound."""
+def expiry_data(node: Node, expires: datetime) -> dict[str, Any]:
+    """The part of an event's data that holds an expiry. Raises NewerFormat, RequestError."""
+    if node.replication is not None and node.machine() < EXPIRY_SINCE:
+        raise NewerFormat(
+            "Tokens cannot expire in this cluster yet, because an older node would accept them "
+            "forever. Nothing was changed. Upgrade all nodes, then run `pyesdb cluster upgrade`."
+        )
+    return {"expires": to_datetime(to_us(expires, "expires")).isoformat()}
+
+
+def _new_expiry_data(node: Node, expires: datetime | float) -> dict[str, Any]:
+    return expiry_data(node, expiry_time(expires, to_datetime(now_us())))
+
+
+def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
+    """Replace the secret of a token. Raises NotFound, and ConflictError if it would be expired."""
     digest = _digest_to_hex(request.digest)
 
     def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
-        if _require_token(token, request.name).digest == request.digest:
+        token = _require_token(token, request.name)
+        if token.digest == request.digest:
             return None
-        return t.ROTATED, {"sha256": digest}
+        data: dict[str, Any] = {"sha256": digest}
+        if isinstance(request, a.RenewToken):
+            if request.expires is None:
+                return t.ROTATED, data | {"expires": None}
+            return t.ROTATED, data | _new_expiry_data(node, request.expires)
+        if token.expires and has_expired(token.expires, to_datetime(now_us())):
+            raise ConflictError(
+                f"The token {request.name!r} expired at {format_time(token.expires)}, and a "
+                "rotation keeps the expiry. Nothing was changed. Rotate it with a new expiry, as "
+                f"in `pyesdb access rotate {request.name} --expires 90d`."
+            )
+        return t.ROTATED, data
 
     _change_token(node, request.name, change)
 
@@ -70,7 +99,12 @@ def list_tokens(node: Node) -> list[AccessToken]:
     node.check()
     return [
         AccessToken(
-            token.name, token.stores, token.may, token.calls_per_second, to_datetime(token.created)
+            token.name,
+            token.stores,
+            token.may,
+            token.calls_per_second,
+            to_datetime(token.created),
+            token.expires,
         )
         for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
     ]
@@ -104,6 +138,12 @@ HANDLERS = (
         lambda context, request: add_token(context.node, request),
         precheck=token_added_data,
     ),
+    Handler(
+        a.AddExpiringToken,
+        lambda context, request: add_token(context.node, request.token, request.expires),
+        precheck=lambda request: token_added_data(request.token),
+    ),
+    Handler(a.RenewToken, lambda context, request: rotate_token(context.node, request)),
     Handler(a.RotateToken, lambda context, request: rotate_token(context.node, request)),
     Handler(a.RemoveToken, lambda context, request: remove_token(context.node, request.name)),
     Handler(a.ListTokens, lambda context, _: list_tokens(context.node)),

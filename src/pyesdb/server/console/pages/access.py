@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from datetime import datetime
 from typing import Any
 
 from pyesdb.config.settings import available_settings
+from pyesdb.config.text import parse_expiry
 from pyesdb.model import access as model
 from pyesdb.model import administration as a
+from pyesdb.model import token_expiry
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.wording import plural
-from pyesdb.server.console import hiding, setting_fields
+from pyesdb.server.console import formats, hiding, setting_fields
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit
 
@@ -22,6 +25,7 @@ _GRANTS = {
     "manage": "manage: also create, change and remove stores",
     "admin": "admin: everything, in all stores",
 }
+_EXPIRY_HINT = "A lifetime such as 90d or 12h, or a time such as 2031-01-31 18:00."
 
 
 @page("/access")
@@ -47,12 +51,25 @@ async def show_access(visit: Visit) -> View:
         counts={name: len(items) for name, items in lists.items()},
         rows=[row for _, row in rows[:PAGE_ROWS]],
         following=rows[PAGE_ROWS - 1][0] if rows[PAGE_ROWS:] else None,
+        warnings=token_expiry.expiry_warnings(tokens, formats.now()),
         connected=Counter(client.name for client in clients),
         spell=setting_fields.format_value,
     )
 
 
 # -- tokens
+
+
+async def _issue(
+    visit: Visit, form: Form, change: a.AddToken | a.RotateToken, kept: datetime | None = None
+) -> datetime | None:
+    """Store a secret's digest with the form's expiry, and return the expiry that now applies."""
+    text = form.trimmed("expires")
+    expires = parse_expiry(text, form.zone) if text else None
+    if expires not in (None, "never"):  # so that the result shows exactly the stored time
+        expires = token_expiry.expiry_time(expires, formats.now())
+    await visit.handle.administer(token_expiry.with_expiry(change, expires))
+    return expires if isinstance(expires, datetime) else None if expires else kept
 
 
 @action("/access/new-token", needs="admin")
@@ -64,8 +81,9 @@ async def add_token(visit: Visit) -> ActionForm:
         patterns = form.text("stores").replace(",", " ").split()
         stores, may = model.check_grant(patterns, form.choice("may", *_GRANTS).split(), rate)
         secret = model.new_secret()
-        await visit.handle.administer(a.AddToken(name, model.digest_of(secret), stores, may, rate))
-        return View("secret.html", name=name, secret=secret)
+        change = a.AddToken(name, model.digest_of(secret), stores, may, rate)
+        expires = await _issue(visit, form, change)
+        return View("secret.html", name=name, secret=secret, expires=expires)
 
     fields = [
         Field("name", "Name", hint="It appears in the audit.", required=True, placeholder="shop"),
@@ -78,6 +96,7 @@ async def add_token(visit: Visit) -> ActionForm:
             placeholder="orders tenant-*",
         ),
         Field("rate", "Calls per second", hint="For all its clients together. Empty: no limit."),
+        Field("expires", "Expires", hint=f"{_EXPIRY_HINT} Empty: never.", placeholder="90d"),
     ]
     about = "The token is shown once. The server stores only its digest."
     return ActionForm("New token", about, "Add token", submit, visit.url("/access"), fields)
@@ -102,18 +121,26 @@ async def _load_other_token(visit: Visit) -> tuple[model.AccessToken, str]:
 
 @action("/access/rotate", needs="admin")
 async def rotate_token(visit: Visit) -> ActionForm:
-    """Replace a token by a new one with the same rights."""
+    """Replace a token by a new one with the same rights, and optionally with another expiry."""
     token, warning = await _load_other_token(visit)
     name, back = token.name, visit.url("/access")
 
-    async def submit(_: Form) -> View:
+    async def submit(form: Form) -> View:
         secret = model.new_secret()
-        await visit.handle.administer(a.RotateToken(name, model.digest_of(secret)))
-        return View("secret.html", name=name, secret=secret)
+        change = a.RotateToken(name, model.digest_of(secret))
+        expires = await _issue(visit, form, change, token.expires)
+        return View("secret.html", name=name, secret=secret, expires=expires)
 
+    is_expired = token_expiry.has_expired(token.expires, formats.now())
+    kept = formats.moment(token.expires, visit.zone) if token.expires else "never"
+    state = f"The token expired on {kept}." if is_expired else f"Empty: as before ({kept})."
+    hint = f"{_EXPIRY_HINT} For no expiry, write never. {state}"
+    fields = [Field("expires", "Expires", hint=hint, required=is_expired, placeholder="90d")]
     about = f"The present token stops working at once. {warning} The new token is shown once."
     title = f"Rotate {name}?"
-    return ActionForm(title, about, "Rotate token", submit, back, is_dangerous=True, subject=token)
+    return ActionForm(
+        title, about, "Rotate token", submit, back, fields, is_dangerous=True, subject=token
+    )
 
 
 @action("/access/remove", needs="admin")

@@ -69,6 +69,9 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
         if name in BY_NAME
     ]
     details += [(name, _format_value(data[name])) for name in _SHOWN if data.get(name)]
+    if "expires" in data:
+        expires = data["expires"] and datetime.fromisoformat(data["expires"])
+        details.append(("expires", formats.moment(expires, visit.zone) if expires else "never"))
     if "trash_until" in data and not data.get("purge"):
         details.append(("kept until", formats.moment(to_datetime(data["trash_until"]), visit.zone)))
     details += [(f"{count:,} times", reason) for reason, count in data.get("reasons", {}).items()]

@@ -8,6 +8,7 @@ from pyesdb.model import limits
 from pyesdb.model.access import RIGHTS, Right
 from pyesdb.server.gateway.bodies import BODY_BYTES_MAX
 from pyesdb.server.http import paging
+from pyesdb.server.http.events import Time
 from pyesdb.server.http.fields import doc
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
@@ -23,6 +24,7 @@ class OwnToken(msgspec.Struct):
     stores: Annotated[list[str], doc("Patterns of the store ids that it may use.")]
     may: list[Right]
     calls_per_second: int | None
+    expires: Annotated[Time | None, doc("Null if it never expires.")]
 
 
 class Limits(msgspec.Struct):
@@ -61,5 +63,7 @@ async def get_about(request: Request) -> About:
     """Return the server's version, the token's name and rights, and the limits."""
     identity = request.handle.identity
     may: list[Right] = [right for right in RIGHTS if right in identity.rights]
-    token = OwnToken(identity.name, list(identity.stores), may, identity.calls_per_second)
+    token = OwnToken(
+        identity.name, list(identity.stores), may, identity.calls_per_second, identity.expires
+    )
     return About(package_version(), token, _LIMITS)

@@ -8,10 +8,13 @@ from msgspec import Meta
 from pyesdb.model import access as model
 from pyesdb.model import administration as a
 from pyesdb.model import errors as e
+from pyesdb.model.limits import TOKEN_LIFETIME_MAX_S
 from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.model.token_expiry import Expiry, with_expiry
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, to_api_event
 from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
+from pyesdb.server.http.problems import with_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
 
@@ -92,6 +95,11 @@ _May = Annotated[
 _Rate = Annotated[
     Annotated[int, Meta(ge=1, le=1_000_000)] | None, doc("For all its clients together.")
 ]
+_ExpiresAt = Annotated[Time | None, doc("When the token expires. It must be in the future.")]
+_ExpiresIn = Annotated[
+    Annotated[float, Meta(gt=0, le=TOKEN_LIFETIME_MAX_S)] | None,
+    doc("Seconds until the token expires. An alternative to `expires`."),
+]
 
 
 class AccessToken(msgspec.Struct):
@@ -102,6 +110,7 @@ class AccessToken(msgspec.Struct):
     may: _May
     calls_per_second: _Rate
     created: Annotated[Time, doc("When it was added or last rotated.")]
+    expires: Annotated[Time | None, doc("Null if it never expires. An expired token stays listed.")]
 
 
 class TokenList(msgspec.Struct):
@@ -126,11 +135,29 @@ class OfToken(Parameters, kw_only=True):
 
 
 class Grant(Strict):
-    """What a new token may do."""
+    """What a new token may do. Without `expires` or `expires_in`, it never expires."""
 
     stores: _Stores
     may: _May
     calls_per_second: _Rate = None
+    expires: _ExpiresAt = None
+    expires_in: _ExpiresIn = None
+
+
+class Rotation(Strict):
+    """A new expiry for a token. Without any of these fields, it keeps its time of expiry."""
+
+    expires: _ExpiresAt = None
+    expires_in: _ExpiresIn = None
+    permanent: Annotated[bool, doc("True removes the expiry.")] = False
+
+
+def _one_expiry(**fields: Expiry | None) -> Expiry | None:
+    sent: dict[str, Expiry] = {name: value for name, value in fields.items() if value is not None}
+    if len(sent) > 1:
+        names = " and ".join(f"`{name}`" for name in sent)
+        raise e.RequestError(f"A token has one expiry, so send only one of {names}.")
+    return next(iter(sent.values()), None)
 
 
 class NewSecret(msgspec.Struct):
@@ -140,11 +167,17 @@ class NewSecret(msgspec.Struct):
     secret: str
 
 
-async def _set_secret(request: Request, change: a.AddToken | a.RotateToken) -> None:
+async def _set_secret(
+    request: Request, change: a.AddToken | a.RotateToken, expires: Expiry | None
+) -> None:
     """Store a new secret's digest. A retry raises ConflictError: its secret is not stored."""
-    await request.administer(change, content=msgspec.structs.replace(change, digest=bytes(32)))
+    content = with_expiry(msgspec.structs.replace(change, digest=bytes(32)), expires)
+    try:
+        await request.administer(with_expiry(change, expires), content=content)
+    except e.NewerFormat as error:  # a cluster has no expiring tokens before its upgrade
+        raise with_status(error, 409) from None
     if request.key is not None:
-        catalog = await request.handle.administer(a.SummarizeCatalog())
+        catalog = await request.handle.administer(a.SummarizeCatalog(knows_expiry=True))
         if all(token.digest != change.digest for token in catalog.tokens or ()):
             raise e.ConflictError(
                 "An earlier request with this Idempotency-Key has set the secret, which cannot be "
@@ -152,7 +185,9 @@ async def _set_secret(request: Request, change: a.AddToken | a.RotateToken) -> N
             )
 
 
-@routes.add("PUT", "/token", right="admin", statuses=[201], errors=[e.ConflictError])
+@routes.add(
+    "PUT", "/token", right="admin", statuses=[201], errors=[e.ConflictError, (e.NewerFormat, 409)]
+)
 async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
     """Add an access token, and return its secret once. If the answer is lost, rotate the token."""
     name, secret, rate = (
@@ -161,7 +196,8 @@ async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
         body.calls_per_second,
     )
     grant = model.check_grant(body.stores, body.may, rate)
-    await _set_secret(request, a.AddToken(name, model.digest_of(secret), *grant, rate))
+    expires = _one_expiry(expires=body.expires, expires_in=body.expires_in)
+    await _set_secret(request, a.AddToken(name, model.digest_of(secret), *grant, rate), expires)
     return NewSecret(name, str(secret))
 
 
@@ -176,11 +212,25 @@ def _check_not_own_token(request: Request, name: str) -> str:
     return name
 
 
-@routes.add("POST", "/token/rotate", right="admin", errors=[e.NotFound, e.ConflictError])
-async def rotate_token(request: Request, query: OfToken) -> NewSecret:
-    """Replace the secret of another token. The old secret stops working at once."""
+@routes.add(
+    "POST",
+    "/token/rotate",
+    right="admin",
+    errors=[e.NotFound, e.ConflictError, (e.NewerFormat, 409)],
+)
+async def rotate_token(request: Request, query: OfToken, body: Rotation | None) -> NewSecret:
+    """Replace the secret of another token. The old secret stops working at once.
+
+    A token that has expired needs a new expiry.
+    """
     name, secret = _check_not_own_token(request, query.name), model.new_secret()
-    await _set_secret(request, a.RotateToken(name, model.digest_of(secret)))
+    body = body or Rotation()
+    expires = _one_expiry(
+        expires=body.expires,
+        expires_in=body.expires_in,
+        permanent="never" if body.permanent else None,
+    )
+    await _set_secret(request, a.RotateToken(name, model.digest_of(secret)), expires)
     return NewSecret(name, str(secret))
 
 
