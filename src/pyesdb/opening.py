@@ -76,8 +76,8 @@ def open(  # noqa: A001  (binding name)
     you pass a timeout, it also replaces each store's setting as the default timeout of all calls.
 
     For a directory, `durability` and `timeout` (seconds, at most 120) are defaults for stores
-    created through this handle. `config` has more such defaults: it is a mapping of ServerSettings,
-    or the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no other process may open the
+    created through this handle. `config` sets further defaults, as a mapping of ServerSettings or
+    the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no other process may open the
     directory while it is open here. `read_only`: no file is created or changed.
 
     Raises DatabaseNotFound, NotADatabase, DatabaseLocked, InvalidTarget, NoTarget, NewerFormat,

@@ -1,4 +1,4 @@
-"""Exit codes: the table behind `pyesdb --help`, the docs page and the tests.
+"""The table of exit codes that `pyesdb --help`, the docs page and the tests use.
 
 A code stands for a family of errors, never for one error. Scripts distinguish the families by exit
 code, and the errors of a family by `code` in the JSON on stderr.

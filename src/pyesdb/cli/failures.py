@@ -119,7 +119,7 @@ class _WarningPrinter(logging.Handler):
 
 @contextmanager
 def print_log_warnings() -> Generator[None]:
-    """Print the warnings and errors that the library logs during a block."""
+    """Print the warnings and errors that the library logs within a `with` block."""
     logger, printer = logging.getLogger("pyesdb"), _WarningPrinter(as_json=current().json)
     logger.addHandler(printer)
     try:

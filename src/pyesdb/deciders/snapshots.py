@@ -107,7 +107,7 @@ class SnapshotCodec(Generic[S]):
     # -- states and their data
 
     def data(self, state: S) -> dict[str, Any]:
-        """Encode a state. Raises RequestError if reading it back gives another state."""
+        """Encode a state. Raises RequestError if it would decode to a different state."""
         kind = type(state).__name__
         if kind not in self._kinds:
             names = ", ".join(sorted(self._kinds))

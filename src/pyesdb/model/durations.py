@@ -1,4 +1,4 @@
-"""Durations and times as users give them (float seconds or timedelta; aware datetimes)."""
+"""Durations and times as users pass them (float seconds or timedelta; aware datetimes)."""
 
 from datetime import UTC, datetime, timedelta
 

@@ -307,7 +307,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, gc=False, eq=False):
 
     @property
     def time(self) -> datetime:
-        """When the event happened, if the writer said so; otherwise `created`."""
+        """When the event happened, if the writer set a time; otherwise `created`."""
         return to_datetime(self._created if self._time is None else self._time)
 
     @property

@@ -85,7 +85,7 @@ DEDUP_WINDOW_MIN_S = 600.0
 """A command may arrive 120 s after its creation, and a repetition must still find its record."""
 
 CONNECTIONS_MAX = 10_000
-"""Fewer if the server may open less than 40,000 files. The clients of one token get half."""
+"""Lower if the server's limit of open files is below 40,000. One token may use at most half."""
 
 CLIENT_CALLS_MAX = 1024
 CLIENT_BYTES_MAX = 16 << 20

@@ -217,7 +217,7 @@ class ListSubscriptionRows(Request[SubscriptionList], frozen=True):
 # -- the server
 
 
-class OperationFigures(msgspec.Struct, frozen=True):
+class OperationStatistics(msgspec.Struct, frozen=True):
     """Statistics for one kind of call since the server started."""
 
     operation: str
@@ -228,7 +228,7 @@ class OperationFigures(msgspec.Struct, frozen=True):
     """99 % of the calls took at most this long; None if that is more than 30 s."""
 
 
-class BackupFigures(msgspec.Struct, frozen=True):
+class BackupStatistics(msgspec.Struct, frozen=True):
     """A summary of the stores' latest scheduled backups."""
 
     newest: datetime | None
@@ -237,17 +237,17 @@ class BackupFigures(msgspec.Struct, frozen=True):
     """How many stores have no backup."""
 
 
-class ServerFigures(msgspec.Struct, frozen=True):
+class ServerStatistics(msgspec.Struct, frozen=True):
     """The load of one server or node."""
 
     started: datetime
     connections: int
     disk_free: int
     disk_size: int
-    operations: list[OperationFigures]
+    operations: list[OperationStatistics]
     errors: dict[str, int]
     """Errors since the start, by code."""
-    backups: BackupFigures | None
+    backups: BackupStatistics | None
     """None without scheduled backups."""
     calls: Curve
     failed: Curve
@@ -257,7 +257,7 @@ class ServerFigures(msgspec.Struct, frozen=True):
     disk_free_curve: Curve
 
 
-class MeasureServer(Request[ServerFigures], frozen=True):
+class MeasureServer(Request[ServerStatistics], frozen=True):
     """The statistics of the server that answers. Needs the right "admin"."""
 
     CHANGES = False

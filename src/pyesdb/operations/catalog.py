@@ -34,10 +34,10 @@ def rebuild_catalog(
     file. The trash stays as it is. Other settings and templates come from the old catalog as far as
     it is readable; otherwise they are reset to defaults. The audit starts again, and access tokens
     must be added again. If the old catalog shows that there were some, servers refuse clients until
-    then. A damaged catalog is moved to `trash/` and kept. `config` is that of `open`
-    (keys of encrypted stores). A crash leaves no catalog: call this again.
+    then. A damaged catalog is moved to `trash/` and kept. As in `open`, `config` provides the
+    keys of encrypted stores. A crash leaves no catalog: call this again.
     Raises RequestError if the catalog is intact, or if no store belongs to this database
-    (pyesdb.json may be that of another one); DatabaseLocked if the database is open; AccessDenied
+    (pyesdb.json may be from another one); DatabaseLocked if the database is open; AccessDenied
     (a key is missing), NewerFormat, Unavailable for a store that cannot be read now. Nothing is
     changed then.
     """

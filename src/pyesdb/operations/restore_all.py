@@ -156,7 +156,7 @@ class CatalogRestore:
     def restore_store(
         self, path: Path, on_progress: Callable[[int, int], None] | None
     ) -> pyesdb.Store:
-        """Restore a backup, and give the store its template again."""
+        """Restore a backup, and reassign the store's template."""
         store = self._db.restore_backup(path, on_progress=on_progress)
         saved = try_read_manifest(path)
         if saved is None or self.record is None or saved.database != self.record.database:

@@ -1,4 +1,4 @@
-"""Errors of projections, in addition to those of `import pyesdb`."""
+"""Errors that only projections raise. The package `pyesdb` exports the general errors."""
 
 import pyesdb
 

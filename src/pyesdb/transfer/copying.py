@@ -22,7 +22,7 @@ def copy_events(
 ) -> ImportResult:
     """Copy the events that match `select` from `source` to `target`, in order and exactly once.
 
-    Hidden events are left out: those of deleted streams, truncated and expired ones. A later
+    Hidden events (truncated, expired, or in a deleted stream) are left out. A later
     deletion in `source` is not carried over to `target`.
     A repeated call continues after the stored events. A copy is tracked like an import of an export
     with the same selection, so either continues where the other one ended. Ids, types, data,

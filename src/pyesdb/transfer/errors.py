@@ -1,4 +1,4 @@
-"""Errors of transfers, in addition to those of appends and reads."""
+"""Errors that only transfers raise. A transfer can also raise any append or read error."""
 
 import pyesdb
 

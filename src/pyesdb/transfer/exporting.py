@@ -33,7 +33,7 @@ def export_events(
 ) -> ExportResult:
     """Write the events with `after` < position < `before` that `select` matches, in order.
 
-    Hidden events are left out: those of deleted streams, truncated and expired ones.
+    Hidden events (truncated, expired, or in a deleted stream) are left out.
     `target`: a path (compressed if it ends in .gz or .zst; the file appears when it is complete and
     durable) or a binary file object. `format`: "jsonl" is lossless and detects truncation;
     "cloudevents" is one CloudEvent 1.0 per line, for other programs. Events appended during the

@@ -30,7 +30,7 @@ def import_events(
     `source`: a path or a binary file object. It is an export, or has events like those of `pyesdb
     read --json`, CloudEvents, or the export of another event store, as JSON Lines, a JSON array or
     CSV, compressed or not; the content determines the format. `source_id`: the name under which the
-    store tracks its progress; by default that of the export (store, history, selection), else one
+    store tracks its progress; by default the export's name (store, history, selection), else a name
     derived from the first event. `allow_partial`: accept a truncated export. `encoding`: for text
     that is not Unicode, like "cp1252". `batch`: maximum events per transaction.
     Ids, types, data, metadata, tags, content types and times are kept; versions, positions and

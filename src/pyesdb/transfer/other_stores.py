@@ -1,7 +1,7 @@
 """Reads events from other event stores' table dumps, clients and APIs.
 
 Each store is recognised by the names of its fields. Fields that pyesdb does not have are kept in
-the metadata, or left out if they only give the position of the event.
+the metadata, or left out if they only hold the position of the event.
 """
 
 from collections.abc import Callable, Iterable

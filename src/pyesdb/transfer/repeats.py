@@ -39,7 +39,7 @@ class Item(NamedTuple):
     content: bytes
 
 
-class Records(Protocol):
+class HeaderlessFile(Protocol):
     """A file without a header. The target may track it under any of its `names`."""
 
     names: tuple[str, ...]
@@ -142,7 +142,7 @@ class _TailDigest:
         return f"import-rest:{self._content.hex()}"
 
 
-def refuse_changed_start(store: pyesdb.Store, records: Records) -> None:
+def refuse_changed_start(store: pyesdb.Store, records: HeaderlessFile) -> None:
     """Raise SourceConflict if the file differs from an imported file only at its start.
 
     Its first event was corrected or removed, or another event was inserted before it. Pipes are not
@@ -176,7 +176,7 @@ class DeduplicatedFile:
     after: int = 0
     last_skipped: SkippedEvent | None = None
 
-    def __init__(self, store: pyesdb.Store, records: Records, *, thorough: bool) -> None:
+    def __init__(self, store: pyesdb.Store, records: HeaderlessFile, *, thorough: bool) -> None:
         self._store = store
         self._records = records
         self._thorough = thorough

@@ -74,7 +74,7 @@ def check_for_nodes(
     """Check that the other nodes accept a certificate for a host. Raises RequestError.
 
     Between nodes both sides show their certificate, so this one is tried on both sides.
-    `ca`: the authorities; None for those of the system.
+    `ca`: the certificate authorities; None for the system's trust store.
     `is_alone`: the cluster has one node, so only clients see the certificate.
     """
     with _report_read_errors(cert, key, ca):

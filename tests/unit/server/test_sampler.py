@@ -259,7 +259,7 @@ def test_the_server_measures_its_calls(served: Server, clock: Any) -> None:
     clock.move(minutes=1)
     served.sample(60)
     found = served.ask(m.MeasureServer())
-    assert found.operations == [m.OperationFigures("append", 10, 1, pytest.approx(0.01), 0.1)]  # type: ignore[arg-type]
+    assert found.operations == [m.OperationStatistics("append", 10, 1, pytest.approx(0.01), 0.1)]  # type: ignore[arg-type]
     last = [curve.values[-1] for curve in (found.calls, found.failed, found.latency_s)]
     assert last == pytest.approx([10, 1, 0.01])
     assert (found.errors, found.latency_s.values[0]) == ({"store_not_found": 1}, None)

@@ -1,1 +1,1 @@
-"""`pyesdb demo`: flights out of New York as events, with every figure checked. See DESIGN.md."""
+"""`pyesdb demo`: flights out of New York as events, with every result checked. See DESIGN.md."""

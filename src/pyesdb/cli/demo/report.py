@@ -1,4 +1,4 @@
-"""Output of the demo: each step with its figure and its call, or as a line of JSON."""
+"""Output of the demo: each step with its result and its call, or as a line of JSON."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -79,7 +79,7 @@ class DemoRun:
 
 
 class Stopwatch:
-    """A stopwatch that also gives rates."""
+    """A stopwatch that also computes rates."""
 
     def __init__(self) -> None:
         self._start = perf_counter()

@@ -184,7 +184,7 @@ def json_object(word: str | bytes, what: str) -> dict[str, Any]:
 
 
 def json_fields(word: str | bytes, what: str) -> dict[str, msgspec.Raw]:
-    """Split a JSON object into its verbatim field values. `null` gives an empty dict."""
+    """Split a JSON object into its verbatim field values. Returns an empty dict for `null`."""
     if _to_utf8(word).strip() == b"null":
         return {}
     json_object(word, what)

@@ -17,7 +17,7 @@ Invariants:
 - A log is created only for a store that has no log.
 - The new log begins after an entry that is synced to disk.
 - A replica with a different history never follows the new log.
-- After the catalog's log was lost, recovery succeeds only when no former shared stream exists.
+- After the catalog's log was lost, recovery succeeds only when no old shared stream remains.
 """
 
 from __future__ import annotations

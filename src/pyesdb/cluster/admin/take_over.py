@@ -191,7 +191,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     """Create the logs of a directory that was taken over. Safe to call again after an error.
 
     If the cluster has acquired a different database in the meantime, restores the directory to its
-    former state and raises InvalidConfig.
+    previous state and raises InvalidConfig.
     """
     plan, marker = base / PLAN, directory.read_marker(base)
     assert marker is not None

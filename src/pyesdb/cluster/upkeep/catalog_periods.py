@@ -1,4 +1,4 @@
-"""Ends the period of the catalog's log after an erasure, and deletes its former streams.
+"""Ends the period of the catalog's log after an erasure, and deletes its previous streams.
 
 The log has the description and the tags of every store that was created or changed in the current
 period. Any node may take each step, and repeat it. `log.catalog_periods` has the rules.
@@ -50,7 +50,7 @@ class CatalogPeriods:
     def drop_erased_texts(self) -> bool:
         """Advance the cleanup. Return True once no stream holds metadata of erased stores.
 
-        While a former stream waits for a node, no further period ends, so streams do not pile up.
+        While a previous stream waits for a node, no further period ends, so streams do not pile up.
         """
         with self._mutex:
             state = self._node.catalog.last_text_erasure(), self._log.end.entry

@@ -48,7 +48,7 @@ class HealthWatch:
     def running(
         self, tasks: PeriodicTasks, missing: MissingReplicas, barrier: Callable[[float], object]
     ) -> Generator[None]:
-        """Run the checks during a block. `barrier(timeout_s)` raises without a majority."""
+        """Run the checks within a `with` block. `barrier(timeout_s)` raises without a majority."""
         self._missing = missing
         with (
             tasks.running("disk", self._disk.probe, disk_probe.EVERY_S),

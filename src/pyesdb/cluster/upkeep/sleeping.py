@@ -72,8 +72,8 @@ CLOSING_S = 20.0
 """While many periods close, a period is dropped this much later, because the calls that wake
 stores would wait behind those changes of the catalog."""
 SURVEY_S = 2.0
-"""The minimum time between two surveys of the stores in listed streams, per listed stream. Only a
-change of the catalog causes a survey.
+"""The stores in the listed shared streams are surveyed only after a change of the catalog. The
+minimum interval between two surveys is this value times the number of listed streams.
 """
 SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""

@@ -4,7 +4,7 @@ Each such NATS stream is one Raft group. `engine/node/periods` assigns the store
 
 Invariants:
 - A period begins only in a stream that is listed at that entry of the catalog.
-- A stream is offered to one version of the list, so a retired stream never returns.
+- A new stream can be added to only one version of the list, so a retired stream is never relisted.
 """
 
 import msgspec

@@ -48,7 +48,7 @@ class _CachedSample(NamedTuple):
     stamp: Stamp = ()
     """The stamp before the store was last read."""
     applied: int = 0
-    """The last applied entry at that read. Needed because files change before a commit ends."""
+    """The last entry applied before the last read. The stamp changes before a commit ends."""
     read: float = 0.0
 
 

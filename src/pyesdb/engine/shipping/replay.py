@@ -123,7 +123,7 @@ class RestoreSource:
         created = {
             key: record.created
             for key, history in self._stores.items()
-            # Rights belong to ids, so a former id must not reach a store's later events.
+            # Rights belong to ids, so a previous id must not reach a store's later events.
             for record in (history.described_at(self._at), history.descriptions[-1])
             if record.store_id == store_id
         }

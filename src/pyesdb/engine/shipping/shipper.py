@@ -247,7 +247,7 @@ class Shipper:
 
     @contextmanager
     def running(self) -> Generator[None]:
-        """Ship in the background during the block, and ship the remaining changes on exit."""
+        """Ship in the background within a `with` block, and ship the remaining changes on exit."""
         self._has_threads = True
         threads = [
             (self._run_folds, "pyesdb-fold", 1.0),

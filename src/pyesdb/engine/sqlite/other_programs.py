@@ -131,7 +131,7 @@ def _read_page(file: apsw.VFSFile, size: int, number: int) -> bytes:
 
 
 def has_store_schema(connection: Connection) -> bool:
-    """Whether tables, indexes and views are those of a store, and there are no triggers.
+    """Whether the tables, indexes and views match a store's schema, and there are no triggers.
 
     An index, a table or statistics that a person has added do not affect the store.
     """

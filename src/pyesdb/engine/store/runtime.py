@@ -408,7 +408,7 @@ class StoreRuntime:
             raise
 
     def _lend(self, question: Callable[[Reader], T]) -> list[T]:
-        """See `Lend`. A replica lends nothing to callers, who would delay the applying thread."""
+        """See `Lend`. A replica lends nothing, because callers would delay the applying thread."""
         return [] if self._shares_log else self._read_with_writer(question)
 
     def _read_with_writer(self, question: Callable[[Reader], T]) -> list[T]:

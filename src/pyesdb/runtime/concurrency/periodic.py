@@ -95,7 +95,7 @@ class PeriodicTasks:
         stop: threading.Event | None = None,
         level: int = logging.DEBUG,
     ) -> Generator[None]:
-        """Add a task during a block. The block's end sets `stop`, to interrupt a long run."""
+        """Run a task within a `with` block. Leaving it sets `stop`, to interrupt a long run."""
         self.add(name, function, pause_s, level)
         try:
             yield

@@ -4,7 +4,7 @@ It sends acknowledgements while a handler runs, and times a node's retries. Peri
 (`periodic`) have their own threads, because they may block for seconds.
 
 Invariants:
-- The thread does not wait for a store.
+- The thread never blocks on a store.
 - The thread ends when no function is left.
 - If no thread can be started, `Timer.at` returns False.
 """

@@ -130,7 +130,7 @@ async def drain_upload(form: Form) -> None:
 
 
 class RecentSubmissions:
-    """Gives a repeated submission the result of the first one, as after a double click."""
+    """Returns the first result when a form is submitted again, as after a double click."""
 
     def __init__(self) -> None:
         self._tasks: dict[UUID, asyncio.Future[ActionResult | View]] = {}

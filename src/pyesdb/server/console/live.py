@@ -15,7 +15,7 @@ REFRESH_S = 5.0
 async def wait_for_event(visit: Visit) -> None:
     """Wait until the store has an event after the position in the header `Console-Seen`.
 
-    An empty header waits for `REFRESH_S`, and a header that is not a position does not wait.
+    Waits for `REFRESH_S` if the header is empty. Returns at once if it is not a position.
     """
     seen = visit.request.headers["console-seen"]
     position = parse_whole_number(seen)

@@ -189,7 +189,7 @@ class Handle:
 
 
 class HandlePool:
-    """Authenticates HTTP requests, and gives them handles."""
+    """Authenticates HTTP requests, and provides a handle for each."""
 
     def __init__(self, service: Service) -> None:
         self._service = service

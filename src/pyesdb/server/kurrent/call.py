@@ -279,7 +279,7 @@ class Call(BaseExchange):
             self.connection.credit_frames(len(data))
 
     def _begin_send(self, data: bytes) -> memoryview:
-        """Send what the client has room for, and return the rest."""
+        """Send as much as flow control allows, and return the rest."""
         if not self.has_sent:
             self.has_sent = True
             self.connection.send_headers(self, _HEAD)

@@ -292,7 +292,7 @@ class Http2Connection(asyncio.Protocol):
             self._h2.send_headers(call.stream_id, headers)
 
     def send_data(self, call: Call, data: memoryview) -> int:
-        """Send as much as the client has room for, and return the number of bytes."""
+        """Send as much as flow control allows, and return the number of bytes."""
         sent, h2 = 0, self._h2
         while sent < len(data) and self._paused_at is None and self._is_open(call):
             window = h2.local_flow_control_window(call.stream_id)

@@ -11,7 +11,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.server.monitoring.sampler import Sampler
 
 
-def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerFigures:
+def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerStatistics:
     """Answer `MeasureServer`."""
     meter, stores = sampler.meter, sampler.stores(bool)
     with sampler.mutex:
@@ -25,9 +25,9 @@ def measure_server(sampler: Sampler, request: m.MeasureServer) -> m.ServerFigure
     if meter.backups is not None:
         times = [time for store in stores if (time := meter.backups.get(store.record.store_id))]
         newest, oldest = _time(max(times, default=0)), _time(min(times, default=0))
-        backups = m.BackupFigures(newest, oldest, len(stores) - len(times))
+        backups = m.BackupStatistics(newest, oldest, len(stores) - len(times))
     disk = shutil.disk_usage(sampler.database.node.base)
-    return m.ServerFigures(
+    return m.ServerStatistics(
         started=to_datetime(int(sampler.started * 1e6)),
         connections=len(meter.connected),
         disk_free=disk.free,

@@ -22,7 +22,7 @@ from pyesdb.engine.node.periods.census import RaftGroupCensus, take_census
 from pyesdb.engine.shipping import control
 from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.monitoring import OperationFigures
+from pyesdb.model.monitoring import OperationStatistics
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.model.token_expiry import next_to_expire
 from pyesdb.runtime.telemetry.clock import now_us
@@ -135,15 +135,15 @@ class CallMeter:
         """Return the connected clients. Thread-safe."""
         return [client.statistics() for client in list(self.connected)]
 
-    def operations(self) -> list[OperationFigures]:
+    def operations(self) -> list[OperationStatistics]:
         """Return call counts and durations by kind of call. Thread-safe."""
-        rows: list[OperationFigures] = []
+        rows: list[OperationStatistics] = []
         for name, calls in sorted(self.calls.copy().items()):
             counts = list(accumulate(self.latency.get(name, ())))
             if calls.count and counts:
                 bound = (*_BOUNDS, None)[bisect_left(counts, 0.99 * counts[-1])]
                 mean = calls.seconds / calls.count
-                rows.append(OperationFigures(name, calls.count, calls.failed, mean, bound))
+                rows.append(OperationStatistics(name, calls.count, calls.failed, mean, bound))
         return rows
 
     def forget(self, existing: Collection[str]) -> None:

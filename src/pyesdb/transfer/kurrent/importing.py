@@ -2,8 +2,8 @@
 
 Invariants:
 - Each event is appended with its revision as `first_version`, so it cannot be stored twice.
-- The tracked position is that of a whole commit, up to which the store has all events, deletions
-  and metadata. That position may be one batch before the stored events; the next run skips those.
+- The tracked position marks a whole commit. The store has all events, deletions and metadata up to
+  that position. One more batch may already be stored; the next run skips its events.
 """
 
 from collections import defaultdict

@@ -194,11 +194,11 @@ def restore(
 ) -> int:
     """Create a store from a backup, after verifying it. Nothing is overwritten.
 
-    With --from DIRECTORY: every store that `store backup --all` or `serve` has backed up there,
-    except erased ones, and the templates and access tokens.
+    --from DIRECTORY restores the templates, the access tokens, and every store that `store backup
+    --all` or `serve` has backed up there, except erased stores.
 
-    With --from URL: the same from a continuous backup, or one store with --store. --store without
-    --from uses the database's own bucket.
+    --from URL restores them from a continuous backup, or only the store that --store names.
+    --store without --from uses the database's own bucket.
     """
     from pyesdb.operations.backups import check_backup
 

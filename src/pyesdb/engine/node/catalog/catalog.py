@@ -465,7 +465,7 @@ def append_together(
 
 @contextmanager
 def translate_catalog_errors() -> Generator[None]:
-    """Give errors about a damaged catalog their own advice, instead of the advice for a store."""
+    """Replace a Corrupt error's advice for a store with the advice for a damaged catalog."""
     try:
         yield
     except Corrupt as error:

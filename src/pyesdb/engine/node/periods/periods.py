@@ -29,7 +29,7 @@ _POLL_S = 0.005
 
 
 class Periods:
-    """The periods of a node's stores. `configure` gives a store the catalog's settings."""
+    """The periods of a node's stores. `configure` applies the catalog's settings to a store."""
 
     def __init__(
         self,

@@ -21,7 +21,7 @@ from pyesdb.runtime.concurrency.timer import timer
 
 
 class StorePeriodSource:
-    """See `log.periods.PeriodSource`. `configure` gives a store the catalog's settings."""
+    """See `log.periods.PeriodSource`. `configure` applies the catalog's settings to a store."""
 
     runtime: StoreRuntime
     """Set before the log is started."""

@@ -21,7 +21,7 @@ class StreamOffer:
     """Creates a NATS stream and offers it to the catalog, one at a time.
 
     After an error, the same stream is offered again. A node whose catalog keeps failing would
-    otherwise leave several streams behind each second.
+    otherwise leak several streams per second.
     """
 
     def __init__(self, records: LogRecords, replication: Replication, *, is_shared: bool) -> None:

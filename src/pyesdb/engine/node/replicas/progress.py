@@ -30,7 +30,7 @@ def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
 
 
 def _replica_paths(node: Context, store_id: str, incarnation: int) -> list[Path]:
-    """List a replica's possible paths, including former store ids and the trash."""
+    """List a replica's possible paths, including previous store ids and the trash."""
     if not incarnation:
         return [node.layout.file(SYSTEM)]
     check_store_id(store_id)

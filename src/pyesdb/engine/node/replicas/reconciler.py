@@ -103,7 +103,7 @@ class Reconciler:
         return list(self._node.pending_replicas.union(self._unsettled.copy().values()))
 
     def _on_entry(self, incarnation: int) -> None:
-        """Give a settled replica a runtime if its log has changed. Never blocks a thread."""
+        """Start a runtime for a settled replica if its log has changed. Never blocks a thread."""
         entry = self._settled.get(incarnation)
         if entry is not None and not self._is_caught_up(incarnation, entry):
             self._settled.pop(incarnation, None)

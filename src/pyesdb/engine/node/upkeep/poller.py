@@ -1,8 +1,8 @@
 """Wakes the calls that wait for new events, after a commit of another process.
 
 One thread per node runs a `CommitDetector`, and queries the position of each store that the
-detector reports. Stores that no call waits for are not polled, nor are those of a node that has its
-directory exclusively.
+detector reports. A store is polled only while a call waits for it. A node that has opened its
+directory exclusively polls no stores.
 
 Invariant: while a store counts as watched, the thread runs.
 """
@@ -48,7 +48,7 @@ class StorePoller:
         self._stopped = False
         self._running = False
         self._thread: threading.Thread | None = None
-        """The thread that was started last; `_running` tells whether a thread runs."""
+        """The thread that was started last; `_running` is True while a thread runs."""
 
     def watch(self, runtime: StoreRuntime) -> None:
         """Poll a store from now on, until no call waits for it any more.

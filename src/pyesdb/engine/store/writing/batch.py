@@ -132,7 +132,7 @@ class WriteBatch:
             if applier.sizes is SMALL:  # saving a descriptor is worth the time to reopen
                 self._lock.close_if_unused()
         self._on_applied(entry)
-        # commands that the catalog requires come before those of the calls
+        # the calls' outcomes are last, after the commands that the catalog requires
         for call, outcome in zip(calls, outcomes[-len(calls) :], strict=True):
             call.outcome = outcome
             call.state = DONE

@@ -30,8 +30,8 @@ LEADERS = 2
 COMMITTERS = 8
 """Threads that run the COMMITs of a sweep. They mostly wait for the disk."""
 SWEEP_MIN, SWEEP_MAX = 4, 32
-"""Bounds on a sweep's stores. With fewer, the additional thread switches cost more than they
-save. With more, the first store would hold its lock for too long."""
+"""The minimum and maximum number of stores in a sweep. With fewer, the additional thread switches
+cost more than they save. With more, the first store would hold its lock for too long."""
 PATIENCE_S = 0.02
 """How long the other leader waits for a sweep before it stops the sweep from holding answers."""
 

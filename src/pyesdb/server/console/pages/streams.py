@@ -21,7 +21,7 @@ _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge remove
 
 @page("/stores/{store}/streams")
 async def list_streams(visit: Visit) -> View:
-    """Show one page of streams, by name. If no name begins with the text, look inside names."""
+    """Show one page of streams, by name. If no name begins with the text, search within names."""
     show = visit.choice("show", "active", "all")
     text, match = visit.trimmed("q"), visit.choice("match", "start", "anywhere")
     rows = partial(b.StreamRows, after=visit.text("after"), limit=PAGE_ROWS, deleted=show == "all")
