@@ -7,7 +7,7 @@ import shutil
 import sqlite3
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -56,8 +56,8 @@ def copy_example(folder: Path, *changes: tuple[str, str, str]) -> str:
 
 
 @contextmanager
-def customers_booking(booking: Booking) -> Iterator[None]:
-    """Keep booking in all halls. Every second customer pays."""
+def customers_booking(booking: Booking) -> Iterator[Callable[[str], None]]:
+    """Keep booking in all halls. Every second customer pays. Yields `wait_for_deadlines`."""
     stop = threading.Event()
 
     def book(hall: str) -> None:
@@ -69,25 +69,31 @@ def customers_booking(booking: Booking) -> Iterator[None]:
                 webhook = {"course": "lead", "customer": customer, "payment": customer}
                 booking.call("POST", f"/{hall}/payments", **webhook)
 
+    def wait_for_deadlines(log: str) -> None:
+        """Wait until a worker has handled further deadlines in every hall."""
+        before = len(deadlines(booking, log))
+        wanted = Counter({f"hall-{hall}": 20 for hall in HALLS})
+
+        def has_enough() -> bool:
+            for caller in callers:
+                assert not caller.done(), caller.result()
+            return Counter(store_id for store_id, _ in deadlines(booking, log)[before:]) >= wanted
+
+        until(has_enough)
+
     with ThreadPoolExecutor(len(HALLS)) as pool:
-        callers = pool.map(book, HALLS)
+        callers = [pool.submit(book, hall) for hall in HALLS]
         try:
-            yield
+            yield wait_for_deadlines
         finally:
             stop.set()
-            list(callers)
+    for caller in callers:
+        caller.result()
 
 
 def deadlines(booking: Booking, log: str) -> list[tuple[str, int]]:
     calls = re.findall(r"<deadline (\S+) (\d+)>", booking.output(log))
     return [(store_id, int(position)) for store_id, position in calls]
-
-
-def wait_for_deadlines(booking: Booking, log: str) -> None:
-    """Wait until a worker has handled further deadlines in every hall."""
-    before = len(deadlines(booking, log))
-    wanted = Counter({f"hall-{hall}": 20 for hall in HALLS})
-    until(lambda: Counter(store_id for store_id, _ in deadlines(booking, log)[before:]) >= wanted)
 
 
 def wait_until_idle(store: pyesdb.Store, folder: Path, sales_url: str) -> None:
@@ -121,21 +127,21 @@ def test_a_rolling_deploy_loses_and_repeats_nothing(
     with ExitStack() as stack:
         url = stack.enter_context(served(data_dir))[0]
         booking = Booking(tmp_path, [{"PYESDB_URL": url, "BOOKING_SALES_URL": sales_url}], stack)
+        db = stack.enter_context(pyesdb.open(url, timeout=100))
+        stores = [db.create_store(f"hall-{hall}", timeout=90) for hall in HALLS]
         for hall in HALLS:
             booking.open_hall(hall, places=10_000, waiting_places=0)
-        db = stack.enter_context(pyesdb.open(url, timeout=100))
-        stores = [db.store(f"hall-{hall}") for hall in HALLS]
 
         with ExitStack() as workers:
             workers.enter_context(booking.worker(SECONDS_TO_PAY, "old", PYTHONPATH=old))
-            with customers_booking(booking):
-                wait_for_deadlines(booking, "old")
+            with customers_booking(booking) as wait_for_deadlines:
+                wait_for_deadlines("old")
                 workers.enter_context(booking.worker(SECONDS_TO_PAY, "new", PYTHONPATH=new))
                 booking.rebuild("sales", PYTHONPATH=new)
-                wait_for_deadlines(booking, "new")
+                wait_for_deadlines("new")
                 with postgres.stopped():
-                    wait_for_deadlines(booking, "new")
-                wait_for_deadlines(booking, "new")
+                    wait_for_deadlines("new")
+                wait_for_deadlines("new")
             for store in stores:
                 wait_until_idle(store, folder, sales_url)
             until(lambda: booking.output("old").count("to a later release") >= 2)
