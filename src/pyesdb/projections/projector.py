@@ -404,12 +404,12 @@ class ProjectorCall(ModelAccess):
         if is_new_version or not previous.uses or previous.uses[-1].selection != self._selection:
             absence = find_absence(previous.uses, self._selection, is_new_version=is_new_version)
             if absence is not None and absence.after < self._position:
-                await self._check_gap(absence)
+                await self._check_gap(absence, is_new_version=is_new_version)
             if not self.stopped:  # a stop may have ended the check early
                 await self._do(self._commit_release(previous))
         self._previous_release = None
 
-    async def _check_gap(self, absence: Absence) -> None:
+    async def _check_gap(self, absence: Absence, *, is_new_version: bool) -> None:
         candidates = absence.candidates(self._selector)
         if candidates is None:
             return
@@ -421,11 +421,12 @@ class ProjectorCall(ModelAccess):
                     if feed.position < self._position:  # this node lags
                         await self._origin.sleep(POLL_S[1])
                 elif event.position <= self._position and absence.has_missed(event):
+                    advice = " A higher version= keeps the other release from skipping more events."
                     raise ProjectionGap(
                         f"Another release of projection {self._name!r} has skipped event "
                         f"{event.position} ({event.type}) of store {self._store_id!r}, which this "
-                        "release handles. Rebuild the projection. A higher version= keeps the "
-                        "other release from skipping more events.",
+                        "release handles. Rebuild the projection."
+                        + ("" if is_new_version else advice),
                         projection=self._name,
                         store=self._store_id,
                         position=event.position,

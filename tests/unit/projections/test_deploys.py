@@ -129,6 +129,16 @@ def test_only_a_higher_version_checks_the_events_before_its_first_run(lite: Kit)
     assert lite.catch_up(wider(lite)).position == 1
 
 
+@pytest.mark.parametrize("version", [0, 1])
+def test_a_gap_advises_a_higher_version_only_if_there_is_none(lite: Kit, version: int) -> None:
+    lite.catch_up(wider(lite))
+    lite.append("a", 1, type="Added")
+    lite.catch_up(lite.projection())
+    with pytest.raises(ProjectionGap) as caught:
+        lite.catch_up(wider(lite, version=version))
+    assert ("version=" in str(caught.value)) == (version == 0)
+
+
 @pytest.mark.parametrize(
     "narrow",
     [select.stream("a"), select.tags("x"), select.pattern(stream="a*"), select.payload({"n": 1})],
