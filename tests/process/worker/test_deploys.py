@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.projections import ProjectionSuperseded
+from pyesdb.projections import Projection, ProjectionSuperseded
 from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness, counted, result_of
 
@@ -34,6 +34,30 @@ def test_a_lower_version_waits_until_it_is_rebuilt(
             store.append("s", NewEvent("E"))
         rig.until(lambda: rig.count("t-0") == 2 and not old.status().failures)
     assert caplog.text.count("version 2 has run") == 1
+
+
+def test_a_store_from_after_the_rebuild_needs_its_own_rebuild(local: Harness) -> None:
+    old, new, twice = local.worker(), local.worker(), Projection("counts", version=2)
+    twice.reset(lambda tx: tx.execute("UPDATE counts SET n = 0"))
+    twice.on("E")(lambda tx, _: tx.execute("UPDATE counts SET n = n + 2"))
+    old.projection(local.projection(version=1), into=local.into)
+    new.projection(twice, into=local.into)
+    new.rebuild("counts")
+    local.db.create_store("t-late").append("s", NewEvent("E"))
+    old.run_until_idle()
+    new.run_until_idle()
+    assert local.count("t-late") == 1
+    new.rebuild("counts", store_id="t-late")
+    assert local.count("t-late") == 2
+
+
+def test_the_worker_that_serves_a_store_last_decides_its_settings(local: Harness) -> None:
+    store, old, new = local.db.create_store("t-1"), local.worker(), local.worker()
+    for worker, retries in (old, 1), (new, 2):
+        worker.consumer("notes", select.everything, max_retries=retries)(local.note)
+    for worker, retries in (new, 2), (old, 1), (new, 2):
+        worker.run_until_idle()
+        assert store.subscription_info("notes").settings["max_retries"] == retries
 
 
 def test_a_rebuild_takes_one_store_or_names_the_stores_that_are_gone(rig: Harness) -> None:
