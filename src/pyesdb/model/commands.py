@@ -190,12 +190,13 @@ class Redact(Base, frozen=True, tag="redact"):
 class RedactEvents(Base, frozen=True, tag="redact_events"):
     """One step of a user's redaction (`model.redaction`). Since machine version 4.
 
-    `positions` increase. `keep_snapshots`: ids of streams whose irreplaceable snapshots may stay.
+    `positions` increase. `keep_snapshots` has pairs of a stream's id and a version: up to that
+    version, the stream's irreplaceable snapshots may stay.
     """
 
     positions: tuple[int, ...]
     replacements: dict[str, bytes]
-    keep_snapshots: tuple[int, ...]
+    keep_snapshots: tuple[tuple[int, int], ...]
 
 
 class Cleaned(Base, frozen=True, tag="cleaned"):

@@ -105,6 +105,40 @@ def test_a_truncation_after_the_search_keeps_the_snapshot(shop: pyesdb.Store) ->
     assert shop.list_snapshots() == [snapshot]
 
 
+@pytest.mark.parametrize("keep", [False, True])
+def test_a_snapshot_after_the_search_stays_only_on_request(shop: pyesdb.Store, keep: bool) -> None:
+    def record_later_state(done: int, total: int) -> None:
+        if done * 2 == total:  # the search has ended
+            shop.record_snapshot("s", "a", 2, {"name": MARKER})
+
+    def redact(**options: Any) -> pyesdb.RedactionResult:
+        return shop.redact([2, 3], keep_snapshots=keep, **MASK, **options)
+
+    shop.truncate_stream("a", before_version=1)
+    shop.record_snapshot("s", "a", 1, {"name": "***"})
+    if not keep:
+        for options in {"on_progress": record_later_state}, {}:
+            with pytest.raises(pyesdb.SnapshotConflict, match="version 2"):
+                redact(**options)
+        shop.delete_snapshot("s", "a", 2)
+    assert redact(on_progress=record_later_state if keep else None).events == 2
+
+
+def test_a_consumer_has_the_old_values_until_its_lease_ends(clock: Any, shop: pyesdb.Store) -> None:
+    shop.save_subscription("mail", select.everything, order="none", ack_timeout=600)
+    with shop.consume("mail") as consumer:
+        consumer.ack(next(consumer))
+        shop.redact(select.everything, **MASK)
+        fetched = next(consumer)
+        assert fetched.json() == {"name": MARKER}
+        shop.append("copies", NewEvent("Named", fetched.json()))
+        consumer.ack(fetched)
+        consumer.flush()
+        clock.move(seconds=601)
+        assert shop.redact(select.everything, **MASK).events == 1
+        assert [next(consumer).json() for _ in range(2)] == [{"name": "***"}] * 2
+
+
 def test_an_interrupted_redaction_is_audited_and_can_be_repeated(
     database: pyesdb.Database, shop: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:

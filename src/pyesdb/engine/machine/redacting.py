@@ -53,11 +53,12 @@ def redact_events(tx: Tx, command: RedactEvents) -> Done | Refused:
         return over_limit(error.setting, error.limit, error.value)
     outdated: dict[tuple[str, str, int], None] = {}
     first_versions = {change.stream: change.events[0][0][0] for change in reversed(changes)}
+    last_kept = dict(command.keep_snapshots)
     for stream, first in first_versions.items():
         for name, source, version, is_only_state in tx.all("snapshots_from", stream, first):
             if not is_only_state:
                 outdated[name, source, version] = None
-            elif stream not in command.keep_snapshots:
+            elif version > last_kept.get(stream, -1):
                 return refuse(
                     "snapshot_conflict", stream=name, source=source, version=version, only=True
                 )

@@ -54,7 +54,7 @@ def redact(
     done = events = dropped = 0
     while positions := tuple(plan.positions[done : done + STEP_EVENTS]):
         on_step(end + end * done // len(plan.positions), total)
-        kept = tuple(sorted({plan.kept_streams[at] for at in positions if at in plan.kept_streams}))
+        kept = plan.kept_snapshots(positions)
         command = with_digest(RedactEvents, uuid7_bytes(), positions, job.replacements, kept)
         outcome = runtime.submit(command, timeout_s)
         assert isinstance(outcome, Done)

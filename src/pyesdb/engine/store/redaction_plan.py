@@ -3,7 +3,7 @@
 The whole plan precedes the first command, so a refused redaction has changed nothing.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -18,6 +18,7 @@ from pyesdb.model.administration import Redaction
 from pyesdb.model.encoding import decode_json, encode_data
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import RecordedEvent, raw_metadata, record_bytes
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.outcomes import Refused, error_of
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import RedactionPreview, RedactionResult
@@ -32,8 +33,8 @@ class RedactionPlan:
     def __init__(self, runtime: StoreRuntime, job: Redaction) -> None:
         self._runtime, self._job = runtime, job
         self.positions: list[int] = []
-        self.kept_streams: dict[int, int] = {}
-        """By position: the id of the event's stream, if the snapshots of that stream stay."""
+        self._last_kept: dict[int, tuple[int, int]] = {}
+        """By position: the id of the event's stream, and the last version whose snapshot stays."""
         self._selected = 0
         self._paths = dict.fromkeys(job.replacements, 0)
         self._previews: list[RedactionPreview] = []
@@ -45,6 +46,13 @@ class RedactionPlan:
         """The result of a dry run."""
         counts = len(self.positions), self._selected, self._paths
         return RedactionResult(*counts, len(self._dropped), len(self._kept), tuple(self._previews))
+
+    def kept_snapshots(self, positions: Iterable[int]) -> tuple[tuple[int, int], ...]:
+        """The `keep_snapshots` of a step. A snapshot that was not examined may have old values."""
+        last_kept: dict[int, int] = {}
+        for stream, version in filter(None, map(self._last_kept.get, positions)):
+            last_kept[stream] = min(version, last_kept.get(stream, version))
+        return tuple(sorted(last_kept.items()))
 
     def search(self, on_position: Callable[[int], None]) -> None:
         """Examine all selected events. Raises SnapshotConflict, LimitExceeded or InvalidEvent."""
@@ -97,7 +105,8 @@ class RedactionPlan:
                     for row in reader.all("snapshot", *key)
                 ):
                     self._kept.add(key)
-                    self.kept_streams[position] = stream
+                    kept = stream, POSITION_MAX if self._job.keep_snapshots else version
+                    self._last_kept[position] = max(kept, self._last_kept.get(position, kept))
                 else:
                     fields = {"stream": name, "source": source, "version": version, "only": True}
                     raise error_of(Refused("snapshot_conflict", fields))
