@@ -72,7 +72,7 @@ export PATH := $(PATH):$(CURDIR)/$(BIN)
 .PHONY: help demo demo-cluster nats minio test nodes web postgres versions slow contract-cluster stress chaos check lint format \
         types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean \
         install clients ci release-check unit contract replicated soak mutants-changed cluster-appends \
-        shared-appends contract-shared
+        shared-appends contract-shared deploy
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -116,6 +116,12 @@ $(VENV)/.generator: $(VENV)/.made requirements/generator.txt
 
 $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 	$(PIP) install --quiet --no-deps --require-hashes -r requirements/lock.txt
+	@touch $@
+
+.venv-deploy/.made: requirements/deploy.txt tools/install-validators.sh
+	tools/make-venv.sh "$(PYTHON)" .venv-deploy
+	.venv-deploy/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --require-hashes -r requirements/deploy.txt
+	tools/install-validators.sh .venv-deploy
 	@touch $@
 
 .venv-bench/.made: requirements/bench.txt pyproject.toml
@@ -179,6 +185,10 @@ clients: $(VENV)/.check $(VENV)/.node $(VENV)/.generator ## generate clients for
 	test -f /usr/share/java/httpmime.jar -a -f /usr/share/java/jakarta-annotation-api.jar \
 		|| tools/install-debian.sh libhttpmime-java libjakarta-annotation-api-java
 	$(BIN)/python -m pytest -q -m '' --require=web $(patsubst %,tests/process/http/test_%.py,generated_clients typescript)
+
+deploy: MARKS = not stress
+deploy: $(VENV)/.check .venv-deploy/.made nats ## validate the files in deploy/, and start servers, nodes and Prometheus from them
+	$(BIN)/python $(STAGE) --require=deploy tests/process/deploy
 
 postgres: $(VENV)/.test ## test read models in PostgreSQL
 	$(BIN)/python $(TESTS) -q -m 'not stress' -k 'postgres or psycopg' $(PROJECTIONS)
@@ -261,7 +271,7 @@ lock: $(VENV)/.lock ## regenerate requirements/*.txt; UPGRADE=--upgrade selects 
 	UV=$(BIN)/uv UPGRADE=$(UPGRADE) tools/lock.sh
 
 clean: ## remove environments and build output
-	rm -rf .venv .venv-bench .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
+	rm -rf .venv .venv-bench .venv-deploy .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
 
 # --- long checks and their stages --------------------------------------------------------------
 
@@ -277,12 +287,12 @@ FILES_cluster-1 = $(wildcard tests/cluster/test_[a-e]*.py)
 FILES_cluster-2 = $(wildcard tests/cluster/test_[f-o]*.py)
 FILES_cluster-3 = $(wildcard tests/cluster/test_[p-r]*.py)
 FILES_cluster-4 = $(wildcard tests/cluster/test_[s-z]*.py)
-FILES_process-rest = tests/process $(addprefix --ignore=tests/process/,$(PROCESS_FOLDERS) docs)
+FILES_process-rest = tests/process $(addprefix --ignore=tests/process/,$(PROCESS_FOLDERS) docs $(if $(FULL),deploy))
 $(foreach folder,$(PROCESS_FOLDERS),$(eval FILES_process-$(folder) = tests/process/$(folder)))
 
 CHECK_STAGES = lint types imports generated $(TEST_STAGES) docs python-$(NEWEST) replicated encryption lowest wheel
 # The newest Python's environment lacks the tools for browsers and for the manual.
-RELEASE_STAGES = clients $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
+RELEASE_STAGES = clients deploy $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
         $(addprefix newest-,unit soak process-crash process-http process-console process-rest)
 NEWEST = $(lastword $(PYTHONS))
 RUN_STAGES = $(PYTHON) tools/stages.py $(if $(RESUME),--resume) $(STAGES:%=--only=%) build/$@ install
@@ -312,7 +322,7 @@ release-check: ## as `make check`, with all mutants, Python versions, kinds of s
 # Everything that several stages use, so that no two stages install it at the same time.
 install:
 	$(if $(REQUIRE),tools/install-system.sh)
-	$(MAKE) -j3 --output-sync=target $(VENV)/.check $(if $(FULL),$(OTHERS),.venv-$(NEWEST)/.made) $(VENV)/.node nats
+	$(MAKE) -j3 --output-sync=target $(VENV)/.check $(if $(FULL),$(OTHERS) .venv-deploy/.made,.venv-$(NEWEST)/.made) $(VENV)/.node nats
 	$(if $(DEMO),$(MAKE) $(VENV)/.demo minio)
 
 $(TEST_STAGES) $(CLUSTER_STAGES): $(VENV)/.check $(VENV)/.node nats

@@ -23,6 +23,7 @@ lock kurrent -c requirements/check.txt pyproject.toml --extra kurrent --extra ku
 lock encryption --no-deps requirements/encryption.in
 lock demo -c requirements/check.txt --no-deps requirements/demo.in
 lock generator --no-deps requirements/generator.in
+lock deploy requirements/deploy.in
 lock lock requirements/lock.in
 lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \
     --extra postgres --extra sqlalchemy --extra zstd --extra backup --extra client --extra server \

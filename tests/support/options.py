@@ -17,7 +17,7 @@ TARGETS = (
     *("cluster", "cluster-async", "cluster-elsewhere"),
 )
 KINDS = "default", "created", "recovered", "restored", "copied", "idle", "replicated"
-OPTIONAL = "nats", "postgresql", "history", "encryption", "web", "s3"
+OPTIONAL = "nats", "postgresql", "history", "encryption", "web", "s3", "deploy"
 
 
 def _option(default: Any, help: str, **parsing: Any) -> Any:

@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from pyesdb.cluster.certificates import Tls, check_tls
-from pyesdb.cluster.members import parse_members
+from pyesdb.cluster.members import cluster_of, parse_members
 from pyesdb.config.load import load
 from tests.support.cli.fixtures import run_here
-from tests.support.cluster.fixtures import program  # noqa: F401  (a fixture)
+from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
 from tests.support.docs.commands import HOWTO, typed
 
 PAGE = HOWTO / "cluster.md"
@@ -40,13 +40,11 @@ def test_the_commands_that_write_folders_work_in_their_order(
         assert not check_tls(tls, f"{node}.example.com").warnings
 
 
-def test_the_nodes_of_the_example_for_kubernetes_are_its_pods() -> None:
-    text = (HOWTO / "deploy.md").read_text("utf-8").partition("### Three nodes")[2]
-    (nodes,) = re.findall(r"--nodes=(\S+)", text)
-    (replicas,) = re.findall(r"replicas: (\d+)", text)
-    members = parse_members(nodes)
-    assert [member.name for member in members] == [f"pyesdb-{n}" for n in range(int(replicas))]
-    assert [member.host for member in members] == [f"{member.name}.pyesdb" for member in members]
+def test_the_nodes_of_the_example_with_options_form_a_cluster() -> None:
+    (serve,) = [line for line in typed(PAGE) if "--node" in line]
+    given = dict(zip(serve[1::2], serve[2::2], strict=True))
+    members = parse_members(given["--nodes"])
+    assert cluster_of(given["--cluster"], given["--node"], members, SECRET).own == members[0]
 
 
 @pytest.mark.slow

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
-import subprocess
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -23,6 +20,7 @@ from pyesdb.model.results import CertificateState
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
 from pyesdb.server.monitoring import metrics
+from tests.support.deploy.files import DEPLOY
 from tests.support.docs.commands import HOWTO, typed
 from tests.support.server.monitoring import get, samples
 
@@ -50,6 +48,8 @@ def test_every_command_line_is_one(page: Path, tmp_path: Path) -> None:
 
 def test_every_metric_exists(tmp_path: Path) -> None:
     text = (HOWTO / "server-monitoring.md").read_text("utf-8")
+    for file in ("prometheus/pyesdb.rules.yaml", "grafana/pyesdb.json"):
+        text += (DEPLOY / file).read_text("utf-8")
     named = set(re.findall(r"\bpyesdb_[a-z_]+", text))
     with pyesdb.open(tmp_path / "data") as db:
         db.store().save_subscription("s", pyesdb.select.everything)
@@ -81,18 +81,3 @@ def test_settings_for_backups_are_ones(tmp_path: Path) -> None:
         (tmp_path / "pyesdb.toml").write_text(settings)
         shown.update(load(tmp_path / "pyesdb.toml", {}).given)
     assert shown == {setting.name for setting in SERVER if setting.name.startswith("backup_")}
-
-
-def test_a_first_start_that_was_interrupted_goes_on(tmp_path: Path) -> None:
-    """It had added the token, and not moved the file yet."""
-    text = (HOWTO / "deploy.md").read_text("utf-8")
-    (script,) = re.findall(r"args:\n +- \|\n(.*?)\n +volumeMounts", text, re.DOTALL)
-    environment = {
-        "PATH": f"{Path(sys.executable).parent}:{os.defpath}",
-        "PYESDB_DATA_DIR": str(tmp_path / "stores"),
-    }
-    for _ in range(2):
-        start = ["sh", "-ec", script.replace("/data/", f"{tmp_path}/")]
-        subprocess.run(start, env=environment, check=True, capture_output=True)
-        (tmp_path / "admin.token").rename(tmp_path / "new.token")
-    assert (tmp_path / "new.token").read_text().startswith("pyesdb_")

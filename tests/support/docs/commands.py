@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 from pathlib import Path
@@ -19,12 +18,8 @@ COMMAND = re.compile(
 )
 
 
-IMAGE = re.compile(r"^CMD (.*)$", re.MULTILINE)
-
-
 def typed(page: Path) -> list[list[str]]:
     """The command lines of `pyesdb` on a page, without pipes and redirections."""
     text = page.read_text("utf-8").replace("\\\n", " ")
     found = [line for block in BLOCK.findall(text) for line in COMMAND.findall(block)]
-    lines = [shlex.split(re.split(r" [|>] ", line)[0]) for line in found]
-    return [*lines, *map(json.loads, IMAGE.findall(text))]
+    return [shlex.split(re.split(r" [|>] ", line)[0]) for line in found]

@@ -1,0 +1,82 @@
+# A rule stays silent where its metric does not exist, such as the certificate's without TLS.
+# Several nodes report the same store, so those rules aggregate by job.
+groups:
+  - name: pyesdb
+    rules:
+      - alert: ServerDown
+        expr: up{job=~"pyesdb.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer, or refuses the token of Prometheus."
+      - alert: NodesUnheard
+        expr: pyesdb_nodes_unheard > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is impaired or misses a node. Run pyesdb cluster status."
+      - alert: CertificateExpires
+        expr: pyesdb_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} has less than 30 days left. Renew it."
+      - alert: TokenExpires
+        expr: min by (job) (pyesdb_token_expiry_timestamp_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "An access token has less than 14 days left. Run pyesdb access list."
+      - alert: StoreFailed
+        expr: pyesdb_store_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the store {{ $labels.store }}. Read its log."
+      - alert: DiskFull
+        expr: pyesdb_disk_free_bytes / pyesdb_disk_size_bytes < 0.1
+        labels: {severity: critical}
+        annotations:
+          summary: "Less than a tenth of the disk of {{ $labels.instance }} is free."
+      - alert: BackupBehind
+        expr: max by (job) (pyesdb_backup_lag_seconds) > 300
+        labels: {severity: critical}
+        annotations:
+          summary: "Continuous backup is over 5 minutes behind. Run pyesdb backup status."
+      - alert: BackupFailing
+        expr: max by (job) (pyesdb_backup_failing) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Continuous backup has an error. Run pyesdb backup status."
+      - alert: BackupTooOld
+        expr: time() - max by (job, store) (pyesdb_store_backup_timestamp_seconds) > 2 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The store {{ $labels.store }} has no backup file from the last two days."
+      - alert: EventsParked
+        expr: max by (job, store, subscription) (pyesdb_subscription_parked) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subscription }} in {{ $labels.store }} has parked events."
+      - alert: ConsumersTooSlow
+        expr: >
+          max by (job, store, subscription)
+          (pyesdb_subscription_lag > 1000 and delta(pyesdb_subscription_lag[15m]) > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The lag of {{ $labels.subscription }} in {{ $labels.store }} keeps growing."
+      - alert: DeferredEventsOverdue
+        expr: >
+          time() - max by (job, store, subscription)
+          (pyesdb_subscription_next_deferred_timestamp_seconds) > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "No consumer claims due events of {{ $labels.subscription }} in {{ $labels.store }}."
+      - alert: AppendsSlow
+        expr: >
+          histogram_quantile(0.99,
+          sum by (job, le) (rate(pyesdb_call_seconds_bucket{operation="append"}[5m]))) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 1% of the appends take over half a second."
