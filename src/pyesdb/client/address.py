@@ -81,7 +81,7 @@ def parse(target: str) -> Address:
         if name not in _OPTIONS:
             raise InvalidTarget(f"Unknown option {name!r} in the address. Use one of {_OPTIONS}")
     hosts = tuple(_parse_host(entry) for entry in host_list.split(","))
-    tls, authority = _parse_tls(options, hosts)
+    tls, ca_file = _parse_tls(options, hosts)
     consistency = options.get("consistency", "local")
     if consistency not in ("local", "linearizable"):
         raise InvalidTarget(f"consistency must be local or linearizable, not {consistency!r}.")
@@ -96,7 +96,7 @@ def parse(target: str) -> Address:
         token,
         None if default is None else check_store_id(default),
         tls,
-        authority,
+        ca_file,
         consistency == "linearizable",
         spread == "on",
         f"/{quote(prefix, errors='replace')}" if prefix else "",
@@ -108,20 +108,20 @@ def _parse_tls(
     options: dict[str, str], hosts: tuple[tuple[str, int], ...]
 ) -> tuple[bool, str | None]:
     """Return whether to use TLS, and the path of the CA file."""
-    authority = options.get("tls_ca")
+    ca_file = options.get("tls_ca")
     is_local = all(host in LOOPBACK for host, _ in hosts)
-    tls = options.get("tls", "off" if is_local and authority is None else "on")
+    tls = options.get("tls", "off" if is_local and ca_file is None else "on")
     if tls not in ("on", "off"):
         raise InvalidTarget(f"tls must be on or off, not {tls!r}.")
-    if authority is None:
+    if ca_file is None:
         return tls == "on", None
     if tls == "off":
         raise InvalidTarget("tls=off contradicts tls_ca, which implies TLS. Remove one of them.")
-    if not authority or "\0" in authority:
+    if not ca_file or "\0" in ca_file:
         raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate.")
-    authority = _make_absolute(authority)
-    get_tls_context(authority)  # fail early on a wrong path; later the client waits for the file
-    return True, authority
+    ca_file = _make_absolute(ca_file)
+    get_tls_context(ca_file)  # fail early on a wrong path; later the client waits for the file
+    return True, ca_file
 
 
 def _parse_host(entry: str) -> tuple[str, int]:

@@ -8,7 +8,7 @@ A node's name has no dot, so its folder cannot collide with a file.
 Invariants:
 - A run compares the folder with what it should contain, and writes only the difference. So the
   same code creates, extends and renews, and completes a run that was interrupted.
-- Everything is checked before the first write, and a key is written before what it has signed.
+- Everything is checked before the first write, and a key is written before its certificates.
 - No key or secret is ever replaced, and the authority's key is in no node's folder.
 """
 

@@ -176,7 +176,7 @@ def restore_database(
     on_progress: OnProgress | None = None,
     on_store: Callable[[RestoredStore], None] | None = None,
 ) -> RestoreReport:
-    """Create all stores that existed at a time in `db`, with the newest templates and tokens.
+    """Restore into `db` all stores that existed at time `at`, and the newest templates and tokens.
 
     Nothing that `db` has is changed, so an interrupted restore can be repeated. Check `errors`.
     `on_store` is called after each restored store.

@@ -204,10 +204,10 @@ class Checkpoint:
 
     def busy_error(self, why: str, owner: str = "") -> pyesdb.ProjectionBusy:
         """Build the error that reports another running projector."""
-        by = f" (last started by {owner})" if owner else ""
+        owner_note = f" (last started by {owner})" if owner else ""
         return pyesdb.ProjectionBusy(
-            f"Projection {self._key['name']!r} of store {self._key['store']!r}: {why}{by}; let the "
-            "other projector run, or stop it first.",
+            f"Projection {self._key['name']!r} of store {self._key['store']!r}: {why}{owner_note}; "
+            "let the other projector run, or stop it first.",
             projection=self._key["name"],
             store=self._key["store"],
         )

@@ -1,8 +1,8 @@
 """Completes a scavenge or a purge on all nodes, and finds out whether any file still has the data.
 
-Erased data leaves a log only with its stream, so an erasure ends the period, and retires the shared
-streams that the store has used. Each node then examines its own files, because no other node knows
-their contents.
+Erased data stays in a log until its stream is deleted, so an erasure ends the period and retires
+the shared streams that the store has used. Each node then examines its own files, because no other
+node knows their contents.
 
 Invariant: data is reported as erased only if every node of the cluster has confirmed that.
 """

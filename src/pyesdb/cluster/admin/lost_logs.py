@@ -8,7 +8,7 @@ without data (`log_generation`).
 
 Since machine version 3, only the catalog gets a new stream. Each other store is recorded as asleep
 at the chosen entry, so its next write begins a period. A sleeping store needs only its files.
-All shared streams are retired before that.
+Recovery retires all shared streams before it writes these records.
 
 All nodes must be running, because a node that is down may hold the logs or a newer replica.
 Recovery can safely be interrupted at any point. A second run leaves existing logs unchanged.
@@ -65,7 +65,7 @@ PATIENCE_S = 20.0
 """How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a
 partitioned leader may still consider itself the leader for 19 s."""
 _MOVING_S = 60.0
-"""Replaces PATIENCE_S while the log servers have a majority.
+"""The wait that applies instead of PATIENCE_S while the log servers have a majority.
 
 The servers then rebuild lost log replicas automatically, on the same server or on others, which
 takes half a minute.

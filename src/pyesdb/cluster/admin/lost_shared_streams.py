@@ -7,8 +7,8 @@ Invariants:
 - The stream is retired first, so no store wakes into it again.
 - The stream is deleted only while all nodes answer, and if each working store has a replica with at
   least as many entries as can still be read. Otherwise an operator accepts the loss (`lost_logs`).
-- A period leaves its record only after every node has abandoned the stream, and one node has
-  synced the period's last entry.
+- A period is removed from its log record only after every node has abandoned the stream, and one
+  node has synced the period's last entry.
 """
 
 from __future__ import annotations

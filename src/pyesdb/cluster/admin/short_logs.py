@@ -2,7 +2,7 @@
 
 No node writes to such a stream or applies its entries (`logs.confirmation`). The node with the
 newest replica replaces the stream, and the nodes that lack entries then copy the store. If that
-node stops between the two steps, the stream counts as vanished or lost.
+node stops between deletion and creation, the stream counts as vanished or lost.
 
 The stream keeps its name, so no record is needed. This therefore also works for the catalog, for
 first periods and before machine version 3. Purging the stream instead would keep the Raft group

@@ -7,7 +7,7 @@ and the stores' incarnations are positions in it. Each log begins after its stor
 2. The stores are listed in `PLAN`, and pyesdb.json marks the directory as a node's directory.
    From then on no other program can open the directory, so no file changes before its log exists.
 3. The logs are created. The catalog's log comes last, because the other nodes wait for it.
-   The stores of a large directory get no streams: the catalog records that they sleep.
+   The stores of a large directory get no streams: the catalog records them as asleep.
 
 After a crash, the next start resumes the take-over, or starts over if step 2 was not complete. A
 take-over can be undone until the catalog's log is created (`undo_take_over`).

@@ -1,7 +1,7 @@
 """Creates the streams in which periods begin.
 
 Invariants of the keys that `new_stream_key` chooses:
-- A key is requested once. A late request would otherwise bring a deleted stream back, empty.
+- Each key is used in one create request only. A late repeat could recreate a deleted stream.
 - A key contains the time until which the catalog may record the stream. After that time, any
   node may delete a stream that is not recorded (`upkeep.unused_streams`).
 """
@@ -32,8 +32,8 @@ LIFE_US = 120_000_000
 CREATING_MAX = 8
 """The maximum number of concurrent create requests. More would time out on busy servers."""
 STUCK_S = 1.0
-"""A request that takes longer no longer counts as in flight. For some time after a crash,
-JetStream still chooses the dead server to lead new streams, and these wait for an election."""
+"""After this time, a request stops counting toward CREATING_MAX. For a while after a crash,
+JetStream still picks the dead server to lead new streams, which then wait for an election."""
 _MESSAGE_BYTES_MAX = 6 << 20
 _LEADER_S = 1.0
 """How long to wait before retrying a request. A newly elected leader does not answer at first."""

@@ -30,7 +30,7 @@ _STRAGGLER_S = 0.25
 UNKNOWN = Progress(-1)
 """The progress assumed for a node of an earlier release, which cannot answer.
 
-Every stream contains this progress, so that a rolling upgrade does not stop the stores.
+Every stream counts as having reached it, so that a rolling upgrade does not stop the stores.
 """
 
 

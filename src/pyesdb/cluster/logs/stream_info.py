@@ -17,7 +17,7 @@ _ANSWERED_NS = 3 * 10**9
 _LAG_MAX = 100
 """A replica that lags by more entries than this is late. In a busy log, a small lag is normal."""
 _FIRST_ELECTION_US = 1_000_000
-"""A leader elected this soon after creation is the first: a commit plus a restart takes longer."""
+"""A leader elected this soon is the stream's first, because a commit and a restart take longer."""
 
 
 def key_of(stream: Mapping[str, Any]) -> str:

@@ -2,7 +2,7 @@
 
 Each batch is one message, and the message's sequence number gives the entry number. The servers
 republish each committed message to the nodes. Republishing can drop a message, so gaps are filled
-by reading from the stream. `StreamLink` does that with bytes, for shared streams too.
+by reading from the stream. `StreamLink` does this for raw messages, also for shared streams.
 
 Everything except `deliver` runs on the connection's thread. Invariants:
 - Entries are delivered in order and without a gap.

@@ -27,7 +27,7 @@ T = TypeVar("T")
 API_S = 5.0
 """Timeout for a request to the JetStream API."""
 LEADER_S = 1.0
-"""How long to wait for a leader's answer after another server has answered."""
+"""How long a read waits for the leader's answer after another server has refused the read."""
 
 # error codes of JetStream
 NO_MESSAGE = 10037

@@ -1,7 +1,7 @@
 """Ends the period of the catalog's log after an erasure, and deletes its previous streams.
 
-The log has the description and the tags of every store that was created or changed in the current
-period. Any node may take each step, and repeat it. `log.catalog_periods` has the rules.
+The log contains the description and tags of every store that was created or changed in the current
+period. Every step is idempotent, and any node may run it. `log.catalog_periods` has the rules.
 """
 
 from __future__ import annotations

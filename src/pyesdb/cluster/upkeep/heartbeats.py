@@ -22,8 +22,8 @@ _SUBJECT = "pyesdb.heartbeat"
 _HEARS_ALL = "pyesdb.heartbeat.all"
 """The subject of a second heartbeat, which a node sends while it hears from all nodes.
 
-It must have done so for more than MISSED_MAX heartbeats in a row. By then the other nodes also hear
-from a node that has started, and a node that was paused has noticed which nodes are missing.
+Sending starts after more than MISSED_MAX such beats in a row. By then, the other nodes have heard
+from a node that has just started, and a node that was paused has noticed which nodes are missing.
 """
 _SLOW_DISK = "pyesdb.heartbeat.slow-disk"
 """The subject of a further heartbeat, which a node sends while its disk is slow.

@@ -3,8 +3,8 @@
 nats-server silently skips an entry whose checksum is wrong, and does not restore it. The gap is
 harmless while other replicas contain the entry, or once no node needs it. This module therefore
 reports the gap, and truncates the log past the gap once all nodes have applied the entry. A shared
-stream is retired instead. Replacing the damaged replica would leave only two replicas for a while,
-to restore entries that no node needs. A read also does not reveal which replica answered.
+stream is retired instead. The damaged replica is not replaced: that would leave only two replicas
+for a while, no node needs the lost entries, and a read does not reveal which replica answered.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ PAUSE_S = 0.05
 """The minimum pause before each read. A read returns at most 1 MiB."""
 _PAUSE_FACTOR = 20
 """A pause is this many times as long as the last read, because reading delays the node's entries.
-A read counts as PAUSE_S at most, so a read that times out causes no long pause."""
+The read's duration is capped at PAUSE_S, so a read that times out causes no long pause."""
 
 
 class LogScrubber:

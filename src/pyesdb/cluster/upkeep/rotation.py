@@ -1,7 +1,7 @@
 """Retires shared streams that are large or old, and deletes them once no period uses them.
 
 This replaces truncation, because the entries of a shared stream are counted from its first message.
-`sleeping` closes the periods of a retired stream. Any node may take each step, and repeat it.
+`sleeping` closes the periods of a retired stream. Any node may run or repeat any step.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000
-"""A stream is retired at either limit, which bounds a node's startup reads and index size."""
+"""A stream is retired at BYTES_MAX or MESSAGES_MAX. This bounds startup reads and index size."""
 AGE_S = 600.0
 """A stream is retired at this age, so deleted data disappears even without an erasure."""
 STALLED_S = 30.0

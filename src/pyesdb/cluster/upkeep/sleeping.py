@@ -1,13 +1,13 @@
-"""Ends periods. Drops the periods that no node needs, and deletes their own streams.
+"""Ends periods. Drops the periods that no node needs, and deletes their unshared streams.
 
 A period ends if it must leave its stream, or if it is idle while too many stores have own streams.
-Every step can be repeated, so any node may take it. A store's first node does so at once, and each
-of its other nodes a little later.
+Every step is idempotent, so any node may run it. A store's first node tries at once, and its other
+nodes follow in turn.
 
 Invariants:
 - A period is dropped only after the catalog has recorded its end, and the store's nodes
   have synced that entry (`is_durable`).
-- A period leaves its record only after its own stream was deleted, unless the log is lost.
+- A period stays in the log record until its unshared stream is deleted, unless the log is lost.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ election, and would otherwise land after the `Close` and have to wake the store 
 AWAY_S = 3600.0
 """How long a stream's deletion waits for all of its store's nodes before a majority suffices."""
 WAITING_MAX = 200
-"""At most this many streams wait for all nodes. For older streams, a majority is enough."""
+"""Only this many of the newest deletions wait for all nodes. Older ones need only a majority."""
 SHARED_WAITING_MAX = 16
-"""At most this many waiting streams are shared. Each has a cache on every node and slows rounds."""
+"""Like WAITING_MAX, for shared streams. Each one needs a cache on every node and slows rounds."""
 CLOSED_MAX = 24
 """The cluster closes at most this many unfit periods per round, so few stores wait to wake."""
 ACTIVE_S = 30.0
@@ -69,11 +69,11 @@ WAKING_S = 5.0
 """The delay before recording a period's end while many periods close. A busy store wakes within
 this time, which avoids both the catalog write and a conflict with that write."""
 CLOSING_S = 20.0
-"""While many periods close, a period is dropped this much later, because the calls that wake
-stores would wait behind those changes of the catalog."""
+"""The delay before an ended period is dropped while many periods close. Dropping writes to the
+catalog, which would delay the calls that wake stores."""
 SURVEY_S = 2.0
-"""The stores in the listed shared streams are surveyed only after a change of the catalog. The
-minimum interval between two surveys is this value times the number of listed streams.
+"""The minimum interval, per listed shared stream, between two searches for periods that must leave
+those streams. A search runs only after the catalog has changed.
 """
 SWEEP_S = 30.0
 """How often to search for streams that the catalog has not recorded."""

@@ -1,7 +1,7 @@
 """Finds and deletes the streams that the catalog does not name, and never will.
 
-Invariant: a stream counts as unused only if, after a barrier of the catalog, neither the list nor
-a period names it, and the stream was recorded before or its key has expired.
+Invariant: a stream counts as unused only if it was once recorded or its key has expired, and if,
+after a catalog barrier, neither a period nor the list of shared streams names it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The periods of the catalog's own log.
 
-A store finds its next stream in the catalog. The catalog has no such place, so its `Close` names
-the next stream, which was made beforehand. The catalog therefore never sleeps.
+A store finds its next stream in the catalog. The catalog cannot do that, so its `Close` names the
+next stream, which is created in advance. The catalog therefore never sleeps.
 
 Such a *successor* is created for one particular period, and its name contains the entry after which
 that period began. From that number, any node can tell whether a `Close` can still name the stream.

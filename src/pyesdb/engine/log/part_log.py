@@ -5,7 +5,7 @@ stream has the entries of the store's replicas.
 
 Invariants:
 - A held log sends no batch and begins no delivery of entries.
-- The reader never waits for a store, and a store that cannot apply its entries keeps none.
+- The reader never waits for a store, and buffers no entries for a store that cannot apply them.
 """
 
 from __future__ import annotations

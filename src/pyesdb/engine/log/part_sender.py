@@ -25,7 +25,7 @@ FLIGHTS_MAX = 1
 """A node has at most this many messages in flight to one stream."""
 GATHER_FROM = 4
 GATHER_S = 0.02
-"""With GATHER_FROM or more active batches, the next message waits up to this long for more."""
+"""How long the next message may wait for more batches, if at least GATHER_FROM were pending."""
 _EXPIRY_S = 0.5
 """How often unsettled batches are checked for expiry."""
 

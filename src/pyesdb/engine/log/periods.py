@@ -64,7 +64,7 @@ class Period(msgspec.Struct, frozen=True, array_like=True):
 
 FIRST = Period("", 0)
 """The period of a store that was created with a stream. That stream is named after the store's
-incarnation, and its messages have the numbers of their entries."""
+incarnation, and each message's sequence number equals its entry number."""
 
 
 class LogRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -1,8 +1,8 @@
 """Recorded outcomes: a repeated command gets its first outcome and stores nothing.
 
-A success binds the command's id for the whole window. A refusal binds only id and content: a caller
-may try the same id with other content, while a late copy still gets its refusal. A refusal by a
-freeze, a removal or a limit binds the expiry, too: a new call with the same id is decided again.
+A success reserves the command's id for `dedup_window`. A refusal is replayed only for the same id
+and content, so a caller may reuse the id with other content. A refusal by a freeze, a removal or a
+limit also requires the same expiry, so a new call with the same id is evaluated again.
 """
 
 from collections.abc import Sequence

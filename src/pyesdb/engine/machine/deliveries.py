@@ -1,11 +1,11 @@
 """Deliveries of persistent subscriptions: log entries alone assign events to consumers.
 
-A consumer claims events that it selected itself. Only committed claims are delivered, so a delivery
-that kills its consumer has been counted. With order "stream", an event goes only to the consumer
+A consumer claims events that it selected itself. Only committed claims are delivered, so an attempt
+is counted even if it crashes the consumer. With order "stream", an event goes only to the consumer
 that holds earlier events of its stream, and never overtakes a waiting event.
 
-An event whose consumer was lost is redelivered alone, so that the attempts of a poison event are
-not counted for others.
+An event whose consumer was lost is redelivered alone, so that a poison event does not use up the
+retries of other events.
 
 Invariants: every event up to the cursor is either acknowledged or has a row here. The work of a
 command does not grow with the number of parked or waiting events.

@@ -5,7 +5,7 @@ metadata, and recorded outcomes that quote a name or a reason. The proposer of t
 these items up; each is checked again here, because it may be in use by now.
 
 Invariant: an id of a stream, type or tag is never reused, because readers in every process cache
-the names of ids. So the row with the highest id stays, without its name.
+the names of ids. The row with the highest id is therefore kept, and only its name is erased.
 """
 
 from typing import Any

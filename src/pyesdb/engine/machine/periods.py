@@ -12,7 +12,7 @@ from pyesdb.model.outcomes import Done
 PERIODS_SINCE = 3
 """The first machine version of a catalog whose nodes all know these commands."""
 _CLOSED, _SUCCESSOR, _CLOSED_AS = "closed", "successor", "closed as"
-"""The keys in `meta` of the last `Close`: its number, the stream that it named, and its store."""
+"""The `meta` keys for the last `Close`: its entry number, next stream and store identity."""
 LOG_RECORDS = "log records"
 """The key in `meta` of the newest version in the table `log_record`, if that table exists."""
 

@@ -1,7 +1,7 @@
 """The previous names of subscriptions, which a program of an earlier deploy must not create again.
 
-Each is a row of `meta` with the id of the subscription that has replaced that name. Invariant: that
-subscription exists, and no subscription has a retired name.
+A row of `meta` maps each retired name to the id of the subscription that replaced it. Invariants:
+that subscription exists, and no subscription has a retired name.
 """
 
 from collections.abc import Iterable

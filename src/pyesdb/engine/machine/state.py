@@ -20,7 +20,7 @@ REDACTED_AT = "redacted_at"
 REVISIONS_SINCE = 3
 """The first version that counts the changes of a stream's metadata."""
 TRANSIENT_LIMITS_SINCE = 4
-"""The first version in which a refusal by a limit does not bind a new call with the same id."""
+"""From this version on, a refusal by a limit is not replayed for a new call with the same id."""
 ERASING_PAST_DEFERRED_SINCE = 4
 """From this version on, a scavenge skips deferred events, and a deleted event cannot be deferred
 after its stream was revived."""

@@ -1,4 +1,4 @@
-"""Splits large work that an entry causes into small steps, so that no entry takes long.
+"""Splits long-running work into small steps, so that every entry is quick to apply.
 
 An entry that would index all events, or change all deliveries of a subscription, records a task as
 a row of the table `meta`, and does the first step itself. So small work is done at once. `Tidy`

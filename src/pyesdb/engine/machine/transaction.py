@@ -37,10 +37,10 @@ EVENT_COLUMNS = 13
 _BARE = ((10, b""), (9, b""), (7, None), (6, None))
 """The columns of an event without tags, metadata, content type and time, from right to left."""
 RUN = 1024
-"""An index run is due at each multiple of this position. It is small, because an entry waits for
-the run, and because a search for a recorded outcome may scan all recent events."""
+"""The number of positions between two index runs. It is small, because an entry waits for the run,
+and because a search for a recorded outcome may scan all recent events."""
 SMALL_ENTRY_MAX = 4
-"""Up to this many events are recent whatever their streams, and carry their entry's records."""
+"""Up to this many events are written as recent in any stream, with recorded outcomes embedded."""
 _RECENT_BYTES = 1024
 """Larger events are indexed at once, because an index run writes each event again."""
 _RECENT_TAGS = 8

@@ -1,6 +1,6 @@
-"""What all operations on the stores of a directory share: paths, catalog, keys, locks, settings.
+"""The shared context of operations on a directory: paths, catalog, keys, locks and settings.
 
-`node.node` adds how stores are opened, reconciled with the catalog, and closed.
+`node.node` extends it to open stores, reconcile them with the catalog, and close them.
 """
 
 from abc import ABC, abstractmethod

@@ -1,8 +1,8 @@
 """Lets calls that free space succeed on a full disk.
 
-A removal appends an event to the catalog, and a truncation an entry to the store's log; both need
-disk space. So a database keeps a reserve, a file that is deleted for such a call. Then the
-write-ahead logs are shortened, which hold most of the space of many small stores.
+A removal or a truncation needs disk space itself, because it writes to the catalog or the store's
+log. So a database keeps a reserve file, and deletes it for such a call. If that is not enough, it
+truncates the write-ahead logs, which take up most of the space when there are many small stores.
 
 Invariant: the reserve is used only for calls that free space.
 """

@@ -32,7 +32,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 NEVER_WRITTEN = LogRecord()
 ONLY_FIRST = LogRecord(periods=(FIRST,), last=None)
-"""The logs of stores without a record: created without a stream, and created with one."""
+"""Default records: NEVER_WRITTEN for a store created without a stream, otherwise ONLY_FIRST."""
 
 OnWritten = Callable[[bool | PyesdbError], None]
 """Called with True if a record was replaced, and with False if the catalog has a newer record."""

@@ -1,7 +1,7 @@
 """Reconcile: bring the disk in line with the catalog, for one store id at a time.
 
 Level-triggered and idempotent: it reads the catalog and the disk, and does not depend on the call
-that started it. Stores are created and removed on no other path, after a crash or without one.
+that started it. Only this code creates and removes stores, both normally and after a crash.
 
     StoreCreated            create the file (a copy of the template, renamed into place), StoreReady
     StoreCreated, draft     write the identity into the draft, move it into place, StoreReady;

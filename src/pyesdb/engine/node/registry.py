@@ -1,6 +1,6 @@
 """Shares one reference-counted node among this process's handles to a directory.
 
-Invariants: a directory never has two writing nodes; a child never uses a node of its parent.
+Invariants: a directory never has two writing nodes; a forked child never uses its parent's node.
 """
 
 import atexit

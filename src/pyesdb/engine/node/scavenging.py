@@ -40,7 +40,7 @@ REWRITE_BYTES = 64 << 20
 """Files up to this size are rewritten by default, which blocks writers for about a second."""
 
 GROWN_BYTES = 8 << 20
-"""From this size, old files are converted for stepwise shrinking, while that is still quick."""
+"""A file that cannot release free pages is rewritten above this size, while that is still quick."""
 
 _QUIET_S = 15.0
 _LOG_S = 2.0

@@ -93,7 +93,7 @@ def _is_unneeded(item: StoreObject, index: Index, now: int) -> bool:
 
 
 def has_erased(view: BucketView, erasures: dict[int, int]) -> bool:
-    """Whether no object has data from before these erasures, which are given by incarnation."""
+    """Whether the erasures (keyed by incarnation) are complete. Deletes stray older objects."""
     bucket = view.bucket
     if view.erased.intersection(erasures) or is_interrupted(view):
         return False

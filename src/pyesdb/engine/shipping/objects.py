@@ -69,7 +69,7 @@ class Index(msgspec.Struct):
     catalog: CatalogState | None = None
     stores: dict[int, History] = {}
     to_sweep: set[int] = set()
-    """The incarnations with objects that the fold of this index must delete."""
+    """The incarnations whose obsolete objects are deleted after this index has been written."""
     complete_until: dict[str, int] = {}
     """By node: the latest `Pack.complete_until`."""
 

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _SWEEP_FIRST, _SWEEP, _SWEEP_BYTES = 32, 500, 4 << 20
 _READER_KEPT_S = 10.0
-"""How long a small store keeps a read connection that it needed beside its write connection."""
+"""How long a quiet store keeps its read connection after a read found the write connection busy."""
 _BRIEF_STREAMS = 500
 """Checking this many streams for expired events counts as a brief read."""
 _FILE_ERRORS = Corrupt, NewerFormat, StoreFailed

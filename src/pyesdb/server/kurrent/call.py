@@ -317,7 +317,7 @@ class Call(BaseExchange):
         self._is_paused = False
 
     async def _send_with_backpressure(self, data: memoryview) -> None:
-        """Send with backpressure. A stalled client fails if anonymous or over its unsent limit.
+        """Send data. Abort the call if the client stalls and is anonymous or over its unsent limit.
 
         A subscriber may work for minutes on the events in its buffers, so there is no timeout.
         """

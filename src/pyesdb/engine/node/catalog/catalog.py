@@ -1,4 +1,4 @@
-"""The catalog: events of `$system` folded to records. There is no other state.
+"""The catalog: records that are built from the events of `$system`. It has no other state.
 
 Stream `$store-<id>`:
 
@@ -7,13 +7,13 @@ Stream `$store-<id>`:
     StoreRemoved -> StoreRecovered | StoreErased    by incarnation: the trash may have several
 
 Stream `$template-<name>`: TemplateSaved, TemplateRemoved. Each event is appended with the expected
-version of its stream, so of concurrent changes only one succeeds. The incarnation of a store is the
-position of its StoreCreated; its revision is the position of the newest event that changed its
-settings.
+version of its stream, so only one of several concurrent changes succeeds. The incarnation of a
+store is the position of its StoreCreated; its revision is the position of the newest event that
+changed its settings.
 
-Streams `$token-<name>` have the access tokens of a server (`tokens`), `$node-<name>` the nodes of
-a cluster that are drained, and `$zone-<name>` their zones (`nodes`). `model.console_records`
-describes the streams `$action-<id>` and `$session-<name>`, and `shipping` the stream `$backup`.
+Other modules describe the remaining streams: `tokens` (`$token-<name>`), `nodes` (`$node-<name>`
+and `$zone-<name>`), `model.console_records` (`$action-<id>` and `$session-<name>`) and `shipping`
+(`$backup`).
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
@@ -66,7 +66,7 @@ TEXT_SETTINGS = ("description", "tags")
 _QUOTED = tuple(f'"{name}"'.encode() for name in TEXT_SETTINGS)
 
 LEFT = "left"
-"""The `last` of a record whose store was recovered from the trash under another id."""
+"""The value of `Record.last` after the store was recovered from the trash under another id."""
 
 
 class Record(msgspec.Struct, frozen=True):

@@ -1,8 +1,8 @@
 """Runs a check before a client request appends its first catalog event.
 
 A catalog change is retried if it loses a race. The winner may be the same request, which its client
-has sent to a second node. Every append expects a version that was read before this check, so the
-other node's event is either seen by the check, or fails the append.
+has sent to a second node. Every append expects a version that was read before this check, so either
+the check sees the other node's event, or the append fails.
 """
 
 from collections.abc import Callable, Generator

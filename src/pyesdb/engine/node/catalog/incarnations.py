@@ -14,7 +14,7 @@ from pyesdb.model.versions import ANY
 LIMIT = 2**53
 """The upper limit for incarnations, because many JSON parsers round larger integers."""
 _GAP = 1_000_000
-"""The minimum distance from a known position, because a damaged catalog may have had later ones."""
+"""The minimum gap after the last known position, because a damaged catalog may have used more."""
 _SHARE = 16
 """A catalog begins in the first sixteenth of the free range, which leaves room for rebuilds."""
 _SKIP_DISTANCE = 4

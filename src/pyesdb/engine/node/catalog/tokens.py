@@ -4,8 +4,8 @@
 
 `$system` keeps the digests only. Releases without a server ignore these streams.
 
-An event holds the expiry as a time. The expiry itself is no event: servers compare it with their
-clocks. An expired token still exists, so it keeps its name, and can be renewed.
+Events record a token's expiry time, which servers compare with their clocks. No event is written at
+expiry. An expired token still exists, so it keeps its name, and can be renewed.
 
 A database that has ever had a token is *guarded*: no server lets clients in without a token. A
 restored or rebuilt catalog that has no token records this as TokenRequired in the stream `$access`.

@@ -1,9 +1,9 @@
 """Replaces the default store, which every open creates, as long as it is unused.
 
 Otherwise no backup of the default store could be restored under its own id, because a restore opens
-the database first. Under the store's lock its file is checked; then StoreRemoved and the events of
-the new store are appended to the catalog in one append; then the old store is sealed and moved to
-the trash, like every removed store.
+the database first. The store's file is checked under its lock. One catalog append then records
+StoreRemoved and the events of the new store. Finally, the old store is sealed and moved to the
+trash, like every removed store.
 
 Invariant: a store that was written to is never replaced.
 """

@@ -1,4 +1,4 @@
-"""How a type of request runs and resumes. Each module lists its own `HANDLERS`."""
+"""Defines `Handler`, which runs and resumes one type of request. Modules list their `HANDLERS`."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

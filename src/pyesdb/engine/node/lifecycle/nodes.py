@@ -1,4 +1,4 @@
-"""Records that a node of a cluster is drained, and its zone. Both are idempotent."""
+"""Records a cluster node's drain state and zone in the catalog. Both changes are idempotent."""
 
 from pyesdb.engine.node.catalog import nodes as n
 from pyesdb.engine.node.catalog.catalog import append_change, append_to_catalog

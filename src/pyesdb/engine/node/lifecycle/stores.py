@@ -45,7 +45,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
 _RECENT_US = 100_000
-"""A catalog whose last entry is younger than this had a majority a moment ago."""
+"""If the catalog's last entry is younger than this, assume that its log still has a majority."""
 
 
 def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:

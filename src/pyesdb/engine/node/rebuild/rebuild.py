@@ -179,7 +179,7 @@ def _has_newer_settings(store: StoreFile, old: OldCatalog) -> bool:
 
 
 def _install_catalog(layout: Layout, draft: Path) -> str:
-    """Move the new catalog into place; after a crash in between, a rebuild starts again."""
+    """Swap in the new catalog. After a crash between the renames, the rebuild must be repeated."""
     folder, old_catalog_path = layout.folder(SYSTEM), ""
     if folder.exists():
         aside = layout.trash / f"{SYSTEM}.unknown.{uuid7_bytes().hex()}"

@@ -1,7 +1,7 @@
 """Salvages events from a damaged catalog, reading from both ends towards the damage.
 
-Its content shows how stores were set up, never which stores exist. Invariants: damage raises no
-error; the file is not changed; a catalog of another database is not trusted.
+The events supply the stores' settings, but never decide which stores exist. Invariants: damage
+raises no error; the file is not changed; a catalog of another database is not trusted.
 """
 
 from pathlib import Path

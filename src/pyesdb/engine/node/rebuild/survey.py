@@ -1,8 +1,8 @@
 """Lists the stores of a directory from their own files, to rebuild the catalog.
 
 Invariant: no store is skipped because of a temporary error. An error that may go away (a missing
-key, a file mode, a disk) ends the survey. Only damaged stores, stores of other databases and other
-directories are skipped.
+key, a file mode, a disk) ends the survey. The survey skips only damaged stores, stores of other
+databases, and unrelated directories.
 """
 
 from contextlib import closing

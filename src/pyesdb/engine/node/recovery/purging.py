@@ -1,9 +1,9 @@
 """Erasing stores in the trash, on request or when they expire.
 
-Stores are identified by incarnation, because the trash may have several of one id.
+Stores are identified by incarnation, because the trash may hold several with the same id.
 
-Invariant: a store that is recovered meanwhile is not erased. Both append with the expected version
-of the id's stream, so only one succeeds.
+Invariant: a store that is recovered meanwhile is not erased. Recovery and erasure both append to
+the store's catalog stream with an expected version, so only one succeeds.
 """
 
 import os

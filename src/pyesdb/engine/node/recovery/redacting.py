@@ -1,6 +1,6 @@
-"""Remove the texts of erased stores from the catalog; the audit of what happened stays.
+"""Removes the descriptions and tags of erased stores from the catalog. The audit trail stays.
 
-Descriptions and tags are data of the tenant, so they are erased with it. Redaction is idempotent
+These texts are the tenant's data, so they are erased with the store. Redaction is idempotent
 and may run at any time: each open for writing redacts what a crash or an older version has left.
 
 Invariant: events of stores that exist or can be recovered are never changed.

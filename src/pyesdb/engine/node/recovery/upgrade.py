@@ -1,10 +1,10 @@
 """Upgrades a directory that an older release wrote, at the first open for writing.
 
-Under the exclusive lock of the directory: first the file of `$system` gets the current machine
-version, then pyesdb.json the current format. An older release refuses both with NewerFormat. That
-release reads pyesdb.json only before it takes the lock, so a process that was stopped in between
-meets the newer `$system`. Every other store gets the new version with its first new command
-(`store.writing.applier`), so the upgrade takes as long with one store as with ten thousand.
+The upgrade locks the directory exclusively, and raises the machine version of `$system` and then
+the format in pyesdb.json. An older release refuses both with NewerFormat. It reads pyesdb.json
+before it takes the lock, so if the upgrade runs in between, the version of `$system` stops it.
+Every other store gets the new version with its first new command (`store.writing.applier`), so the
+duration of the upgrade does not depend on the number of stores.
 
 Invariants:
 - While another process has the directory open, nothing is changed.

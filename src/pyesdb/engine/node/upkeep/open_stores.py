@@ -28,7 +28,7 @@ _WEIGHT = 0.3
 _HYSTERESIS = 4
 """The rate of a store with large caches is multiplied by this, so that sizes rarely change."""
 CROWDED_S = 300.0
-"""Quiet stores keep small caches for this long after large caches last ran out."""
+"""Once the budget for large caches is exceeded, only busy stores get them for this long."""
 _QUIET = 1.0
 """`resize` stops examining a store with small caches once its rate falls below this."""
 IDLE_CHECKS_MAX = 500

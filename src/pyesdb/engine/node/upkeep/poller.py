@@ -22,7 +22,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 BUSY_POLL_S = 0.02
 POLL_ALL_S = 60.0
-"""How often all watched stores are polled, because some file systems omit notices."""
+"""How often all watched stores are polled, because some file systems miss notifications."""
 LINGER_S = 10.0
 """How long the idle thread lingers, because a follower of a busy store soon waits again."""
 

@@ -1,8 +1,8 @@
-"""Records which stores were created, removed, frozen or written, for workers that serve many.
+"""Records which stores were created, removed, frozen or written, for multi-store workers.
 
 Each change gets a higher number, and only the newest number of each store is kept. A reader's
-cursor is the last number that it saw, so nothing queues up for a reader. A cursor of another
-process or node is answered with all stores.
+cursor is the last number that it saw, so nothing queues up for a reader. If a cursor comes from
+another process or node, all stores are reported.
 
 Invariant: after a change has become visible, listeners are called, and `report` includes the store.
 """

@@ -6,12 +6,12 @@ only if their content is proven intact: by the digests of their events, by SQLit
 `integrity_check`, which compares tables with indexes, and by the checks of `verify`.
 
 Old snapshots, recorded outcomes and settings have no digest, so they can only be checked for
-plausibility. Two rules compensate for that. If one changed byte explains a page's wrong checksum,
-the page counts as damaged. And at least one page must be proven intact although its checksum
-belongs to other content, because only another program leaves such a page.
+plausibility. Two rules compensate. First, a page counts as damaged if one changed byte explains its
+wrong checksum. Second, at least one page must have intact content and a stale checksum, because
+only another program leaves such a page.
 
 A program may also write only to its own tables, as a backup tool does with a counter. If the
-checksums show that the store's tables are unchanged, those two rules have nothing to protect.
+checksums show that the store's tables are unchanged, those two rules are not needed.
 
 Invariants:
 - Damaged content never gets a valid checksum.

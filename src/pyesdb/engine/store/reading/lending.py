@@ -1,8 +1,8 @@
 """Lends the write connection of a quiet store to a brief read.
 
-A second connection would nearly double the store's memory, and each commit empties its page cache.
+A second connection would nearly double the store's memory, and lose its cache at each commit.
 
-Invariants: the read leads the write queue, so it sees no open transaction; it leaves none open.
+Invariant: the read runs as the write queue's leader, so no transaction is open before or after it.
 """
 
 from collections.abc import Callable

@@ -3,7 +3,7 @@
 from pyesdb.engine.machine.state import State, decode_state, newest_state
 from pyesdb.engine.store.reader import Reader
 
-_RECENT, _RECENT_EVENTS = 16, 1_000
+_RECENT_STATES, _RECENT_EVENTS = 16, 1_000
 _MARKS = 4
 
 
@@ -36,7 +36,7 @@ def read_marks(reader: Reader) -> dict[int, bytes]:
     """
     with reader.transaction():
         newest = state(reader)
-        recent = reader.all("recent_states", newest.position - _RECENT_EVENTS, _RECENT)
+        recent = reader.all("recent_states", newest.position - _RECENT_EVENTS, _RECENT_STATES)
         chains = dict(reader.all("recent_marks", _MARKS))
     states = [newest, *(decode_state(row[0]) for row in recent)]
     return chains | {after.seq: after.chain for after in states}

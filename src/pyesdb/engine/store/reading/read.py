@@ -43,8 +43,8 @@ Row = tuple[Any, ...]
 
 BYTES = 4 << 20
 STEP = 64
-"""Rows that are fetched between two checks of the page's bytes, so a page exceeds `BYTES` by these
-rows at most. The checks cost 1 % of a read's instructions; with fewer rows they would cost more."""
+"""The number of rows fetched between two checks of a page's size. A page exceeds `BYTES` by at most
+this many rows. The checks cost 1 % of a read's instructions; a smaller step would cost more."""
 
 
 class Page:
@@ -159,7 +159,7 @@ _FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 64, 1024
 _JOINED_ROWS_MAX, _JOINED_BYTES = 4096, 1 << 20
 """The row limit and the target size of a columnar page."""
 SPAN = 200_000
-"""The most positions that one statement scans when it may find nothing there. A statement cannot be
+"""One statement scans at most this many positions if matches may be sparse. A statement cannot be
 stopped, and other reads and calls wait for it."""
 
 
@@ -686,7 +686,7 @@ def _read_bounded_page(
 
 
 EXAMINED_MAX = 50_000
-"""Positions that one read of a follower examines at most, however rare the selected events are. A
+"""A follower's read examines at most this many positions, however rare the selected events are. A
 read cannot be stopped, and while it runs the write-ahead log cannot be reset."""
 
 

@@ -58,7 +58,7 @@ _FULL_LOG_BYTES = files.LOG_PAGES * 4096
 _SMALL_COMMIT_BYTES = 64 << 10
 """The usual upper bound of the WAL bytes that a COMMIT of a single append adds."""
 LOG_CHECK_S = 1.0
-"""The minimum interval between WAL checks, while locks keep programs from deleting the WAL."""
+"""The minimum interval between checks for a deleted WAL, while locks keep SQLite programs out."""
 
 
 class Control(NamedTuple):

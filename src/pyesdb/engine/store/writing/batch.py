@@ -2,8 +2,8 @@
 
 Invariants:
 - No call is answered before its COMMIT.
-- A defect that one command causes reaches only the caller of that command.
-- Every call is answered or returned to the queue, whatever is raised halfway.
+- An internal error that one command triggers is raised only to that command's caller.
+- Every call is answered or returned to the queue, even if an exception interrupts the batch.
 """
 
 from collections.abc import Callable

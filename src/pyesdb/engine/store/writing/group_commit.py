@@ -6,7 +6,7 @@ queue has no thread of its own: a lone caller commits on its own thread, and the
 while the current batch is synced to disk.
 
 Invariants:
-- A queue that has calls has a leader, whatever a signal handler raises into the leader.
+- A non-empty queue always has a leader, even if a signal handler raises in the leader's thread.
 - No call is answered before its COMMIT, and no refused call is left without an answer.
 - No lock is held across COMMIT. Leadership alone keeps other threads from the file.
 """

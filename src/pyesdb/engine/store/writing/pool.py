@@ -1,4 +1,4 @@
-"""The threads that commit for callers that do not block on a thread, for all stores of a node.
+"""The thread pool that commits for non-blocking callers. All stores of a node share it.
 
 A thread normally commits one store at a time. If many stores wait, it commits them in a *sweep*:
 it prepares the transactions of all of them, other threads run their COMMITs at the same time, and
@@ -33,7 +33,7 @@ SWEEP_MIN, SWEEP_MAX = 4, 32
 """The minimum and maximum number of stores in a sweep. With fewer, the additional thread switches
 cost more than they save. With more, the first store would hold its lock for too long."""
 PATIENCE_S = 0.02
-"""How long the other leader waits for a sweep before it stops the sweep from holding answers."""
+"""How long the other leader waits for a sweep before it makes the sweep release its answers."""
 
 T = TypeVar("T")
 Work = Callable[[], None]

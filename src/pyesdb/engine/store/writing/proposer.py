@@ -4,8 +4,8 @@ This path shares the queue, the pending calls and the applier with the local pat
 It has no thread: callers send batches, and the log's thread applies entries.
 
 Invariants:
-- A call is answered when an entry with its command is applied here, whichever node proposed it. An
-  acknowledgement of the log answers nothing.
+- A call is answered when an entry with its command is applied here, whichever node proposed it. The
+  log's acknowledgement alone never answers a call.
 - No entry is skipped. If one cannot be applied, the store stops on this node.
 - A call fails with "nothing was stored" only if it is in no batch, or its batch has expired.
 """
@@ -72,9 +72,9 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
 BATCHES_MAX = 2
-"""Batches in flight: one is synced while the next one gathers commands. Each entry costs every node
-a sync and some work, so fewer and larger ones are quicker: for 64 callers and three nodes on one
-busy machine, 2 gave 1.5 times the rate of 8. See also `Proposer._should_send_now`."""
+"""The limit on batches in flight: one is synced while the next gathers commands. Each entry costs
+every node a sync, so fewer, larger batches are faster. With 64 callers and three nodes on one busy
+machine, a limit of 2 was 1.5 times as fast as 8. See also `Proposer._should_send_now`."""
 BATCH_BYTES_MAX = 512 << 10
 """The size limit of a batch. A larger command is sent alone."""
 MANY_CALLERS = 16
@@ -86,7 +86,7 @@ _OUTAGE_MAX_S = 15.0
 """Calls fail fast once an outage has lasted this long. An election takes up to 8 s."""
 _RETRY_S = 0.05
 _RETRY_MAX_S = 1.0
-"""How long to wait before a file that failed is opened again: doubles up to the second value."""
+"""The maximum delay before a failed file is reopened. The delay doubles, starting at _RETRY_S."""
 
 
 def _is_long_outage(outage_since: float) -> bool:
