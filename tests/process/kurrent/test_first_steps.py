@@ -30,14 +30,13 @@ def address(folder: Path) -> Iterator[str]:
     block = re.findall(r"```text\n(.*?)```", page, re.DOTALL)[0]
     *steps, serve = map(shlex.split, block.splitlines())
     output = ""
-    for name, *arguments in steps:
-        command = COMMAND if name == "pyesdb" else [program(name)]
-        output = subprocess.check_output([*command, *arguments], cwd=folder, text=True)
+    for _, *arguments in steps:
+        output = subprocess.check_output([*COMMAND, *arguments], cwd=folder, text=True)
     options = [str(folder / word) if (folder / word).exists() else word for word in serve[2:]]
     with served(folder / "shop-data", *options, "--port", "0") as (url, _):
         first = re.findall(r"kurrentdb://[^`\s]+", page)[0]
         first = first.replace(":2113", re.findall(r":\d+", url)[-1])
-        yield first.replace("ca.pem", str(folder / "ca.pem")).replace("TOKEN", output.strip())
+        yield first.replace("tlsCaFile=", f"tlsCaFile={folder}/").replace("TOKEN", output.strip())
 
 
 def append(address: str, stream: str) -> None:
