@@ -1,10 +1,12 @@
 #!/bin/sh
 # install-validators.sh DIR: installs the programs that the tests of deploy/ need, unless the machine
-# has them. Needs Debian and micromamba. All but systemd-analyze go into DIR/bin.
+# has them. Needs Debian and micromamba. Compose and Prometheus go into DIR/bin.
 set -eu
 target=$(cd "$1" && pwd)
 
-command -v systemd-analyze >/dev/null || "$(dirname "$0")/install-debian.sh" systemd
+for pair in systemd-analyze:systemd curl:curl ip:iproute2; do
+    command -v "${pair%:*}" >/dev/null || "$(dirname "$0")/install-debian.sh" "${pair#*:}"
+done
 
 # Debian's docker-compose may be version 1, which does not know today's format.
 micromamba create --quiet --yes --prefix "$target/compose" --override-channels --channel conda-forge docker-compose=5.5.1

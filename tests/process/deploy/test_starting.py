@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cluster.network import Network, network_of
+from tests.support.cluster.network import Network, network_of, skip_without_namespaces
 from tests.support.deploy.files import DEPLOY, read_yaml
 from tests.support.deploy.image import Image, build_image, relocate
 from tests.support.docs.commands import HOWTO, typed
@@ -31,6 +31,7 @@ CLIENT = "z"
 
 @pytest.fixture(scope="module")
 def image(tmp_path_factory: pytest.TempPathFactory) -> Image:
+    skip_without_namespaces()
     return build_image(tmp_path_factory.mktemp("image"))
 
 

@@ -102,13 +102,17 @@ class Network:
         return [*self.machines.wrapper(machine), *_WITH_HOSTS, *map(str, [self._hosts, *words])]
 
 
+def skip_without_namespaces() -> None:
+    if reason := missing():
+        pytest.skip(f"network namespaces need root and iproute2: {reason}")
+
+
 @contextmanager
 def network_of(
     names: str, folder: Path, programs: Path = Path(sys.executable).parent
 ) -> Iterator[Network]:
     """Create a machine for each letter, or skip the test."""
-    if reason := missing():
-        pytest.skip(f"network namespaces need root and iproute2: {reason}")
+    skip_without_namespaces()
     with Machines(names) as machines:
         network = Network(machines, folder, programs)
         try:
