@@ -46,6 +46,7 @@ def test_the_other_nodes_ship_and_fold_for_a_killed_node(cluster: Cluster, tmp_p
         )
         db.remove_store("purged", purge=True)
         until(lambda: operations.finish_backup_erasure(db, "purged"))
+        assert not operations.restore_store(db, ids[1], at=datetime.now(UTC), as_="now").warnings
         operations.restore_store(db, ids[0], at=between, as_="earlier")
         assert texts_in(db.store("earlier")) == ["before"]
         until(lambda: any(window.since for window in operations.backup_windows(url, "earlier")))

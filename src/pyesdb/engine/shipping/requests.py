@@ -49,6 +49,8 @@ def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> Restor
     node, target = context.node, request.as_ or request.store_id
     url, at = control.required_url(node), request.at and to_us(request.at, "at")
     check_id_free(node, target, context.default)
+    # Before the flush, because in a cluster this commits a barrier, which changes the chain.
+    chain = None if at is None else _read_live_chain(node, request.store_id)
     if (shipper := node.shipper) and (record := node.catalog.get(request.store_id)):
         shipper.flush(record.incarnation, WAIT_S)
     with (
@@ -61,8 +63,6 @@ def restore_to_time(context: RequestContext, request: a.RestoreToTime) -> Restor
         ):
             raise StoreNotFound(f"The backups of store {request.store_id!r} are being erased.")
         keys_of = partial(node.keys.of, target)
-        is_recent = at is not None and at > source.view.complete_until(incarnation)
-        chain = _read_live_chain(node, request.store_id) if is_recent else None
         with source.rebuilt(incarnation, keys_of, context.on_progress, chain) as rebuilt:
             context = context._replace(on_progress=replay.second_half(context.on_progress))
             restore_backup(context, a.RestoreBackup(rebuilt.path, target))
