@@ -19,6 +19,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import program, three  # noqa: F401  (a fixture)
 from tests.support.cluster.ports import free_ports
@@ -31,9 +32,16 @@ DASHBOARD = json.loads((DEPLOY / "grafana" / "pyesdb.json").read_text("utf-8"))
 
 
 @pytest.fixture
-def stack() -> Iterator[ExitStack]:
+def stack(tmp_path: Path) -> Iterator[ExitStack]:
+    """Depends on `tmp_path`, so that the servers stop before their folders are deleted."""
     with ExitStack() as stack:
         yield stack
+
+
+def stop_node(node: Node, folder: Path) -> None:
+    node.stop()
+    stop_orphaned_server(folder / "data" / "log")
+    assert node.process.returncode == 0, node.said
 
 
 def start_cluster(stack: ExitStack, folder: Path) -> tuple[pyesdb.Database, list[str], list[Node]]:
@@ -47,7 +55,7 @@ def start_cluster(stack: ExitStack, folder: Path) -> tuple[pyesdb.Database, list
         command += ["--config", str(folder / member.name / "pyesdb.toml")]
         command += ["--backup-to", (folder.parent / "bucket").as_uri()]
         nodes.append(Node(command, folder.parent / f"{member.name}.log"))
-        stack.callback(nodes[-1].stop)
+        stack.callback(stop_node, nodes[-1], folder / member.name)
     for node in nodes:
         node.wait_until_ready()
     secret = Path(result["token_file"]).read_text().strip()
