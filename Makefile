@@ -25,6 +25,8 @@ ON_KURRENT ?= $(addprefix tests/process/kurrent/test_,multi_stream.py subscripti
 # The tests that depend most on the Python version: threads, event loops, forks and annotations.
 ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py \
         $(ON_KURRENT)
+# What runs under Wine besides the contract.
+ON_WINDOWS ?= tests/process/windows tests/process/testing
 PROJECTIONS = tests/unit/projections tests/process/projections
 VENV    := .venv
 BIN     := $(VENV)/bin
@@ -72,7 +74,7 @@ export PATH := $(PATH):$(CURDIR)/$(BIN)
 .PHONY: help demo demo-cluster nats minio test nodes web postgres versions slow contract-cluster stress chaos check lint format \
         types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean \
         install clients ci release-check unit contract replicated soak mutants-changed cluster-appends \
-        shared-appends contract-shared deploy
+        shared-appends contract-shared deploy windows
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -146,6 +148,10 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 	.venv-lowest/bin/python $(EDITABLE)
 	@touch $@
 
+.venv-windows/.made: $(VENV)/.run requirements/windows.txt tools/install-windows.sh
+	tools/install-windows.sh $(BIN)/python
+	@touch $@
+
 .PRECIOUS: .venv-3.%/.made
 .venv-3.%/.made: requirements/test.txt requirements/kurrent.txt pyproject.toml
 	python=$$(tools/other-python.sh 3.$*) && tools/make-venv.sh "$$python" $(@D)
@@ -214,6 +220,16 @@ encryption: .venv-encryption/.made $(VENV)/.check ## test encrypted stores, in a
 	.venv-encryption/bin/python tests/mutants/run.py --encryption
 	$(BIN)/python tools/try_encryption.py
 
+# The wheel is installed as on Windows, with pyesdb.exe. Wine's Python needs pipes as its streams.
+windows: SHELL = bash -o pipefail
+windows: .venv-windows/.made ## test a Windows Python under Wine: the contract, the README, a killed writer; needs micromamba
+	rm -rf .venv-windows/wheel
+	$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir .venv-windows/wheel .
+	cp tests/support/windows/sitecustomize.py .venv-windows/python/Lib/site-packages
+	: | tools/wine-python.sh .venv-windows/pip/pip install --quiet --no-index --no-deps --force-reinstall .venv-windows/wheel/*.whl 2>&1 | cat
+	: | tools/wine-python.sh -m pytest -q -m 'not stress' --replay=0 --kind=default --durations=25 \
+		$(addprefix --target=,$(or $(TARGETS),sync async remote remote-async)) $(ON_WINDOWS) $(filter tests/contract%,$(CONTRACT)) 2>&1 | cat
+
 lint: $(VENV)/.check ## check lint rules and formatting with ruff
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -271,7 +287,7 @@ lock: $(VENV)/.lock ## regenerate requirements/*.txt; UPGRADE=--upgrade selects 
 	UV=$(BIN)/uv UPGRADE=$(UPGRADE) tools/lock.sh
 
 clean: ## remove environments and build output
-	rm -rf .venv .venv-bench .venv-deploy .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
+	rm -rf .venv .venv-bench .venv-deploy .venv-windows .venv-encryption .venv-lowest .venv-pythons .venv-3.* build dist
 
 # --- long checks and their stages --------------------------------------------------------------
 
@@ -292,7 +308,7 @@ $(foreach folder,$(PROCESS_FOLDERS),$(eval FILES_process-$(folder) = tests/proce
 
 CHECK_STAGES = lint types imports generated $(TEST_STAGES) docs python-$(NEWEST) replicated encryption lowest wheel
 # The newest Python's environment lacks the tools for browsers and for the manual.
-RELEASE_STAGES = clients deploy $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
+RELEASE_STAGES = clients deploy windows $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
         $(addprefix newest-,unit soak process-crash process-http process-console process-rest)
 NEWEST = $(lastword $(PYTHONS))
 RUN_STAGES = $(PYTHON) tools/stages.py $(if $(RESUME),--resume) $(STAGES:%=--only=%) build/$@ install

@@ -4,11 +4,12 @@
 set -eu
 cd "$(dirname "$0")/.."
 uv=${UV:-.venv/bin/uv}
+python="--universal --python-version 3.11"
 lock() {
     out=$1
     shift
-    # shellcheck disable=SC2086  # UPGRADE is empty or one flag
-    "$uv" pip compile --quiet --universal --python-version 3.11 --generate-hashes \
+    # shellcheck disable=SC2086  # both variables are lists of flags
+    "$uv" pip compile --quiet $python --generate-hashes \
         --no-emit-index-url --no-emit-find-links --no-header --no-annotate ${UPGRADE:-} \
         --output-file "requirements/$out.txt" "$@"
     echo "requirements/$out.txt"
@@ -28,5 +29,8 @@ lock lock requirements/lock.in
 lock lowest --resolution lowest-direct pyproject.toml --extra rich --extra eventsourcing \
     --extra postgres --extra sqlalchemy --extra zstd --extra backup --extra client --extra server \
     --extra cluster --extra cluster-init --extra mcp --extra kurrent --extra kurrent-import requirements/lowest.in
+# Not universal: pip evaluates markers for the machine that it runs on, also with --platform.
+python="--python-platform windows --python-version 3.11"
+lock windows -c requirements/check.txt pyproject.toml --extra rich --extra server --extra backup requirements/windows.in
 npm install --silent --prefix requirements --package-lock-only --omit-lockfile-registry-resolved
 echo "requirements/package-lock.json"

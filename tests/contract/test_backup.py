@@ -46,7 +46,7 @@ def test_a_backup_says_what_it_is(db: Any, target: Path) -> None:
         hashlib.sha256(content).hexdigest(),
     )
     assert left(target.parent) == ["store.backup"]
-    assert target.stat().st_mode & 0o777 == 0o600
+    assert os.name == "nt" or target.stat().st_mode & 0o777 == 0o600
 
 
 def test_any_sqlite_tool_reads_a_backup(db: Any, target: Path) -> None:
@@ -198,7 +198,7 @@ def test_a_damaged_store_is_named(db: Any, data_dir: Path, target: Path) -> None
     content = bytearray(file.read_bytes())
     content[len(content) // 2] ^= 1
     file.write_bytes(content)
-    expected = pytest.raises(pyesdb.Corrupt, match=r"stores/default/store\.db")
+    expected = pytest.raises(pyesdb.Corrupt, match=r"stores[/\\]default[/\\]store\.db")
     with pyesdb.open(data_dir) as again, expected:
         again.backup_store("default", target)
     assert left(target.parent) == []

@@ -262,7 +262,7 @@ except pyesdb.PyesdbError as error:
 """
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="only root can change its user")
 def test_a_directory_without_permission_is_access_denied() -> None:
     with TemporaryDirectory() as directory:
         closed = Path(directory)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -207,7 +208,8 @@ def test_one_that_was_lost_or_damaged(data_dir: Path, backup: Path) -> None:
     with (
         pyesdb.open(data_dir) as db,
         pytest.raises(
-            pyesdb.StoreAlreadyExists, match=f"move {folder} to another place and keep it"
+            pyesdb.StoreAlreadyExists,
+            match=re.escape(f"move {folder} to another place and keep it"),
         ),
     ):
         db.restore_backup(backup)

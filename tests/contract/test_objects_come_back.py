@@ -366,7 +366,7 @@ TOOK_ITS_TYPE: dict[str, tuple[Any, str, Any]] = {
     "pydantic, as anything": (
         ModelFields(data={"at": MOMENT, "took": timedelta(hours=1), "path": Path("/a")}),
         "data",
-        {"at": "2024-01-01T00:00:00Z", "took": "PT1H", "path": "/a"},
+        {"at": "2024-01-01T00:00:00Z", "took": "PT1H", "path": str(Path("/a"))},
     ),
     "as its serializer says": (Seconds(at=MOMENT.replace(microsecond=5)), "at", MOMENT),
     "bytes that pydantic makes text": (ModelFields(data={"raw": b"abc"}), "data", {"raw": "abc"}),

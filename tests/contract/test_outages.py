@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import sqlite3
 from typing import Any
 
@@ -92,7 +93,7 @@ def caused(by: Exception) -> Exception:
         (caused(of_sqlite("SELECT 1 FROM nowhere")), False),
         (caused(ValueError()), True),
         (ConnectionResetError(), True),
-        (OSError(113, "no route to host"), True),
+        (OSError(errno.EHOSTUNREACH, "no route to host"), True),
         (FileNotFoundError(2, "no such file"), False),
     ],
     ids=lambda value: repr(value)[:40],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from datetime import timedelta
 from pathlib import Path
@@ -46,7 +47,7 @@ def test_one_that_is_being_made_is_waited_for_as_long_as_the_call_says(
     actual = reconcile.reconcile
 
     def noted(node: Any, store_id: str, deadline: float) -> None:
-        waited.append(deadline - time.monotonic())
+        waited.append(round(deadline - time.monotonic(), 6))  # Windows' clock may not advance
         actual(node, store_id, time.monotonic())
 
     monkeypatch.setattr(reconcile, "reconcile", noted)
@@ -70,7 +71,7 @@ db = pyesdb.open(sys.argv[1])
 db.create_store("made", description="kept")
 os.kill(os.getpid(), 9)
 """
-    assert python(code, str(data_dir)).returncode == -9
+    assert python(code, str(data_dir)).returncode == (9 if os.name == "nt" else -9)
     assert (
         output_of(
             "import sys, pyesdb\nwith pyesdb.open(sys.argv[1], create=False) as db:"

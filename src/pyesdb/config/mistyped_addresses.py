@@ -8,6 +8,7 @@ import os
 import re
 
 from pyesdb.model.errors import InvalidTarget, RequestError
+from pyesdb.platform import IS_WINDOWS
 
 _WRAPPING = r"""\A(?:[\s\ufeff\u200b"'`\u2018\u2019\u201c\u201d<(\\=]|[A-Z_]+=)+"""
 """Matches stray leading characters left by copying or bad quoting."""
@@ -38,6 +39,8 @@ _LIKELY_AS_URL = (
     rf"(?i){_RELATIVE}(?:[^/]*@|(?:{_HOST}:{_PORT}|{_THIS_OR_IP}|(?:[\w-]+\.){{2,}}[a-z]+){_END})"
 )
 """Names that are valid for a directory, but most likely mean a host in PYESDB_URL."""
+_ON_A_DRIVE = r"(?i)[a-z]:[/\\](?!.*pyesdb_[\w-]{43})[^:]*\Z"
+"""Matches an absolute path of Windows, unless an address or a token was joined to it."""
 _SCHEME = r"(?i)([a-z][a-z0-9+.:-]{1,30}):/"
 
 
@@ -50,6 +53,8 @@ def looks_like_an_address(path: str) -> bool:
     is_url = path == os.environ.get("PYESDB_URL")
     if not (is_url or any(part in path for part in (":", "@", "?", "pyesdb_"))):
         return False  # compiling the patterns would slow down each start
+    if IS_WINDOWS and re.match(_ON_A_DRIVE, path):
+        return False
     text = re.sub(_WRAPPING, "", path)
     if re.search(_CERTAIN, text):
         return not (path.startswith(("/", "./", "../")) and os.path.isdir(path))

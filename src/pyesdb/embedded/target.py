@@ -24,8 +24,14 @@ from pyesdb.model.checks import check_bool
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.files import is_reserved_path
 
-_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)")
+_VARIABLE = re.compile(
+    r"(?:%|\$\{?(?:env:)?)([A-Za-z_]\w*)[%}]?(?:[/\\]|$)"
+    if IS_WINDOWS
+    else r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)"
+)
 
 
 def parse(target: str | PathLike[str] | None) -> str:
@@ -43,6 +49,11 @@ def parse(target: str | PathLike[str] | None) -> str:
         shown = f"{mask_secrets(repr(target)):.80}"
         raise InvalidTarget(f'A target is a directory or ":memory:", not {shown}.')
     check_not_an_address(target)
+    if target != ":memory:" and is_reserved_path(target):
+        raise InvalidTarget(
+            f"Windows does not allow the path {target!r:.80}: it is too long, or has a device name "
+            'such as con, or one of the characters <>:"|?*. Choose another.'
+        )
     return target
 
 

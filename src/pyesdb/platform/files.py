@@ -50,6 +50,8 @@ IN_USE_S, _POLL_S = 2.0, 0.01
 """How long a rename or a deletion waits for Windows to allow it, and how often it tries."""
 _ACCESS_DENIED, _SHARING_VIOLATION, _INVALID_NAME, _NOT_EMPTY, _BAD_DIRECTORY = 5, 32, 123, 145, 267
 _MAY_BE_IN_USE = _ACCESS_DENIED, _SHARING_VIOLATION, _NOT_EMPTY
+_PATH_MAX = 32_000
+_RESERVED = r'\A(?:con|prn|aux|nul|com[1-9]|lpt[1-9]) *(?:\.|\Z)|[<>:"|?*\x00-\x1f]'
 
 Name = str | os.PathLike[str]
 
@@ -121,9 +123,12 @@ def open_unnamed(folder: Path) -> tuple[int, bool]:
     return os.open(folder, READ), False
 
 
-def rename(source: Name, target: Name) -> None:
-    """Rename a file or directory to a name that is free."""
-    _repeat_while_in_use(os.rename, source, target)
+def rename(source: Name, target: Name, close_files: Callable[[], None] | None = None) -> None:
+    """Rename a file or directory to a name that is free.
+
+    `close_files` is called each time that Windows refuses, to close what this process has open.
+    """
+    _repeat_while_in_use(os.rename, source, target, close_files=close_files)
 
 
 def replace_file(source: Name, target: Name) -> None:
@@ -147,7 +152,9 @@ def remove_tree(folder: Name, *, ignore_errors: bool = False) -> None:
         _repeat_while_in_use(shutil.rmtree, folder)
 
 
-def _repeat_while_in_use(call: Callable[..., object], *paths: Name) -> None:
+def _repeat_while_in_use(
+    call: Callable[..., object], *paths: Name, close_files: Callable[[], None] | None = None
+) -> None:
     deadline = time.monotonic() + IN_USE_S
     while True:
         try:
@@ -158,6 +165,8 @@ def _repeat_while_in_use(call: Callable[..., object], *paths: Name) -> None:
                 raise
             if time.monotonic() >= deadline:
                 raise FileInUseError(errno.EBUSY, error.strerror, error.filename) from error
+        if close_files is not None:
+            close_files()
         time.sleep(_POLL_S)
 
 
@@ -166,8 +175,16 @@ def is_in_use(error: BaseException) -> bool:
     return isinstance(error, FileInUseError) or getattr(error, "winerror", 0) == _SHARING_VIOLATION
 
 
+def is_reserved_path(path: str) -> bool:
+    """Whether Windows takes a name in a path for a device, or forbids its characters or length."""
+    if sys.platform != "win32":
+        return False
+    names = re.split(r"[/\\]", os.path.splitdrive(path)[1])
+    return len(path) > _PATH_MAX or any(re.search(_RESERVED, name, re.IGNORECASE) for name in names)
+
+
 def is_invalid_name(error: OSError) -> bool:
-    """Whether Windows has refused a path because of its characters, such as `?` or `|`."""
+    """Whether Windows has refused a path as invalid, for example as too long."""
     return getattr(error, "winerror", 0) in (_INVALID_NAME, _BAD_DIRECTORY)
 
 

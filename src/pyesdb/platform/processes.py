@@ -22,12 +22,14 @@ if sys.platform == "win32":
     DETACHED = _Detached(
         creationflags=subprocess.CREATE_NEW_PROCESS_GROUP | subprocess.CREATE_NO_WINDOW
     )
-    OUT_OF_TIME = 124
+    KILLED, OUT_OF_TIME = 1, 124
 else:
     import resource
 
     DETACHED = _Detached(start_new_session=True)
     """The arguments of `Popen` for a child that does not receive its parent's Ctrl-C."""
+    KILLED = -signal.SIGKILL
+    """The `returncode` after `Popen.kill`."""
     OUT_OF_TIME = -signal.SIGPROF
     """The `returncode` of a process that `limit_cpu_time` has ended."""
 

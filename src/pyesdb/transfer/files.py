@@ -14,7 +14,7 @@ from typing import Any, BinaryIO, cast
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
-from pyesdb.platform.files import flush, replace_file, sync
+from pyesdb.platform.files import flush, is_reserved_path, replace_file, sync
 
 PathOrFile = str | PathLike[str] | BinaryIO
 _DATABASE_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
@@ -38,6 +38,8 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
         with open(path, "wb") as file:
             yield file
         return
+    if is_reserved_path(path):  # a colon would hide the events in a stream of another file
+        raise pyesdb.RequestError(f"Windows does not allow the path {path!r:.60}: choose another.")
     if not overwrite and os.path.lexists(path):
         raise pyesdb.RequestError(f"{path} exists: choose another name, or pass overwrite=True.")
     path = os.path.realpath(path)

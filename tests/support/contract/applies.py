@@ -1,5 +1,6 @@
 """Tests of this directory that say nothing about some targets, each with its reason."""
 
+from pyesdb.platform import IS_WINDOWS
 from tests.support.options import chosen
 from tests.support.replicated import local
 
@@ -100,6 +101,24 @@ SLEEPING_TESTS = {
     "test_verify_adds_no_entry": UPKEEP,
 }
 
+ONE_PROCESS = "on Windows, one process at a time opens a directory"
+POSIX = "it needs forks, modes of files, or another feature that Windows lacks"
+WINDOWS_TESTS = {
+    "test_macos_flushes_the_drive_as_appends_do": POSIX,
+    "test_a_killed_backup_is_no_backup": POSIX,
+    "test_a_forked_child_is_handed_nothing_of_its_parent": POSIX,
+    "test_a_place_where_nothing_can_be_made_is_a_named_error": POSIX,
+    "test_copies_are_for_the_owner_only": POSIX,
+    "test_directories_are_0700_and_files_0600": POSIX,
+    "test_a_link_to_a_directory_is_that_directory": "Wine makes no symbolic links",
+    "test_flush_and_the_end_have_a_deadline": ONE_PROCESS,
+    "test_one_whose_change_of_key_was_cut_short_is_used": "it renames the folder of an open store",
+    "test_a_store_is_opened_used_and_closed": POSIX,
+    "test_the_others_go_on": POSIX,
+    "test_a_store_s_file_as_a_backup_or_an_import_is_refused": POSIX,
+}
+"""Besides these, `other.other` skips each test that opens its directory in a second process."""
+
 APART = {
     "replicated": (local.MODULES, local.TESTS),
     "remote": (REMOTE_MODULES, REMOTE_TESTS),
@@ -116,5 +135,7 @@ def inapplicable(target: str, module: str, test: str, *, stopped: bool = False) 
         return local.CLOCK
     if chosen.sleeping and target.startswith("cluster") and test in SLEEPING_TESTS:
         return SLEEPING_TESTS[test]
+    if IS_WINDOWS and test in WINDOWS_TESTS:
+        return WINDOWS_TESTS[test]
     modules, tests = APART.get(target, ({}, {}))
     return modules.get(module) or tests.get(test, "")

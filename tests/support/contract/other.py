@@ -16,6 +16,7 @@ from importlib import import_module
 from pathlib import Path
 
 import pyesdb
+from pyesdb.platform import IS_WINDOWS
 
 ROOT = Path(__file__).parents[3]
 Say = Callable[[str], str]
@@ -24,6 +25,10 @@ Say = Callable[[str], str]
 @contextmanager
 def other(directory: Path, module: str = "tests.support.contract.tools") -> Iterator[Say]:
     """Another process; `say(expression)` is what it answers."""
+    if IS_WINDOWS:
+        import pytest  # the other process starts faster without it
+
+        pytest.skip("on Windows, one process at a time opens a directory")
     with subprocess.Popen(
         [sys.executable, "-m", "tests.support.contract.other", str(directory), module],
         stdin=subprocess.PIPE,

@@ -17,6 +17,7 @@ from pyesdb.cli.commands import (
     cluster_upgrade,
 )
 from pyesdb.cli.failures import report_warning
+from pyesdb.cli.options.cluster import refuse_nodes_on_windows
 from pyesdb.cli.options.settings import (
     NO_DATABASE,
     cluster_data_option,
@@ -60,6 +61,7 @@ def dev(nodes: int | None) -> int:
     see what happens: a node that ends is reported, with the command that starts it again. The next
     run with the same directory continues the same cluster.
     """
+    refuse_nodes_on_windows()
     if find_spec("uvicorn") is None or find_spec("nats") is None:
         raise click.UsageError('pyesdb cluster needs more packages: pip install "pyesdb[cluster]"')
     from pyesdb.cluster.dev import LocalCluster

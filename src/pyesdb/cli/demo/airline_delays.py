@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb.cli.demo.report import Step
 from pyesdb.cli.demo.shared import DemoRun, Stopwatch
 from pyesdb.cli.demo.source import store_id
+from pyesdb.platform import IS_WINDOWS
 from pyesdb.projections import Projection
 
 TABLE = """
@@ -116,10 +117,14 @@ def delays_per_airline(run: DemoRun) -> Step:
     }
     arrivals = sum(number for number, _ in delays.values())
     mismatch = "" if delays == csv else f"{len(dict(delays.items() ^ csv.items()))} rows differ"
+    during_load = (
+        f", projected while the flights were loaded; {len(run.rebuilt)} airlines rebuilt meanwhile"
+    )
+    if IS_WINDOWS:  # only the loader had the directory open
+        during_load = ""
     return Step(
         "Delays per airline, a read model in SQLite",
-        f"{arrivals:,} arrivals in {len(delays)} rows, projected while the flights were loaded; "
-        f"{len(run.rebuilt)} airlines rebuilt meanwhile; caught up in {seconds:.2f} s",
+        f"{arrivals:,} arrivals in {len(delays)} rows{during_load}; caught up in {seconds:.2f} s",
         '@projection.on("FlightArrived") ... projection.run(store, "delays.db")',
         _most_delayed(run, delays),
         {

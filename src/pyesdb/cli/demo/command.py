@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from pyesdb.cli.options.cluster import refuse_nodes_on_windows
 from pyesdb.cli.options.settings import demo_data_option, json_option, refuse_url
 
 
@@ -42,6 +43,8 @@ def demo(
     """
     if live and cluster:
         raise click.UsageError("Use --live or --cluster, not both.")
+    if cluster:
+        refuse_nodes_on_windows()
     if live and not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
         raise click.UsageError('--live needs more packages: pip install "pyesdb[server]"')
     if port is not None and not live:

@@ -8,6 +8,7 @@ from pyesdb.cli.demo import loaders as load
 from pyesdb.cli.demo.report import Step
 from pyesdb.cli.demo.shared import DAY, OPERATIONS, DemoRun, Stopwatch, StoreCounts, start_of_day
 from pyesdb.cli.demo.source import store_id
+from pyesdb.platform import IS_WINDOWS
 
 TYPES = (
     "FlightScheduled", "FlightDeparted", "FlightArrived", "FlightCancelled", "FlightDiverted",
@@ -40,22 +41,25 @@ def load_flights(run: DemoRun) -> Step:
     todo = total - before
     watch = Stopwatch()
     with run.reporter.progress(todo) as bar:
-        loaders = load.load_until_killed(run.data, run.source.path, todo // 2, bar.at)
+        with run.open_to_loaders():
+            loaders = load.load_until_killed(run.data, run.source.path, todo // 2, bar.at)
         killed = run.stored_count()
-        with airline_delays.project_in_background(run):
+        with run.open_to_loaders() if IS_WINDOWS else airline_delays.project_in_background(run):
             resumed = load.to_the_end(
                 run.data, run.source.path, lambda n: bar.at(killed - before + n)
             )
     figure = watch.rate(todo, "events")
     after = run.stored_count()
     exact = after == killed + resumed == total
+    how = "" if IS_WINDOWS else " with SIGKILL"
+    who = "one process, kill it" if IS_WINDOWS else "two processes, kill both"
     summary = (
-        f"{loaders} loader{'s' * (loaders > 1)} killed with SIGKILL at {killed - before:,} events; "
+        f"{loaders} loader{'s' * (loaders > 1)} killed{how} at {killed - before:,} events; "
         f"started again for the other {resumed:,}: none lost, none stored twice"
     )
     earlier = f"{before:,} events from an earlier run are here and are not stored again"
     return Step(
-        "Load the flights in two processes, kill both half-way, start them again",
+        f"Load the flights in {who} half-way, start {'it' if IS_WINDOWS else 'them'} again",
         figure,
         "store.append_many(appends, tracking=(source, position)); store.tracked(source)",
         [

@@ -12,8 +12,11 @@ from typing import Any
 
 import click
 
+from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.processes import KILLED
+
 MODULE = "pyesdb.cli.demo.loader"
-PARTS = 2
+PARTS = 1 if IS_WINDOWS else 2
 """Number of loader processes. They share the directory, and each has its own airlines."""
 
 Process = subprocess.Popen[str]
@@ -38,9 +41,9 @@ def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int
                     process.kill()
                 break
         codes = [process.wait() for process in processes]
-    if max(codes) > 0 or min(codes) == 0:
+    if KILLED not in codes or not set(codes) <= {0, KILLED}:
         raise LoaderFailed(f"The loaders exited before they were killed (exit codes {codes}).")
-    return sum(code < 0 for code in codes)
+    return codes.count(KILLED)
 
 
 def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *flags: str) -> int:

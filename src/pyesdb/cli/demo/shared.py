@@ -18,6 +18,7 @@ from pyesdb.cli.demo.flights import DAY_STARTS
 from pyesdb.cli.demo.independent_count import ExpectedCounts
 from pyesdb.cli.demo.report import Reporter
 from pyesdb.cli.demo.source import Source, store_id
+from pyesdb.platform import IS_WINDOWS
 
 OPERATIONS = "operations"
 MARKER = "demo"
@@ -72,6 +73,19 @@ class DemoRun:
     def airline_codes(self) -> list[str]:
         """Codes of the airlines that have flights in the source."""
         return sorted(self.expected.types)
+
+    @contextmanager
+    def open_to_loaders(self) -> Generator[None]:
+        """Let other processes open the directory. On Windows, this one must close it meanwhile."""
+        if IS_WINDOWS:
+            self.db.close()
+        yield
+        if IS_WINDOWS:
+            self.db = pyesdb.open(self.data)
+
+    def close(self) -> None:
+        """Close the database."""
+        self.db.close()
 
     def stored_count(self) -> int:
         """Events that the loaders have stored so far, by the tracked positions of the stores."""

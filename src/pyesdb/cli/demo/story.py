@@ -4,6 +4,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pyesdb
@@ -62,7 +63,8 @@ def run_demo(
         reporter.say(f"in {data}{', again' if again else ''}")
         airlines = {code: code for code in expected.types} | source.airline_names()
         run = DemoRun(db, data, dataset, expected, airlines, reporter, Path(scratch), again)
-        mismatches = reporter.steps(step(run) for step in STEPS)
+        with closing(run):
+            mismatches = reporter.steps(step(run) for step in STEPS)
     kept_dir = data if settings.data or keep else None
     _print_summary(reporter, watch.seconds, mismatches, kept_dir)
     return exits.FAILED if mismatches else exits.OK

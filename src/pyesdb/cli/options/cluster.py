@@ -9,6 +9,8 @@ import click
 
 from pyesdb.cli.options.completion import complete_files
 from pyesdb.config.text import decode_file
+from pyesdb.model.errors import RequestError
+from pyesdb.platform import IS_WINDOWS
 
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
@@ -85,6 +87,15 @@ def cluster_options(command: F) -> F:
     return command
 
 
+def refuse_nodes_on_windows() -> None:
+    """Raise RequestError on Windows, where no node of a cluster can run."""
+    if IS_WINDOWS:
+        raise RequestError(
+            "A node of a cluster cannot run on Windows: use a single `pyesdb serve`, or run the "
+            "nodes on Linux (WSL or a container) and connect to them from here."
+        )
+
+
 def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster | None":
     """The cluster that this node joins; None without --cluster. Raises RequestError, UsageError.
 
@@ -99,6 +110,7 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
     }
     if not options.keys() - {"cluster_secret_file"}:  # this option may come from the environment
         return None
+    refuse_nodes_on_windows()
     if missing := [usage for name, usage in required.items() if name not in options]:
         raise click.UsageError(f"A node of a cluster needs {' and '.join(missing)}, too.")
     if find_spec("nats") is None:

@@ -65,6 +65,8 @@ class Context(ABC):
         self.periods: Periods | None = None
         """Set with `replication`, once the catalog is open."""
         self.shipper: Shipper | None = None
+        self.reading_twin: Context | None = None
+        """On Windows: this process's read-only node, whose open files would prevent a rename."""
         self.file_states = FileStates(base)
         self.on_missing_file: Callable[[Record], None] = lambda _: None
         """Called for a store whose file is not here. A cluster node then fetches its replica."""
@@ -98,6 +100,8 @@ class Context(ABC):
 
     def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
         """Close a store with `error` or StoreRemoved. A newer store with that id stays open."""
+        if self.reading_twin is not None:
+            self.reading_twin.close_removed(record, error)
         store_id = record.store_id
         with self._mutex:
             runtime = self._runtimes.get(store_id)

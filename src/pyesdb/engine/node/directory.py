@@ -148,8 +148,7 @@ def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     except OSError as error:
         if is_invalid_name(error):
             raise InvalidTarget(
-                f"Windows does not allow the path {str(base)!r:.80}: shorten it, or remove the "
-                'characters <>:"|?* from its names.'
+                f"Windows does not allow the path {str(base)!r:.80}: use a shorter, simpler one."
             ) from None
         if isinstance(error, NotADirectoryError | FileExistsError):
             raise InvalidTarget(f"{base} is not a directory. Specify a directory.") from error

@@ -66,6 +66,9 @@ def open_node(
             if twin is not None and not read_only:
                 twin.set_has_writer(has_writer=False)
             raise
+        if IS_WINDOWS and twin is not None:
+            writer, reader = (twin, node) if read_only else (node, twin)
+            writer.reading_twin = reader
         _registry[_registry_key(base, read_only=read_only)] = node
         node.handles = 1
         return node

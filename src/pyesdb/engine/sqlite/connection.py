@@ -17,6 +17,7 @@ import apsw
 from pyesdb.engine.sqlite import descriptor_locks, forking, formats
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.model.errors import Forked
+from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.forks import leak
 
 BUSY_MS = 5000
@@ -157,6 +158,13 @@ class Connection(apsw.Connection):
         """
         self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
         self.set_progress_handler(forking.pause_for_fork, _RARE_FORK_CHECK_STEPS)
+
+    if IS_WINDOWS:
+
+        def set_busy_timeout(self, milliseconds: int) -> None:
+            """Poll for locks. With blocking locks, threads that open one file block each other."""
+            super().set_busy_timeout(milliseconds)
+            self.setlk_timeout(0, 0)
 
     def set_nonblocking(self, value_bytes: int) -> int:
         """Fail on a lock or on a value above `value_bytes`. Returns the previous size limit."""

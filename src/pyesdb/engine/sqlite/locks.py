@@ -17,7 +17,7 @@ from pyesdb.engine.sqlite.errors import translate, typed_errors
 from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.mutexes import new_lock
-from pyesdb.platform import locks
+from pyesdb.platform import IS_WINDOWS, locks
 from pyesdb.platform.files import OPEN_OR_CREATE, READ, read_at, write_at
 
 _GATE, _LOCK = 0, 1
@@ -217,6 +217,12 @@ class LockFile:
         """Release all locks and close the file permanently."""
         self._closed = True
         self._close_descriptor()
+
+    def delete(self) -> None:
+        """Delete the file while holding its lock. Windows needs the file closed first."""
+        if IS_WINDOWS:
+            self.close()
+        self.path.unlink(missing_ok=True)
 
     def _close_descriptor(self) -> None:
         descriptor, self._fd = self._fd, -1  # first: another file may get the number at once

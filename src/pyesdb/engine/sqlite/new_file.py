@@ -12,7 +12,7 @@ from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import RequestError
-from pyesdb.platform.files import publish, rename
+from pyesdb.platform.files import is_reserved_path, publish, rename
 
 _NO_LINKS = (errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.EMLINK)
 """Errors of file systems that have no hard links."""
@@ -26,6 +26,8 @@ def check_path(path: object) -> Path:
     if not text or "\0" in text:
         raise RequestError(f"Path {text!r:.60} does not name a file. Specify the path of a file.")
     check_local_file(text)
+    if is_reserved_path(text):
+        raise RequestError(f"Windows does not allow the path {text!r:.60}. Use another name.")
     return Path(os.path.abspath(text))
 
 

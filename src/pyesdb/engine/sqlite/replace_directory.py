@@ -38,12 +38,12 @@ def begin(folder: Path) -> Path:
     return new
 
 
-def replace(folder: Path, hook: Callable[[str], None]) -> None:
+def replace(folder: Path, hook: Callable[[str], None], close_files: Callable[[], None]) -> None:
     """Replace `folder` by the new directory, which is durable, and delete the old one."""
     new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
     files.sync(new.parent)
     files.sync(new.parent.parent)
-    rename(folder, old)
+    rename(folder, old, close_files)
     hook("old one aside")
     rename(new, folder)
     hook("new one in place")

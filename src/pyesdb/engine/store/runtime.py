@@ -646,10 +646,11 @@ class StoreRuntime:
 
     def close_if_idle(self) -> bool:
         """Close unused files until the next call; return True if all are closed."""
-        self.queue.run_if_idle(self._close_files)
+        self.queue.run_if_idle(self.close_files)
         return not self.open
 
-    def _close_files(self) -> None:
+    def close_files(self) -> None:
+        """As the leader: close the files until the next call, unless a read uses them."""
         self._learn_max_age()
         if self.readers.close_if_idle():
             self.configured = self._must_close = False

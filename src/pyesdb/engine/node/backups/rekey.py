@@ -77,9 +77,16 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         if rekeying.summarize_file(runtime.path, keys) != rekeying.summarize_file(new_path, keys):
             raise Internal(f"{new_path} differs from its source: please report this.")
         reconcile.hook("rekeyed")
-        replace_directory.replace(folder, reconcile.hook)
+        replace_directory.replace(folder, reconcile.hook, partial(_close_files, node, runtime))
     runtime.readers.renew()
     return True
+
+
+def _close_files(node: Node, runtime: StoreRuntime) -> None:
+    """Close a store's files, so that Windows can rename their directory."""
+    runtime.close_files()
+    if reader := node.reading_twin and node.reading_twin.running(runtime.store_id):
+        reader.close_if_idle()
 
 
 def _record_rekey(node: Node, store_id: str, incarnation: int) -> None:

@@ -131,7 +131,7 @@ def _clean_up_draft(node: Context, draft: Draft) -> None:
     try:
         if draft.name not in _referenced_drafts(node):
             remove_tree(draft.folder, ignore_errors=True)
-        draft.lock.path.unlink(missing_ok=True)
+        draft.lock.delete()
     except (PyesdbError, OSError) as error:  # the next sweep cleans up
         logger.warning("Draft %s could not be removed: %s", draft.folder, error)
     finally:
@@ -169,7 +169,7 @@ def _delete_if_orphaned(node: Context, path: Path, name: str) -> None:
     try:
         if lock.try_acquire(lock) and name not in _referenced_drafts(node):
             remove_tree(node.layout.draft_dir(name), ignore_errors=True)
-            path.unlink(missing_ok=True)
+            lock.delete()
     finally:
         lock.close()
 

@@ -1,0 +1,17 @@
+"""What `make windows` runs besides the contract. Other systems do not collect these tests."""
+
+from pathlib import Path
+
+import pytest
+
+from pyesdb.platform import IS_WINDOWS
+
+collect_ignore_glob = [] if IS_WINDOWS else ["test_*.py"]
+
+
+@pytest.fixture(autouse=True)
+def _own_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Work in a folder whose name needs care, and keep the local token out of the user's files."""
+    (folder := tmp_path / "Zoë's 100% 店 #1").mkdir()
+    monkeypatch.chdir(folder)
+    monkeypatch.setenv("LOCALAPPDATA", str(tmp_path / "local"))
