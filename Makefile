@@ -227,7 +227,7 @@ windows: .venv-windows/.made ## test a Windows Python under Wine: the contract, 
 	$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir .venv-windows/wheel .
 	cp tests/support/windows/sitecustomize.py .venv-windows/python/Lib/site-packages
 	: | tools/wine-python.sh .venv-windows/pip/pip install --quiet --no-index --no-deps --force-reinstall .venv-windows/wheel/*.whl 2>&1 | cat
-	: | tools/wine-python.sh -m pytest -q -m 'not stress' --replay=0 --kind=default --durations=25 \
+	: | tools/wine-python.sh -m pytest -q -m 'not stress' --replay=0 --kind=default --timeout=600 --durations=25 \
 		$(addprefix --target=,$(or $(TARGETS),sync async remote remote-async)) $(ON_WINDOWS) $(filter tests/contract%,$(CONTRACT)) 2>&1 | cat
 
 lint: $(VENV)/.check ## check lint rules and formatting with ruff

@@ -50,7 +50,8 @@ IN_USE_S, _POLL_S = 2.0, 0.01
 """How long a rename or a deletion waits for Windows to allow it, and how often it tries."""
 _ACCESS_DENIED, _SHARING_VIOLATION, _INVALID_NAME, _NOT_EMPTY, _BAD_DIRECTORY = 5, 32, 123, 145, 267
 _MAY_BE_IN_USE = _ACCESS_DENIED, _SHARING_VIOLATION, _NOT_EMPTY
-_PATH_MAX = 32_000
+_PATH_MAX = 1024
+"""SQLite opens no longer path on Windows."""
 _RESERVED = r'\A(?:con|prn|aux|nul|com[1-9]|lpt[1-9]) *(?:\.|\Z)|[<>:"|?*\x00-\x1f]'
 
 Name = str | os.PathLike[str]

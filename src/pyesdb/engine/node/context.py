@@ -100,8 +100,6 @@ class Context(ABC):
 
     def close_removed(self, record: Record, error: PyesdbError | None = None) -> None:
         """Close a store with `error` or StoreRemoved. A newer store with that id stays open."""
-        if self.reading_twin is not None:
-            self.reading_twin.close_removed(record, error)
         store_id = record.store_id
         with self._mutex:
             runtime = self._runtimes.get(store_id)
@@ -110,6 +108,16 @@ class Context(ABC):
             del self._runtimes[store_id]
         runtime.close(error or StoreRemoved(f"Store {store_id!r} was removed."))
         self.open_stores.discard(runtime)
+
+    def close_to_move(self, record: Record) -> None:
+        """Close a removed store, because Windows cannot move its directory otherwise."""
+        runtime = self.running(record.store_id)
+        if runtime is not None and runtime.queue.leads_on_this_thread():
+            runtime.close_files()  # the caller has paused the write queue, and ends the store later
+        else:
+            self.close_removed(record)
+        if self.reading_twin is not None:
+            self.reading_twin.close_removed(record)
 
     def lock_file(self, store_id: str) -> LockFile:
         """The lock file of a store: one object per path and process."""

@@ -325,7 +325,7 @@ def move_to_trash(node: Context, record: c.Record) -> None:
     hook("sealed")
     if target.exists():  # only what the catalog records as erased is deleted
         rename(target, layout.trash / f"{target.name}.{uuid7_bytes().hex()}")
-    rename(folder, target, lambda: node.close_removed(record))
+    rename(folder, target, lambda: node.close_to_move(record))
     hook("in the trash")
     files.sync(layout.stores)
     files.sync(layout.trash)
