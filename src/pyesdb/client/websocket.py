@@ -62,13 +62,14 @@ class WebSocket(ClientConnection):
         """Handle bytes from the server. Called by the event loop."""
         self._has_received = True
         for whole, part in self._incoming.split(data):
+            state = self.protocol.state
+            if state is State.CLOSED:  # `on_message` closed a TLS transport, which reports the EOF
+                return
             if not whole:
                 if len(part) > CONTROL_BYTES_MAX:
                     self._last_part = time.monotonic()
                 super().data_received(part)
-            elif self.protocol.state is not State.OPEN:
-                return
-            elif self.on_message is None or not self.on_message(part):
+            elif state is State.OPEN and (self.on_message is None or not self.on_message(part)):
                 super().process_event(Frame(Opcode.BINARY, part))
 
     def process_event(self, event: Event) -> None:
