@@ -326,6 +326,23 @@ def test_calls_behind_the_end_of_a_sealed_store_are_refused(cluster: SimulatedCl
     assert found == [c.Seal, c.Close] * 2
 
 
+@pytest.mark.parametrize("is_sealed", [False, True])
+def test_a_store_stays_awake_unless_it_is_sealed(
+    cluster: SimulatedCluster, is_sealed: bool
+) -> None:
+    """The replicas of a sealed store move to the trash, where they would miss a new period."""
+    first = cluster.nodes[0]
+    first.post(append(1))
+    cluster.settle()
+    if is_sealed:
+        first.post(c.catalog_command(c.Seal, ("lab", STORE), 1, sealed=True, revision=1))
+        cluster.settle()
+    log_of(first.store).end_period(stay_awake=True)
+    cluster.settle()
+    assert isinstance(cluster.entries[-1].commands[-1], c.Close)
+    assert len(cluster.streams) == (1 if is_sealed else 2)
+
+
 def test_a_copy_under_another_identity_has_no_end(cluster: SimulatedCluster) -> None:
     """An earlier release restores a backup of machine version 2, and keeps the rows of `Close`."""
     node = cluster.nodes[0]
