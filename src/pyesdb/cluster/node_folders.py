@@ -108,18 +108,29 @@ def write_folders(
     `cluster`, `members` and `names` default to the values of the last run. `names` are further
     hosts for every certificate. `renew` also replaces certificates that are still correct.
     """
-    record = _merge_record(folder, cluster, members, names)
+    previous = _read_record(folder)
+    record = _merge_record(folder, previous, cluster, members, names)
     run = _Run(folder, record, to_datetime(now_us()) + valid_for, renew=renew)
     result = run.plan()
     run.write()
+    kept = {name.lower() for name in record.names}
+    result.warnings.extend(
+        f"The certificates no longer name {name}, so clients that use this name will refuse them. "
+        "To keep it, repeat the command with one --name for each name, old and new."
+        for name in (previous.names if previous else ())
+        if name.lower() not in kept
+    )
     return result
 
 
 def _merge_record(
-    folder: Path, cluster: str | None, members: Sequence[Member] | None, names: Sequence[str]
+    folder: Path,
+    previous: _Record | None,
+    cluster: str | None,
+    members: Sequence[Member] | None,
+    names: Sequence[str],
 ) -> _Record:
     """Combine the arguments with the record of the last run."""
-    previous = _read_record(folder)
     if previous is None:
         if members is None:
             raise RequestError(

@@ -57,6 +57,14 @@ def parse_duration(text: str, what: str) -> float:
     return sum(float(number) * _UNITS[unit] for number, unit in parts)
 
 
+def explain_ambiguous_unit(lifetime: str) -> str:
+    """Explain why a lifetime such as "12m" is refused. Return "" for any other text."""
+    match = re.fullmatch(rf"({_NUMBER}) ?m", lifetime.strip())
+    if match is None:
+        return ""
+    return f"{match[0]} could mean minutes or months. Write {match[1]}min, or days: 90d."
+
+
 def parse_expiry(text: str, zone: tzinfo) -> Expiry:
     """Parse "90d", "2013-01-31 12:00" (in `zone`) or "never". Raises RequestError."""
     value = text.strip()
@@ -64,10 +72,8 @@ def parse_expiry(text: str, zone: tzinfo) -> Expiry:
         return "never"
     if _PLAIN.fullmatch(value):
         raise RequestError(f"The expiry {value} has no unit. Write 90d for days, or 12h for hours.")
-    if match := re.fullmatch(rf"({_NUMBER}) ?m", value):
-        raise RequestError(
-            f"The expiry {value} could mean minutes or months. Write {match[1]}min, or days: 90d."
-        )
+    if problem := explain_ambiguous_unit(value):
+        raise RequestError(f"The expiry {problem}")
     try:
         if re.match(r"[0-9]{4}-", value):
             moment = datetime.fromisoformat(value)

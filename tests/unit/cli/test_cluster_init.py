@@ -206,6 +206,14 @@ def test_further_names_are_remembered(shop: Path) -> None:
         check_node(shop / "b", host=host)
 
 
+def test_a_name_that_the_certificates_lose_is_reported(shop: Path) -> None:
+    assert init(shop, "--name", "old.example.com").err == ""
+    assert init(shop, "--name", "OLD.example.com", "--name", "new.example.com").err == ""
+    warnings = init(shop, "--name", "new.example.com").err
+    assert "no longer name OLD.example.com" in warnings
+    assert "new.example.com" not in warnings
+
+
 def test_renewal_replaces_only_the_certificates(tmp_path: Path) -> None:
     shop = tmp_path / "shop"
     init(shop, "--nodes", THREE, "--valid-for", "2d")
@@ -294,6 +302,7 @@ def test_a_missing_or_damaged_file_stops_the_run(
         (("--nodes", "a=x", "--cluster", "My Shop"), "must match"),
         (("--nodes", "a=x", "--cluster", ""), "is empty"),
         (("--nodes", "a=x", "--valid-for", "365"), "has no unit"),
+        (("--nodes", "a=x", "--valid-for", "12m"), "minutes or months"),
     ],
 )
 def test_bad_options_create_nothing(tmp_path: Path, options: tuple[str, ...], reason: str) -> None:

@@ -12,7 +12,7 @@ import click
 from pyesdb.cli.failures import report_warning
 from pyesdb.cli.options.completion import complete_directories
 from pyesdb.cli.options.settings import NO_DATABASE, current, json_option, refuse_url
-from pyesdb.cli.options.values import DURATION_WITH_UNIT
+from pyesdb.cli.options.values import LIFETIME
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import InitializedCluster, InitializedNode
 from pyesdb.config.mistyped_addresses import check_not_an_address
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     "names",
     multiple=True,
     metavar="HOST",
-    help="A further name or address for all certificates, such as a load balancer's. Default: as "
-    "before.",
+    help="A further name or address for all certificates, such as a load balancer's. Repeat the "
+    "option for all names, old and new. Default: as before.",
 )
 @click.option(
     "--valid-for",
-    type=DURATION_WITH_UNIT,
+    type=LIFETIME,
     default="365d",
     show_default=True,
     help="The lifetime of the node certificates that this run signs.",

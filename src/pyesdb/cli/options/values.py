@@ -105,6 +105,16 @@ class _DurationWithUnit(_Duration):
         return seconds
 
 
+class _Lifetime(_DurationWithUnit):
+    """A duration that is often months long, so the unit "m" could be meant as months."""
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> float:
+        """Parse a duration into seconds, rejecting a bare number and the unit "m"."""
+        if problem := text.explain_ambiguous_unit(str(value)):
+            self.fail(problem, param, ctx)
+        return super().convert(value, param, ctx)
+
+
 class _Time(ParamType):
     """A time; without a zone it is UTC."""
 
@@ -135,6 +145,7 @@ class _Expiry(ParamType):
 EXPIRY = _Expiry()
 DURATION = _Duration()
 DURATION_WITH_UNIT = _DurationWithUnit()
+LIFETIME = _Lifetime()
 TIME = _Time()
 
 
