@@ -78,7 +78,8 @@ def open(  # noqa: A001  (binding name)
     For a directory, `durability` and `timeout` (seconds, at most 120) are defaults for stores
     created through this handle. `config` sets further defaults, as a mapping of ServerSettings or
     the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no other process may open the
-    directory while it is open here. `read_only`: no file is created or changed.
+    directory while it is open here, which always holds on Windows. `read_only`: no file is created
+    or changed.
 
     Raises DatabaseNotFound, NotADatabase, DatabaseLocked, InvalidTarget, NoTarget, NewerFormat,
     InvalidConfig.

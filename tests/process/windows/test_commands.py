@@ -147,3 +147,18 @@ def test_ctrl_c_ends_a_command_that_waits_for_events() -> None:
     with running(*signalled("SIGINT", "tail", "--data", "data", "--json")) as tail:
         last_word(tail)
         assert stop(tail) in (exits.OK, exits.INTERRUPTED)
+
+
+def test_a_command_ends_quietly_if_its_reader_has_ended() -> None:
+    with pyesdb.open("data") as db:
+        db.store().append("s", [NewEvent("E", {"text": "x" * 500}) for _ in range(2000)])
+    with running(*PYESDB, "read", "s", "--data", "data", "--json") as read:
+        last_word(read)
+        assert read.stdout is not None
+        read.stdout.close()
+        assert read.wait(100) == exits.CLOSED_PIPE
+
+
+def test_the_disk_is_measured() -> None:
+    output_of(*PYESDB, "bench", "--data", ".", "--seconds", "0.1")
+    assert os.listdir() == []

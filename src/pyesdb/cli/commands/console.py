@@ -34,9 +34,9 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
     """Show the stores of a directory in a browser.
 
     The command prints a login link, which works once and for five minutes. Only this machine can
-    reach the console, and other programs may use the directory at the same time. DIR defaults to
-    --data, then to PYESDB_DATA_DIR. The command runs until Ctrl-C. A server needs no such command:
-    its console is on the port of `pyesdb serve`.
+    reach the console, and other programs may use the directory at the same time, except on Windows.
+    DIR defaults to --data, then to PYESDB_DATA_DIR. The command runs until Ctrl-C. A server needs
+    no such command: its console is on the port of `pyesdb serve`.
     """
     if not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
         raise click.UsageError('pyesdb console needs more packages: pip install "pyesdb[server]"')

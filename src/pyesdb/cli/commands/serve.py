@@ -104,8 +104,9 @@ def serve(
     Clients open pyesdb://HOST:PORT. On 127.0.0.1, programs of the same user need no token. Other
     clients need a token (`pyesdb access add`), and other addresses also need TLS. The console is at
     http://HOST:PORT/, and the HTTP API under /api/v1. Other programs may use the directory at the
-    same time. SIGHUP reloads the certificate. The command runs until SIGTERM or Ctrl-C, and then
-    finishes the calls in flight. The table [serve] of the --config file may hold the options.
+    same time, except on Windows. SIGHUP reloads the certificate. The command runs until SIGTERM or
+    Ctrl-C, and then finishes the calls in flight. The table [serve] of the --config file may hold
+    the options.
     """
     if find_spec("uvicorn") is None:
         raise click.UsageError('pyesdb serve needs more packages: pip install "pyesdb[server]"')
