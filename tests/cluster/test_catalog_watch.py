@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import signal
+import os
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -34,10 +34,10 @@ SECRET = "secret-of-the-cluster"
 class Watched:
     """Node c, its server, and the token of a client."""
 
-    def __init__(self, nodes: Nodes, server: tools.Serving, signals: list[int]) -> None:
+    def __init__(self, nodes: Nodes, server: tools.Serving, terminated: list[int]) -> None:
         self.node = node_of(nodes.databases[2])
         self.server = server
-        self.signals = signals
+        self.terminated = terminated
         self.token = add_token(nodes.databases[0], "app", stores=["*"], may=["read", "write"])
         nodes.catch_up()
         peers: Any = nodes
@@ -70,11 +70,10 @@ class Watched:
 def watched(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watched]:
     monkeypatch.setattr(health, "FRESH_S", 0.0)
     monkeypatch.setattr(import_module("pyesdb.server.calls.service"), "_CHECK_S", 0.05)
-    signals: list[int] = []
-    process = SimpleNamespace(getpid=int, kill=lambda _, number: signals.append(number))
-    monkeypatch.setattr(catalog_watch, "os", process)
+    terminated: list[int] = []
+    monkeypatch.setattr(catalog_watch, "terminate", terminated.append)
     with tools.serving(nodes.databases[2], cluster=SECRET) as server:
-        yield Watched(nodes, server, signals)
+        yield Watched(nodes, server, terminated)
 
 
 @pytest.mark.parametrize(
@@ -89,7 +88,7 @@ def test_a_node_ends_if_the_cause_does_not_pass(
     watched: Watched, error: PyesdbError, state: State | None, said: str
 ) -> None:
     watched.watch.check()
-    assert not watched.signals
+    assert not watched.terminated
     if state is None:
         watched.queue._stop(error)
     else:
@@ -99,7 +98,7 @@ def test_a_node_ends_if_the_cause_does_not_pass(
     assert watched.status("/metrics", watched.token) == 503  # also before the next check
     for _ in range(2):
         watched.watch.check()
-    assert watched.signals == [signal.SIGTERM]
+    assert watched.terminated == [os.getpid()]
     with pytest.raises(type(error), match=said):
         watched.watch.raise_fatal_error()
     with pytest.raises(type(error), match=said), watched.watch.running(has_log=True):
@@ -122,7 +121,7 @@ def test_clients_are_refused_while_the_catalog_cannot_be_written(
         until(lambda: watched.status("/metrics", watched.token) == 401)
         with pytest.raises(pyesdb.Unauthenticated):
             connected.store().append("s", NewEvent("E"), timeout=60)
-    assert (watched.status("/health/ready"), watched.signals) == (200, [])
+    assert (watched.status("/health/ready"), watched.terminated) == (200, [])
 
 
 def only(watched: Watched, instead: Any) -> Any:
@@ -153,7 +152,7 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
         assert not any(follows_after_a_check() for _ in range(2))
     log._connection.call_soon(log._dispatch)
     until(follows_after_a_check)
-    assert (watched.status("/metrics", watched.token), watched.signals) == (401, [])
+    assert (watched.status("/metrics", watched.token), watched.terminated) == (401, [])
 
 
 def periods_of(nodes: Nodes, name: str) -> CatalogPeriods:
@@ -182,11 +181,11 @@ def test_a_node_ends_if_the_others_have_deleted_its_stream(
     for _ in range(3):
         assert not periods.drop_erased_texts()
         watched.watch.check()
-    assert not watched.signals
+    assert not watched.terminated
 
     monkeypatch.setattr(sleeping, "AWAY_S", 0.0)
     until(periods.drop_erased_texts)
-    until(lambda: watched.watch.check() or watched.signals)
+    until(lambda: watched.watch.check() or watched.terminated)
     with pytest.raises(Unavailable, match="too old: restart the node"):
         watched.watch.raise_fatal_error()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -27,6 +26,7 @@ from pyesdb import (
 )
 from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.members import Member
+from pyesdb.cluster.upkeep import catalog_watch
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.sqlite import formats
@@ -173,14 +173,14 @@ def test_a_running_node_ends_at_an_entry_of_the_catalog_that_it_does_not_know(no
     peers: Any = nodes
     watch = CatalogWatch(node, (), peers)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(os, "kill", lambda _, number: sent.append(number))
+        patch.setattr(catalog_watch, "terminate", sent.append)
         watch.check()
         assert not sent
         with pytest.raises(OutcomeUnknown, match=f"machine version {LATER}"):
             node.system.submit(catalog_command(RaiseMachine, ("", 0), LATER, LATER), 60)
         watch.check()
         watch.check()
-    assert sent == [signal.SIGTERM]
+    assert sent == [os.getpid()]
 
 
 def test_no_event_is_deferred_before_the_upgrade(nodes: Nodes) -> None:
