@@ -48,9 +48,9 @@ def test_a_pack_does_not_vouch_for_a_store_that_waits(site: Site, last_shipper: 
     site.write("default", "x", ship=False)
     site.write("acme", "a")
     continue_as(site, "other", is_home=False)
-    with site.shipper.running():
-        time = site.write("acme", "b", ship=False)
-        site.write("default", "y", ship=False)
+    time = site.write("acme", "b", ship=False)
+    site.write("default", "y", ship=False)
+    with site.shipper.running():  # later: with this clock, a round could have the time of "b"
         site.shipper.flush(site.window("default").incarnation, 60)
         assert (site.restored("default"), site.restored("acme", time)) == (["x", "y"], ["a"])
         assert site.warnings("acme", time)
