@@ -9,13 +9,15 @@ import signal
 import socket
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from pyesdb import DatabaseLocked, InvalidConfig, LeaderUnavailable
 from pyesdb.cluster.members import Member, cluster_of
-from pyesdb.cluster.nats.ports import LOOPBACK, OF_NODES
+from pyesdb.cluster.nats import supervisor
+from pyesdb.cluster.nats.ports import LOOPBACK, OF_NODES, free_ports
 from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import LogServer
@@ -202,6 +204,27 @@ def test_ports_that_are_taken_are_replaced(make: Make) -> None:
         server.start()
         server.wait_until_formed(60)
         assert server.url != f"nats://{LOOPBACK}:{port}"
+
+
+@pytest.mark.parametrize("which", [0, 1], ids=["clients", "monitoring"])
+def test_a_port_that_is_taken_during_the_start_is_replaced(
+    make: Make, monkeypatch: pytest.MonkeyPatch, which: int
+) -> None:
+    taken: list[int] = []
+    with ExitStack() as stack:
+
+        def free_then_taken(*wanted: int, among: range) -> list[int]:
+            ports = free_ports(*wanted, among=among)
+            if not taken:
+                stack.enter_context(socket.create_server((LOOPBACK, ports[which])))
+                taken.append(ports[which])
+            return ports
+
+        monkeypatch.setattr(supervisor, "free_ports", free_then_taken)
+        server = make(one())
+        server.start()
+        server.wait_until_formed(60)
+    assert taken
 
 
 def test_a_taken_port_for_logs_is_named(make: Make) -> None:

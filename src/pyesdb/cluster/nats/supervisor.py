@@ -65,7 +65,7 @@ ATTEMPTS = 5
 _ENVIRONMENT = {"GOGC": "50"}
 """Defaults for the server's environment. By default, Go lets garbage double the heap, which
 is most of a node's memory when hundreds of streams come and go."""
-_PORT_TAKEN = re.compile(r"Error listening on port|Can't listen to the monitor port")
+_PORT_TAKEN = re.compile(r"Error listening on port|listen to the monitor port")
 
 
 class LogServer:
