@@ -549,7 +549,10 @@ import os, sys
 register = os.register_at_fork
 
 def note(**hooks):
-    print(sys._getframe(1).f_globals["__name__"])
+    caller = sys._getframe(1)
+    if caller.f_code.co_name == "on_fork":
+        caller = caller.f_back
+    print(caller.f_globals["__name__"])
     register(**hooks)
 
 os.register_at_fork = note
