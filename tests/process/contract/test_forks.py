@@ -141,16 +141,16 @@ UNTOLD = """
 import ctypes
 db = pyesdb.open(base)
 store = db.store()
-store.append("s", NewEvent("T"))
 
-def forked():
+def forked(stream):
+    store.append(stream, NewEvent("T"))
     pid = ctypes.PyDLL(None).fork()      # as a server written in C does it: no hook is called
     if pid == 0:
         try:
-            store.append("s", NewEvent("T"))
+            store.append(stream, NewEvent("T"))
         except pyesdb.Forked as error:
             if "py-call-uwsgi-fork-hooks" in str(error):
-                append("s")
+                append(stream)
                 os._exit(7)
         os._exit(1)
     end = time.monotonic() + 10
@@ -164,9 +164,9 @@ def forked():
     os.waitpid(pid, 0)
     return False
 
-while not forked():
-    pass
-print([event.version for event in store.read("s")])
+# a child may hang after its append, so each attempt has its own stream
+stream = next(filter(forked, map("s-{}".format, range(10))))
+print([event.version for event in store.read(stream)])
 db.close()
 """
 
