@@ -31,8 +31,10 @@ def node(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Any:
         assert periods is not None
         periods.raft_group = "shared"
     handle = nodes.databases[2].create_store("shop")
-    write(nodes, handle.id)
-    return node_of(nodes.databases[2])
+    node = node_of(nodes.databases[2])
+    runtime = node.runtime(handle.id, 30)  # held, so that this entry need not start a runtime
+    write(nodes, runtime.store_id)
+    return node
 
 
 def soon(is_reached: Callable[[], object]) -> None:
