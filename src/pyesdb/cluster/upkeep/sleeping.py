@@ -58,7 +58,7 @@ WAITING_MAX = 200
 """Only this many of the newest deletions wait for all nodes. Older ones need only a majority."""
 SHARED_WAITING_MAX = 16
 """Like WAITING_MAX, for shared streams. Each one needs a cache on every node and slows rounds."""
-CLOSED_MAX = 24
+CLOSED_MAX = 12
 """The cluster closes at most this many unfit periods per round, so few stores wait to wake."""
 ACTIVE_S = 30.0
 """A store with an entry this recent moves to the next shared stream without sleeping. Otherwise its
