@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pyesdb
-from pyesdb import operations, select
+from pyesdb import select
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node.catalog import actor
 from pyesdb.engine.store.writing import journal
@@ -63,10 +63,11 @@ def _write_history(site: Site) -> dict[str, Any]:
         site.clock.move(seconds=10)
 
     db.save_template("small", max_events=999)
-    operations.add_token(db, "reader", stores=["rich"], may=["read"])
+    make.add_tokens(db)
     rich = db.create_store(
         "rich", template="small", indexed_payload=["n", "text"], allow_redaction=True
     )
+    db.create_store("revised", allow_redaction=True, record_traceparent=True)
     for store_id in "encrypted", "removed", "purged", "default":
         site.write(store_id, "first")
     record("rich", "default", "encrypted", "removed")
@@ -83,7 +84,10 @@ def _write_history(site: Site) -> dict[str, Any]:
     record("rich", "default")
     _revise(db, rich)
     record("rich")
-    return {"now": site.clock.now.isoformat(), "gap": gap.isoformat(), "states": states}
+    make.revise(db.store("revised"))
+    record("revised")
+    times = {"now": site.clock.now.isoformat(), "gap": gap.isoformat()}
+    return {**times, "states": states, "tokens": look.tokens(db)}
 
 
 def main() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 from uuid import UUID
 
 import pyesdb
-from pyesdb import StreamState, select
+from pyesdb import StreamState, operations, select
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model.versions import ANY
@@ -103,6 +103,13 @@ def _has_info(store: pyesdb.Store, name: str) -> bool:
     return True
 
 
+def tokens(db: pyesdb.Database) -> list[Any]:
+    return [
+        [t.name, list(t.stores), list(t.may), t.expires and t.expires.isoformat()]
+        for t in operations.tokens(db)
+    ]
+
+
 def look(base: Path) -> dict[str, Any]:
     """All of a database."""
     with pyesdb.open(base) as db:
@@ -113,6 +120,7 @@ def look(base: Path) -> dict[str, Any]:
             "content": {name: one(db.store(name)) for name in stores},
             "consumers": {name: consumers(db.store(name)) for name in stores},
             "extensions": {name: extensions(db.store(name)) for name in stores},
+            "tokens": tokens(db),
             "incarnations": {name: i.incarnation for name, i in db.list_stores().items()},
             "config": [config.description, list(config.tags), config.max_append_events,
                        config.timeout, config.origin("timeout"), config.origin("tags")],

@@ -15,12 +15,16 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from uuid import UUID
 
+from opentelemetry import trace
+
 import pyesdb
-from pyesdb import Append, NewEvent, select
+from pyesdb import Append, NewEvent, operations, select
+from pyesdb.api import appending
 from pyesdb.engine.machine import transaction
 from pyesdb.engine.node import directory
 from pyesdb.engine.node.catalog import actor
 from pyesdb.engine.sqlite import files
+from pyesdb.model.commands import EventKeys, event_key, with_keys
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.look import HERE, continued, look
 
@@ -122,6 +126,37 @@ def extend(store: pyesdb.Store) -> None:
     store.append("moved", numbered(110, "C", tags=["customer-1"]), command_id=UUID(int=1003))
 
 
+def append_keyed(store: pyesdb.Store, *numbers: int) -> pyesdb.AppendManyResult:
+    """Append as a server does for CloudEvents, which it recognizes one by one."""
+    events = [NewEvent("Sensed", {"n": n}, id=UUID(int=200 + n)) for n in numbers]
+    keys = EventKeys("cloudevents", [event_key("sensor", str(n), "Sensed") for n in numbers])
+    command = appending.append_many(store._place, [Append("keyed", events)], None, None, None)
+    command = with_keys(command, keys)
+    return appending.to_result(command, store._submit(command), store._binding.last.token())
+
+
+def revise(store: pyesdb.Store) -> None:
+    """What format 4 has added to a store. The redacted bytes are not scavenged yet."""
+    fill(store)
+    store.append("reminded", numbered(120, "A", "Reminded", "A", "A"))
+    store.save_subscription("first", select.event_type("Reminded"), ack_timeout=3600)
+    with store.consume("first") as consumer:
+        consumer.defer(consumer.get(30), until=timedelta(days=2))
+    store.save_subscription("second", select.stream("reminded"), replaces="first", ack_timeout=3600)
+    store.truncate_stream("reminded", before_version=3)
+    store.scavenge()
+    append_keyed(store, 1, 2)
+    with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(0xAB, 0xCD, is_remote=True))):
+        store.append("traced", numbered(130, "A", "B"), command_id=UUID(int=1004))
+    store.record_snapshot("note", "traced", 1, {"text": "Zürich"})
+    store.redact(select.stream("traced"), data={"text": None}, reason="golden")
+
+
+def add_tokens(db: pyesdb.Database) -> None:
+    operations.add_token(db, "reader", stores=["rich"], may=["read"])
+    operations.add_token(db, "visitor", stores=["r*"], may=["write"], expires=timedelta(days=90))
+
+
 def main() -> None:
     archive = HERE / f"format-{directory.FORMAT}.tar.xz"
     if archive.exists():
@@ -143,6 +178,8 @@ def main() -> None:
             fill(rich)
             extend(rich)
             consume(db, rich)
+            revise(db.create_store("revised", allow_redaction=True, record_traceparent=True))
+            add_tokens(db)
             db.create_store("removed").append("s", numbered(1, "A"))
             db.remove_store("removed")
             db.create_store("erased")

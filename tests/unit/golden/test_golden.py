@@ -20,13 +20,14 @@ from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.look import HERE, continued, look
+from tests.support.golden.make import append_keyed, numbered
 from tests.support.unpacking import unpack
 from tests.support.verify.tools import told
 
 FORMATS = [int(path.stem.removeprefix("format-")) for path in sorted(HERE.glob("format-*.json"))]
 
 
-UNRELEASED: list[int] = [4]
+UNRELEASED: list[int] = []
 """A format that may still change. Its last change writes its fixture, and empties this list."""
 
 
@@ -122,7 +123,8 @@ def test_appends_go_on_where_it_ended(golden: tuple[Path, dict[str, Any]]) -> No
             with pytest.raises(pyesdb.CommandMismatch):
                 store.append("order-1", NewEvent("More"), command_id=UUID(int=1000))
             scavenged = store.scavenge()
-            assert scavenged.events >= 1 or scavenged.held_by == ("kept",)
+            holder = {"rich": "kept", "revised": "second"}.get(name)
+            assert scavenged.events >= 1 or scavenged.held_by == (holder,)
         with pytest.raises(pyesdb.StoreNotFound, match="trash"):
             db.store("removed").version("s")
         made = db.create_store("removed")
@@ -130,6 +132,21 @@ def test_appends_go_on_where_it_ended(golden: tuple[Path, dict[str, Any]]) -> No
     for name in seen["content"]:  # the first write has migrated the file
         with closing(files.open_reader(base / "stores" / name / "store.db")) as connection:
             assert formats.format_of(connection) == formats.FORMAT
+
+
+@pytest.mark.parametrize("golden", [number for number in FORMATS if number >= 4], indirect=True)
+def test_keys_redactions_and_replacements_still_count(golden: tuple[Path, dict[str, Any]]) -> None:
+    with pyesdb.open(golden[0]) as db:
+        store = db.store("revised")
+        append_keyed(store, 2, 3)
+        assert [event.json()["n"] for event in store.read("keyed")] == [1, 2, 3]
+        original = numbered(130, "A", "B")
+        assert store.append("traced", original, expected=pyesdb.StreamState.NO_STREAM).duplicate
+        with pytest.raises(pyesdb.SubscriptionAlreadyExists):
+            store.save_subscription("first", pyesdb.select.everything)
+        store.remove_subscription("second")
+        assert store.scavenge().erased
+        assert store.verify().ok
 
 
 def test_the_machine_decides_as_it_did_and_the_chain_goes_on(

@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import operations
 from tests.support.clock import Clock
 from tests.support.golden.bucket import CONFIG, describe
-from tests.support.golden.look import HERE
+from tests.support.golden.look import HERE, tokens
 from tests.support.unpacking import unpack
 
 Golden = tuple[str, dict[str, Any]]
@@ -31,7 +31,13 @@ def golden(request: pytest.FixtureRequest, tmp_path: Path, clock: Clock) -> Gold
 
 @pytest.mark.parametrize(
     "store_id",
-    ["rich", "default", "removed", pytest.param("encrypted", marks=pytest.mark.encryption)],
+    [
+        "rich",
+        "revised",
+        "default",
+        "removed",
+        pytest.param("encrypted", marks=pytest.mark.encryption),
+    ],
 )
 def test_each_recorded_time_restores(golden: Golden, store_id: str) -> None:
     url, expected = golden
@@ -45,8 +51,8 @@ def test_the_catalog_a_gap_and_a_purge_are_read(golden: Golden) -> None:
     url, expected = golden
     with pyesdb.open(":memory:") as db:
         assert set(operations.restore_database(db, url).errors) == {"encrypted"}
-        assert set(db.list_stores()) == {"default", "rich"}
-        assert [token.name for token in operations.tokens(db)] == ["reader"]
+        assert set(db.list_stores()) == {"default", "revised", "rich"}
+        assert tokens(db) == expected["tokens"]
         assert db.get_store_config("rich").origins["max_events"] == "template"
         with pytest.raises(pyesdb.StoreNotFound):
             operations.restore_store(db, "purged", url=url)
