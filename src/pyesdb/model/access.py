@@ -28,7 +28,8 @@ _PREFIX = "pyesdb_"
 """Tokens start with this prefix so that secret scanners can recognise a leak."""
 _TOKEN = re.compile(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
 _IN_ADDRESS = re.compile(
-    r"((?:esdb|kurrentdb|kdb)(?:\+discover)?:/+)(?!USER:PASSWORD@|STORE:TOKEN@)\S*@", re.IGNORECASE
+    r"((?i:(?:esdb|kurrentdb|kdb)(?:\+discover)?):/+)"
+    r"(?!/|(?:USER:PASSWORD|STORE:TOKEN|TOKEN)@[^\s@]*(?!\S))\S*@"
 )
 """The secret in an address of PyESDB or KurrentDB, but not the placeholders of a message."""
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
