@@ -2,7 +2,8 @@
 
 The wheel and its locked dependencies alone (no extras), in a temporary folder: the demo and every
 README block, twice in a row, from the same folder; then the tutorial, the page on asyncio and
-`pyesdb bench`. At last it adds the extra `server`, and fetches the console's pages and files.
+`pyesdb bench`, and what needs an extra. At last it adds the extra `server`, and fetches the
+console's pages and files.
 """
 
 import os
@@ -16,8 +17,8 @@ ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))
 
 
-def run(*command: str, cwd: Path, quiet: bool = False) -> str:
-    """Runs a command without this environment's Python settings; raises when it fails."""
+def run(*command: str, cwd: Path, quiet: bool = False, fails: bool = False) -> str:
+    """Runs a command without this environment's Python settings; exits unless it ends as told."""
     ours = ("PYTHON", "PYESDB", "VIRTUAL")
     clean = {key: value for key, value in os.environ.items() if not key.startswith(ours)}
     clean["PATH"] = f"{cwd / 'env' / 'bin'}{os.pathsep}{clean['PATH']}"
@@ -26,9 +27,10 @@ def run(*command: str, cwd: Path, quiet: bool = False) -> str:
         command, cwd=cwd, env=clean, text=True, check=False,
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
     )  # fmt: skip
-    if done.returncode or not quiet:
+    is_unexpected = bool(done.returncode) != fails
+    if is_unexpected or not quiet:
         print(done.stdout.rstrip(), flush=True)
-    if done.returncode:
+    if is_unexpected:
         raise SystemExit(f"exit code {done.returncode}")
     return done.stdout
 
@@ -46,6 +48,23 @@ def install(folder: Path) -> Path:
     run(*pip, "--no-deps", str(wheel), cwd=folder, quiet=True)
     run(str(python), "-m", "pip", "--disable-pip-version-check", "check", cwd=folder)
     return python
+
+
+def try_without_extras(python: Path, folder: Path) -> None:
+    """What needs a missing extra must name it. Nothing is started, and nothing connects."""
+    address = "pyesdb://127.0.0.1:1"
+    opening = f"import asyncio, pyesdb; asyncio.run(pyesdb.open_async('{address}').__aenter__())"
+    for extra, *arguments in (
+        ("client", "-c", opening),
+        ("client", "-m", "pyesdb", "store", "list", "--url", address),
+        ("server", "-c", "import pyesdb.server.app"),
+        ("server", "-m", "pyesdb", "serve", "--data", "unused", "--port", "0"),
+        ("cluster", "-m", "pyesdb", "cluster", "dev", "--data", "unused"),
+        ("mcp", "-m", "pyesdb", "mcp", "--data", "unused"),
+        ("eventsourcing", "-c", "import pyesdb.eventsourcing"),
+    ):
+        output = run(str(python), *arguments, cwd=folder, quiet=True, fails=True)
+        assert f"pyesdb[{extra}]" in output.splitlines()[-1], output
 
 
 def add_server(python: Path, folder: Path) -> None:
@@ -94,6 +113,7 @@ def main() -> int:
         for each in ("tutorial.md", "howto/async.md"):
             run(str(python), "-W", "error", str(page(each, folder)), cwd=folder)
         run(str(python.parent / "pyesdb"), "bench", "--seconds", "0.05", cwd=folder)
+        try_without_extras(python, folder)
         add_server(python, folder)
         run(str(python), str(ROOT / "tools" / "crawl_console.py"), cwd=folder)
     print("wheel: demo and README ran twice from an empty environment")

@@ -41,7 +41,8 @@ def resolve_remote(
 ) -> tuple[Address, float | None]:
     """Return a server's address, and the timeout if the caller passed one.
 
-    Raises RequestError for options that apply only to directories.
+    Raises RequestError for options that apply only to directories, and if the extra `client` is
+    missing. So call it before importing the client.
     """
     from importlib.util import find_spec
 
@@ -85,9 +86,9 @@ def open(  # noqa: A001  (binding name)
     InvalidConfig.
     """
     if is_address(target := resolve_target(target)):
+        address, limit = resolve_remote(target, exclusive, durability, config, timeout)
         from pyesdb.client.database import open_server
 
-        address, limit = resolve_remote(target, exclusive, durability, config, timeout)
         return Database(open_server(address, limit, read_only=read_only))
     from pyesdb.embedded.database import open_directory
 
@@ -119,11 +120,11 @@ class Opening:
         arguments = self._arguments
         target = resolve_target(arguments["target"])
         if is_address(target):
+            names = "exclusive", "durability", "config", "timeout"
+            address, limit = resolve_remote(target, *[arguments[name] for name in names])
             from pyesdb.api.aio.database import AsyncDatabase
             from pyesdb.client.database import open_server_async
 
-            names = "exclusive", "durability", "config", "timeout"
-            address, limit = resolve_remote(target, *[arguments[name] for name in names])
             read_only = bool(arguments["read_only"])
             return AsyncDatabase(await open_server_async(address, limit, read_only=read_only))
         return await self._open_directory()
