@@ -50,7 +50,7 @@ def test_a_removed_token_ends_its_connections(database: Any, server: Serving) ->
         follower = store.follow()
         operations.remove_token(database, "billing")
         with pytest.raises(pyesdb.Unauthenticated, match="removed"):
-            next(follower)
+            follower.get(60)
         with pytest.raises(pyesdb.Unauthenticated, match="removed"):
             db.list_stores()
         with pytest.raises(pyesdb.Unauthenticated):
