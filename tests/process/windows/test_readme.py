@@ -13,15 +13,13 @@ README = (ROOT / "README.md").read_text("utf-8")
 FIRST, CLIENT = BLOCK.findall(README)
 
 
-def test_the_first_program_and_the_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_first_program_and_the_commands() -> None:
     assert output_of(*python(FIRST)).splitlines() == [
         "0 OrderPlaced {'total': 30}",
         "1 OrderPaid {'by': 'card'}",
     ]
     (block,) = re.findall(r"^```sh\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
-    (_, variable), *commands = map(shlex.split, block.splitlines())
-    monkeypatch.setenv(*variable.split("="))
-    stores, _, events, streams = [output_of(*words) for words in commands]
+    stores, _, events, streams = [output_of(*shlex.split(line)) for line in block.splitlines()]
     assert "tenant-acme" in stores
     assert "OrderPaid" in events
     assert "order-2" in streams
