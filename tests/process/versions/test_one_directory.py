@@ -126,15 +126,16 @@ def test_an_older_process_that_read_the_marker_before_the_upgrade_changes_no_cat
         while not Path(f"{data_dir}.read").exists():
             assert not waiting.done()
         with pyesdb.open(data_dir) as db:
-            db.create_store("later").append("s", pyesdb.NewEvent("E"))
-            db.store("other").append("s", pyesdb.NewEvent("E"))
             Path(f"{data_dir}.go").touch()
             waiting.result()
             assert older("said") in ("opened", "NewerFormat")
-            if older("said") == "opened":
+            if older("said") == "opened":  # the upgrade is the only write to the catalog so far
                 for code in ("db.create_store('x')", "db.remove_store('other')"):
                     with pytest.raises(Raised, match="NewerFormat"):
                         older(code)
+            db.create_store("later").append("s", pyesdb.NewEvent("E"))
+            db.store("other").append("s", pyesdb.NewEvent("E"))
+            if older("said") == "opened":
                 for name in ("later", "other"):
                     with pytest.raises(Raised, match="NewerFormat"):
                         older(f"db.store({name!r}).append('s', NewEvent('E'))")

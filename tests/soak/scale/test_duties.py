@@ -135,6 +135,8 @@ def test_the_end_of_a_block_interrupts_its_task_and_removes_it() -> None:
 def test_the_exit_of_the_interpreter_waits_for_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
     duties, waits = PeriodicTasks(), list[object]()
     monkeypatch.setattr(duties._finished, "wait_for", lambda *args: waits.append(args))
-    monkeypatch.setattr("sys.is_finalizing", lambda: True)
-    duties.stop()
+    with monkeypatch.context() as patch, duties.running("idle", lambda: None, 3600):
+        patch.setattr("threading.Thread.join", lambda *args: waits.append(args))
+        patch.setattr("sys.is_finalizing", lambda: True)
+        duties.stop()
     assert not waits
