@@ -6,10 +6,12 @@ message contains a token.
 
 import os
 import ssl
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from pyesdb.config.text import decode_file
 from pyesdb.model.access import Secret, has_token, mask_secrets
 from pyesdb.model.errors import InvalidTarget
 
@@ -34,7 +36,7 @@ def read_token(path: str) -> Secret:
     origin = f"{mask_secrets(path)} (PYESDB_TOKEN_FILE)"
     try:
         with open(path, "rb") as file:
-            return check_token(file.read(_FILE_BYTES_MAX).decode("utf-8", "replace"), origin)
+            return check_token(decode_file(file.read(_FILE_BYTES_MAX), "replace"), origin)
     except OSError as error:
         reason = error.strerror  # str(error) contains the path, which may be a token by mistake
     advice = ". A token itself belongs in PYESDB_TOKEN" if has_token(path) else ""
@@ -62,6 +64,10 @@ def _system_ca_fingerprint() -> tuple[object, ...]:
 
 
 @lru_cache(maxsize=8)
-def _cached_tls_context(authority: str | None, _state: object) -> ssl.SSLContext:
-    """Create a context. It is cached per `_state`, because loading CAs takes longer than a call."""
+def _cached_tls_context(authority: str | None, state: bytes | tuple[object, ...]) -> ssl.SSLContext:
+    """Create a context. It is cached per `state`, because loading CAs takes longer than a call."""
+    if isinstance(state, bytes) and state.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
+        pem = decode_file(state, "replace").encode("ascii", "replace")  # OpenSSL reads no UTF-16
+        if pem:  # an empty `cadata` would select the system's CAs
+            return ssl.create_default_context(cadata=pem.decode())
     return ssl.create_default_context(cafile=authority)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from pyesdb.config.paths import expand_home
+from pyesdb.config.text import decode_file
 from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError
 from pyesdb.model.keys import KEY_BYTES, Key, parse_key
 from pyesdb.model.names import SYSTEM
@@ -156,7 +157,11 @@ def _split_keys(value: str | bytes | bytearray) -> Iterable[object]:
     if isinstance(value, str):
         return value.split() or [value]
     raw = bytes(value)
-    return [raw] if len(raw) == KEY_BYTES else raw.split() or [raw]
+    if len(raw) == KEY_BYTES:
+        return [raw]
+    if (text := decode_file(raw, "replace")).isascii():  # else it has raw keys
+        raw = text.encode()
+    return raw.split() or [b""]
 
 
 Reader = tuple[Lookup, str, Callable[[], str]]

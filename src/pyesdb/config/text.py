@@ -110,10 +110,10 @@ def parse_size(text: str, what: str) -> int:
     return int(Decimal(match[1]) * _BYTES[match[2]])
 
 
-def decode_file(data: bytes) -> str:
+def decode_file(data: bytes, errors: str = "strict") -> str:
     """Decode a file as UTF-8, or as UTF-16 if it has that BOM. Raises UnicodeDecodeError."""
     utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if utf16 else "utf-8-sig").replace("\r\n", "\n")
+    return data.decode("utf-16" if utf16 else "utf-8-sig", errors).replace("\r\n", "\n")
 
 
 def _infer_kind(name: str, hint: Any) -> Kind:

@@ -390,7 +390,7 @@ def test_options_skip_hidden_events_and_stop_at_410(
     receiver.answer = lambda request: request.reply(410)
     words = "sub", "push", "hook", receiver.url, "--secret-file", "-"
     answer = Shell(tmp_path / "data")(
-        *words, "--no-hidden", "--stop-on-gone", stdin=SECRETS, code=2
+        *words, "--no-hidden", "--stop-on-gone", stdin=SECRETS.encode("utf-16"), code=2
     )
     assert "answered 410" in answer.err
     assert [json.loads(body)["type"] for _, _, body, _ in receiver.received] == ["b"]

@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 
 import pyesdb
+from pyesdb.client.credentials import get_tls_context
+from pyesdb.model.limits import SQL_TEXT_BYTES_MAX
 from tests.support.cli.fixtures import Shell
+from tests.support.server.serve_command import make_certificate
 
 EVENT = {"stream": "s", "type": "T", "data": {"name": "Zoë"}}
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"]
@@ -35,6 +38,25 @@ def test_a_setting_from_a_file_of_windows(tmp_path: Path) -> None:
         shell("append", "s", "T", "--config", str(config))
         found = shell("store", "config", "default").out
         assert [line.split()[1] for line in found.splitlines() if "timeout" in line] == ["7s"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_sql_from_a_file_of_windows_is_read_whole(tmp_path: Path, encoding: str) -> None:
+    shell = Shell(tmp_path / "data")
+    shell("append", "s", "T")
+    assert "Zoë" in shell("sql", "-", stdin="SELECT 'Zoë'\r\n".encode(encoding)).out
+    too_long = "SELECT 1".ljust(SQL_TEXT_BYTES_MAX + 9) + "WHERE 0"
+    shell("sql", "-", stdin=too_long.encode(encoding), code=2)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_an_authority_from_a_file_of_windows(tmp_path: Path, encoding: str) -> None:
+    file, _ = make_certificate(tmp_path, "ca")
+    file.write_text(file.read_text(), encoding, newline="\r\n")
+    assert get_tls_context(str(file)).cert_store_stats()["x509"] == 1
+    file.write_bytes("".encode(encoding))
+    with pytest.raises(pyesdb.InvalidTarget):
+        get_tls_context(str(file))
 
 
 BAD = {

@@ -49,6 +49,17 @@ def test_a_file_per_store_and_several_keys_in_one(tmp_path: Path) -> None:
         source.keys("x")
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_file_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> None:
+    source = KeySource.from_config({"key_file": tmp_path / "x.key"})
+    (tmp_path / "x.key").write_bytes(f"\ufeff{'b2' * 32}\r\n{RAW.hex()}\r\n".encode(encoding))
+    assert source.keys("x") == (Key(b"\xb2" * 32), Key(RAW))
+    raw = "\ufeff".encode(encoding).ljust(32, b"\xb2")  # a raw key that only seems to have one
+    for content in (raw, raw + b"\r\n"):
+        (tmp_path / "x.key").write_bytes(content)
+        assert source.keys("x") == (Key(raw),)
+
+
 def test_a_file_that_cannot_be_read_is_no_store_without_a_key(tmp_path: Path) -> None:
     (tmp_path / "x.key").mkdir()
     source = KeySource.from_config({"key_file": str(tmp_path / "{store}.key")})

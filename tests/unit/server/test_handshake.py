@@ -222,13 +222,14 @@ def test_a_path_prefix_is_requested(given: str, path: str) -> None:
 # -- tokens
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 @pytest.mark.parametrize("form", ["{}\n", "\ufeff{}\r\n", "  {} "])
 def test_white_space_around_a_token_is_ignored(
-    form: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    form: str, encoding: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = form.format(SECRET)
     assert parse(f"pyesdb://{text}@localhost").token == SECRET
-    (tmp_path / "token").write_text(text, "utf-8")
+    (tmp_path / "token").write_text(text, encoding)
     monkeypatch.setenv("PYESDB_TOKEN_FILE", str(tmp_path / "token"))
     assert parse("pyesdb://localhost").token == SECRET
 
@@ -237,7 +238,8 @@ def test_white_space_around_a_token_is_ignored(
     "content",
     [
         f"{SECRET}\n# billing\n".encode(),
-        SECRET.encode("utf-16"),
+        SECRET.encode("utf-16-le"),
+        SECRET.encode("utf-16")[:-1],
         SECRET.encode() + b"\xff",
         f'"pyesdb_{SECRET:x<43}"'.encode(),
     ],

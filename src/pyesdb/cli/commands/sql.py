@@ -9,12 +9,15 @@ import click
 
 import pyesdb
 from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.options.values import to_utf8
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import SqlRows
 from pyesdb.model.limits import SQL_TEXT_BYTES_MAX
 from pyesdb.model.sql import VIEWS, csv_lines, json_rows
 
 _COLUMNS = "\n\n".join(f"{view}: {', '.join(columns)}" for view, columns in VIEWS.items())
+_STDIN_BYTES = 2 * SQL_TEXT_BYTES_MAX + 4
+"""A statement that is cut here exceeds the limit, even in UTF-16 with a byte order mark."""
 
 
 @click.command(epilog=_COLUMNS, cls=show.JsonCommand, prints=SqlRows)
@@ -39,8 +42,8 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
         raise click.UsageError("Use --csv or --json, not both.")
     parameters = dict(map(_parse_parameter, pairs))
     if statement == "-":
-        raw = sys.stdin.buffer.read(SQL_TEXT_BYTES_MAX + 1)
-        statement = raw.decode("utf-8-sig", "surrogateescape")
+        raw = sys.stdin.buffer.read(_STDIN_BYTES)
+        statement = to_utf8(raw).decode(errors="surrogateescape")
     with database(read_only=True) as db:
         result = db.store(settings.store).sql(statement, parameters or ())
     if settings.json:

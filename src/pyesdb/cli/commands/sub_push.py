@@ -13,6 +13,7 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import DURATION
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Pushing
+from pyesdb.config.text import decode_file
 from pyesdb.platform.signals import TERMINATE
 
 SECRET = "PYESDB_WEBHOOK_SECRET"
@@ -86,7 +87,7 @@ def _read_secret(path: str | None) -> tuple[str, str]:
         return os.environ[SECRET], SECRET
     try:
         with click.open_file(path, "rb") as file:
-            return file.read(_SECRET_FILE_BYTES).decode("utf-8-sig", "replace"), "--secret-file"
+            return decode_file(file.read(_SECRET_FILE_BYTES), "replace"), "--secret-file"
     except OSError as error:  # omit the path, in case the user has passed the secret itself
         raise click.UsageError(f"--secret-file cannot be read: {error.strerror}") from None
 

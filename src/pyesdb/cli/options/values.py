@@ -156,7 +156,7 @@ def warn_of_position(as_of: object, end: int) -> None:
         click.echo(f"--as-of {as_of} is a position, and the last one is {end:,}{year}", err=True)
 
 
-def _to_utf8(word: str | bytes) -> bytes:
+def to_utf8(word: str | bytes) -> bytes:
     """Return text in UTF-8 without a byte order mark, which programs on Windows write."""
     data = word.encode(errors="surrogateescape") if isinstance(word, str) else word
     if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -167,7 +167,7 @@ def _to_utf8(word: str | bytes) -> bytes:
 
 def json_value(word: str | bytes, what: str) -> Any:
     """Decode a JSON text. `what` names the argument in the usage error."""
-    data = _to_utf8(word)
+    data = to_utf8(word)
     try:
         value = json.loads(data, parse_constant=_reject_constant)  # for errors that give a position
         msgspec.json.decode(data)  # also apply the stricter parser that will read the event
@@ -183,7 +183,7 @@ def _reject_constant(word: str) -> None:
 def json_text(word: str | bytes, what: str) -> msgspec.Raw:
     """Validate JSON and return it verbatim, so that numbers lose no precision."""
     json_value(word, what)
-    return msgspec.json.decode(_to_utf8(word), type=msgspec.Raw)
+    return msgspec.json.decode(to_utf8(word), type=msgspec.Raw)
 
 
 def json_object(word: str | bytes, what: str) -> dict[str, Any]:
@@ -196,7 +196,7 @@ def json_object(word: str | bytes, what: str) -> dict[str, Any]:
 
 def json_fields(word: str | bytes, what: str) -> dict[str, msgspec.Raw]:
     """Split a JSON object into its verbatim field values. Returns an empty dict for `null`."""
-    if _to_utf8(word).strip() == b"null":
+    if to_utf8(word).strip() == b"null":
         return {}
     json_object(word, what)
-    return msgspec.json.decode(_to_utf8(word), type=dict[str, msgspec.Raw])
+    return msgspec.json.decode(to_utf8(word), type=dict[str, msgspec.Raw])
