@@ -24,7 +24,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.administration import BackUpStore
 from pyesdb.model.errors import Corrupt, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
-from pyesdb.platform.files import CREATE_NEW, flush
+from pyesdb.platform.files import CREATE_NEW, flush, remove_file
 from pyesdb.wire import files
 
 if TYPE_CHECKING:
@@ -121,7 +121,7 @@ def back_up(
         new_file.rename_into_place(part, target)
     finally:
         with typed_errors(target):
-            part.unlink(missing_ok=True)
+            remove_file(part, missing_ok=True)
         _end_transfer(ask, transfer)
     return replace(info, path=str(target))
 

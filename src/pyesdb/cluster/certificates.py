@@ -10,6 +10,7 @@ from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.results import CertificateState
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire.certificates import ValidCertificate, check_for_nodes, expiry_warning, has_expired
 
@@ -95,7 +96,7 @@ class CertificateCopy:
     def delete(self) -> None:
         """Delete the copy, so that no private key remains in the directory of a stopped node."""
         for file in self._copied:
-            file.unlink(missing_ok=True)
+            remove_file(file, missing_ok=True)
 
     def _read(self) -> dict[Path, str]:
         """Read the operator's files, and return the text for each file of the copy."""

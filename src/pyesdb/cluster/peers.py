@@ -24,6 +24,7 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.queries import Progress
 from pyesdb.model.results import CopyState
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
 
@@ -123,7 +124,7 @@ class Peers:
                 self.database(member).copy_store(store_id, path, removed)
             except PyesdbError as error:
                 logger.warning("Store %s cannot be copied from %s: %s", store_id, member, error)
-                path.unlink(missing_ok=True)
+                remove_file(path, missing_ok=True)
                 continue
             return
         raise Unavailable(

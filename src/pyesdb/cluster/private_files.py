@@ -4,7 +4,7 @@ from pathlib import Path
 from uuid import uuid4
 
 from pyesdb.engine.sqlite.files import sync
-from pyesdb.platform.files import publish, replace_file, write_synced
+from pyesdb.platform.files import publish, remove_file, replace_file, write_synced
 
 DRAFT_PREFIX = ".pyesdb."
 """Identifies temporary files, also in a database directory."""
@@ -24,5 +24,5 @@ def write_private(path: Path, text: str, *, replace: bool = True) -> None:
         else:
             publish(draft, path)
     finally:
-        draft.unlink(missing_ok=True)
+        remove_file(draft, missing_ok=True)
     sync(path.parent)

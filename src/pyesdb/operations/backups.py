@@ -31,6 +31,7 @@ from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import catalog_record, erased_backups, stale_backups
 from pyesdb.operations.backup_files import backups_in, ids_in, new_name, try_read_manifest
 from pyesdb.operations.cluster import catch_up_catalog, is_cluster, is_stopped_node
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.log import logger
 
 RETRY_BUSY_S = 15.0
@@ -254,7 +255,7 @@ def back_up_one(
         else:  # a stale backup rotates like any other: it may have events that a recovery lost
             surplus = older[: -keep + 1 or None]
         for old in surplus:
-            old.unlink(missing_ok=True)
+            remove_file(old, missing_ok=True)
             deleted.append(str(old))
         stale_backups.delete_unused_marks(folder)
     except OSError as error:
@@ -281,7 +282,7 @@ def _write_backup(
             stale_backups.mark(target)
         new_file.rename_into_place(staged, target)
     finally:
-        staged.unlink(missing_ok=True)
+        remove_file(staged, missing_ok=True)
     return replace(info, path=os.path.abspath(target))
 
 

@@ -22,7 +22,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.administration import SummarizeCatalog
 from pyesdb.model.catalog_summary import CatalogSummary, any_expires
 from pyesdb.model.durations import to_datetime
-from pyesdb.platform.files import replace_file, write_synced
+from pyesdb.platform.files import remove_file, replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
 
 VERSION = 2
@@ -88,7 +88,7 @@ def _replace_file(path: Path, content: bytes) -> None:
             write_synced(part, content)
             replace_file(part, path)
         finally:
-            part.unlink(missing_ok=True)
+            remove_file(part, missing_ok=True)
         files.sync(path.parent)
 
 

@@ -15,6 +15,7 @@ import msgspec
 from pyesdb.engine.sqlite import files
 from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in, try_read_manifest
 from pyesdb.operations.stale_backups import delete_unused_marks
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -71,7 +72,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
         return  # the store may have been restored from these backups, and has no other backup yet
     for path in marks:
         if _backup_of(path).exists() and _count_round(path, round_s) >= keep:
-            _backup_of(path).unlink(missing_ok=True)
+            remove_file(_backup_of(path), missing_ok=True)
             files.sync(folder)  # before the mark is deleted
             logger.info("The backup %s of an erased store was deleted.", _backup_of(path))
     delete_unused_marks(folder)
@@ -79,7 +80,7 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
     for path in marks:
         hides_older = path == marks[-1] and bool(remaining) and is_erased(remaining[-1])
         if not hides_older and not _backup_of(path).exists():
-            path.unlink(missing_ok=True)
+            remove_file(path, missing_ok=True)
     if not remaining and not in_use:
         with suppress(OSError):  # the folder has other files
             folder.rmdir()

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, try_read_manifest
+from pyesdb.platform.files import remove_file
 
 MARK = ".stale"
 
@@ -41,7 +42,7 @@ def delete_unused_marks(folder: Path) -> None:
     """Delete the marks in a store's folder whose backups are gone."""
     for path in files_of(folder, folder.name, SUFFIX + MARK):
         if not path.with_suffix("").exists():
-            path.unlink(missing_ok=True)
+            remove_file(path, missing_ok=True)
 
 
 def _mark_of(backup: Path) -> Path:

@@ -10,9 +10,10 @@ import re
 import shutil
 import stat
 import sys
+import tempfile
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 if sys.platform == "win32":
@@ -145,12 +146,28 @@ def publish(draft: Name, target: Name) -> None:
         os.link(draft, target)
 
 
+def remove_file(path: Name, *, missing_ok: bool = False) -> None:
+    """Delete a file."""
+    _repeat_while_in_use(lambda: Path(path).unlink(missing_ok=missing_ok))
+
+
 def remove_tree(folder: Name, *, ignore_errors: bool = False) -> None:
     """Delete a directory with its content."""
     if ignore_errors:
         shutil.rmtree(folder, ignore_errors=True)
     else:
         _repeat_while_in_use(shutil.rmtree, folder)
+
+
+@contextmanager
+def temporary_directory(prefix: str | None = None, parent: Path | None = None) -> Generator[Path]:
+    """Create a directory that only its owner can read, and delete it at the end of the block."""
+    folder = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
+    try:
+        yield folder
+    finally:
+        with suppress(FileNotFoundError):
+            remove_tree(folder)
 
 
 def _repeat_while_in_use(

@@ -14,7 +14,7 @@ from typing import Any, BinaryIO, cast
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
-from pyesdb.platform.files import flush, is_reserved_path, replace_file, sync
+from pyesdb.platform.files import flush, is_reserved_path, remove_file, replace_file, sync
 
 PathOrFile = str | PathLike[str] | BinaryIO
 _DATABASE_ENTRIES = ("pyesdb.json", "stores", "trash", "locks", "drafts", "swap")
@@ -111,4 +111,4 @@ def _delete_unfinished(path: str, writer_pid: int) -> None:
     """Delete an unfinished file. A forked child must not delete the file of its parent."""
     if os.getpid() == writer_pid:
         with suppress(FileNotFoundError):
-            os.unlink(path)
+            remove_file(path)

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from pyesdb.model.access import Secret, new_secret
-from pyesdb.platform.files import CREATE_NEW, replace_file, state_directory
+from pyesdb.platform.files import CREATE_NEW, remove_file, replace_file, state_directory
 
 _NAMES = {"localhost": ("127.0.0.1", "::1")}
 
@@ -35,7 +35,7 @@ def local_token(host: str, port: int) -> Generator[Secret]:
     path, secret = _token_path(host, port), new_secret()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     staging = path.with_suffix(f".{os.getpid()}")
-    staging.unlink(missing_ok=True)
+    remove_file(staging, missing_ok=True)
     descriptor = os.open(staging, CREATE_NEW, 0o600)
     with os.fdopen(descriptor, "w", encoding="utf-8") as file:
         file.write(secret)
@@ -44,7 +44,7 @@ def local_token(host: str, port: int) -> Generator[Secret]:
         yield secret
     finally:
         if _read_token(path) == secret:  # else the next server has replaced the file
-            path.unlink(missing_ok=True)
+            remove_file(path, missing_ok=True)
 
 
 def find_local_token(host: str, port: int) -> tuple[str, Secret]:

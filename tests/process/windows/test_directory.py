@@ -2,6 +2,7 @@
 
 import os
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -112,6 +113,16 @@ def test_a_rename_waits_for_a_virus_scanner(monkeypatch: pytest.MonkeyPatch) -> 
         files.rename("old", "new")
         assert scanned.closed
     assert os.listdir() == ["new"]
+
+
+def test_a_deletion_waits_for_a_virus_scanner(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(files.time, "sleep", lambda _: scanned.close())
+    with ExitStack() as stack, files.temporary_directory(parent=Path.cwd()) as folder:
+        scanned = stack.enter_context(open(folder / "first", "wb"))
+        files.remove_file(folder / "first")
+        assert os.listdir(folder) == []
+        scanned = stack.enter_context(open(folder / "second", "wb"))
+    assert os.listdir() == []
 
 
 def test_a_database_in_memory_that_is_never_closed_leaves_no_files() -> None:

@@ -11,7 +11,7 @@ PORTABLE = {
     "os": """
         DirEntry PathLike R_OK SEEK_END W_OK X_OK access close curdir devnull dup2 environ fdopen
         fsdecode fsencode fspath fstat fsync ftruncate getcwd getpid listdir lseek open path read
-        scandir stat times truncate unlink urandom utime write
+        scandir stat times truncate urandom utime write
     """,
     "signal": "SIGINT SIG_DFL SIG_IGN Signals default_int_handler getsignal signal",
     "shutil": "copy copyfileobj disk_usage get_terminal_size which",
@@ -24,11 +24,12 @@ NOT_PORTABLE = {
     "sys": "abiflags platform",
     "socket": "AF_UNIX MSG_DONTWAIT SO_REUSEADDR SO_REUSEPORT",
     "pathlib": "PosixPath WindowsPath",
+    "tempfile": "TemporaryDirectory",
     "time": "clock_gettime clock_gettime_ns tzset",
 }
 METHODS = """
     add_reader add_signal_handler add_writer chmod create_unix_connection create_unix_server
-    open_unix_connection rename st_blocks st_gid st_uid start_unix_server symlink_to
+    open_unix_connection rename st_blocks st_gid st_uid start_unix_server symlink_to unlink
 """
 ARGUMENTS = "dir_fd pass_fds preexec_fn process_group start_new_session"
 
@@ -77,6 +78,7 @@ def test_only_one_package_knows_the_systems() -> None:
         "import sys; sys.platform",
         "loop.add_signal_handler(1, stop)",
         "path.rename(other)",
+        "path.unlink()",
         "Popen(words, start_new_session=True)",
     ],
 )

@@ -19,6 +19,7 @@ from pyesdb.cli.demo.independent_count import ExpectedCounts
 from pyesdb.cli.demo.report import Reporter
 from pyesdb.cli.demo.source import Source, store_id
 from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.files import temporary_directory
 
 OPERATIONS = "operations"
 MARKER = "demo"
@@ -179,5 +180,5 @@ def demo_directory(path: str | None, *, keep: bool) -> Generator[Path]:
     elif keep:
         yield Path(tempfile.mkdtemp(prefix="pyesdb-demo-"))
     else:
-        with tempfile.TemporaryDirectory(prefix="pyesdb-demo-") as temporary:
-            yield Path(temporary)
+        with temporary_directory("pyesdb-demo-") as temporary:
+            yield temporary

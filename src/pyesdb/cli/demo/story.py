@@ -2,7 +2,6 @@
 
 import shutil
 import sys
-import tempfile
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -20,6 +19,7 @@ from pyesdb.cli.demo import (
 from pyesdb.cli.demo.report import Reporter, Step
 from pyesdb.cli.demo.shared import DemoRun, Stopwatch, claim_directory, count_source, demo_directory
 from pyesdb.cli.options.settings import current
+from pyesdb.platform.files import temporary_directory
 
 STEPS: tuple[Callable[[DemoRun], Step], ...] = (
     load_a_year.create_stores,
@@ -55,14 +55,14 @@ def run_demo(
     expected = count_source(dataset.path)
     with (
         demo_directory(settings.data, keep=keep) as data,
-        tempfile.TemporaryDirectory(prefix="pyesdb-demo-read-model-") as scratch,
+        temporary_directory("pyesdb-demo-read-model-") as scratch,
         pyesdb.open(data) as db,
     ):
         again = claim_directory(db, dataset)
         reporter.say(f"PyESDB demo: {expected.flights:,} {dataset.title}", "bold")
         reporter.say(f"in {data}{', again' if again else ''}")
         airlines = {code: code for code in expected.types} | source.airline_names()
-        run = DemoRun(db, data, dataset, expected, airlines, reporter, Path(scratch), again)
+        run = DemoRun(db, data, dataset, expected, airlines, reporter, scratch, again)
         with closing(run):
             mismatches = reporter.steps(step(run) for step in STEPS)
     kept_dir = data if settings.data or keep else None

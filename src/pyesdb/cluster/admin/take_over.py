@@ -47,7 +47,7 @@ from pyesdb.model.administration import UpdateStore
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
-from pyesdb.platform.files import remove_tree
+from pyesdb.platform.files import remove_file, remove_tree
 from pyesdb.runtime.telemetry.log import logger
 
 PLAN = ".pyesdb.take-over.json"
@@ -217,7 +217,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     if metadata[DATABASE] != database:
         _undo_take_over(base, database)
         raise _has_stores_error(base)
-    plan.unlink()
+    remove_file(plan)
     files.sync(base)
     logger.info("The stores of %s belong to the cluster now.", base)
 
@@ -261,9 +261,9 @@ def undo_take_over(base: Path) -> None:
 
 
 def _undo_take_over(base: Path, database: str) -> None:
-    (base / directory.CLUSTER_FILES[0]).unlink(missing_ok=True)  # allow joining another cluster
+    remove_file(base / directory.CLUSTER_FILES[0], missing_ok=True)  # allow joining another cluster
     directory.set_format(base, database)
-    (base / PLAN).unlink()
+    remove_file(base / PLAN)
 
 
 def _read_plan(base: Path) -> list[PlannedLog]:

@@ -30,7 +30,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
-from pyesdb.platform.files import rename
+from pyesdb.platform.files import remove_file, rename
 from pyesdb.runtime.telemetry.log import logger
 
 EVERY_S = 2.0
@@ -155,7 +155,7 @@ class TrashScrubber:
             backup = draft.folder / "backup"
             self._peers.fetch_removed(record.store_id, record.incarnation, min_entry, backup)
             entry = unpacking.unpack(backup, draft.file).seq
-            backup.unlink()
+            remove_file(backup)
             draft.sync()
             deadline = time.monotonic() + STEP_S
             run_locked(

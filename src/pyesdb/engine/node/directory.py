@@ -35,7 +35,14 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.platform import IS_WINDOWS
-from pyesdb.platform.files import OVERWRITE, is_invalid_name, publish, replace_file, write_synced
+from pyesdb.platform.files import (
+    OVERWRITE,
+    is_invalid_name,
+    publish,
+    remove_file,
+    replace_file,
+    write_synced,
+)
 from pyesdb.platform.processes import command_of
 
 FORMAT = 4
@@ -253,7 +260,7 @@ def _create_database(base: Path, marker: Marker) -> Marker:
     except FileExistsError:
         pass
     finally:
-        draft.unlink(missing_ok=True)
+        remove_file(draft, missing_ok=True)
     files.sync(base)
     stored_marker = read_marker(base)
     return marker if stored_marker is None else stored_marker

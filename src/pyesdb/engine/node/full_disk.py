@@ -30,7 +30,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DiskFull, PyesdbError
 from pyesdb.model.names import SYSTEM
-from pyesdb.platform.files import OPEN_OR_CREATE, allocate, free_bytes
+from pyesdb.platform.files import OPEN_OR_CREATE, allocate, free_bytes, remove_file
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
@@ -67,7 +67,7 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
     except OSError as error:
         logger.info("The reserve for a full disk stays at %d bytes: %s", current_size, error)
         if not current_size:
-            path.unlink(missing_ok=True)
+            remove_file(path, missing_ok=True)
 
 
 @contextmanager
@@ -80,7 +80,7 @@ def using_reserve(layout: Layout) -> Generator[None]:
     had_reserve = path.exists()
     try:
         if had_reserve and free_bytes(layout.base) < RESERVE_BYTES:
-            path.unlink(missing_ok=True)
+            remove_file(path, missing_ok=True)
         yield
     finally:
         _ensure_reserve(layout, refill=had_reserve)
@@ -115,7 +115,7 @@ def append_event(node: Context, record: Record, kind: str, data: dict[str, objec
 
 def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
     """Free disk space in steps. The caller retries its action after each step."""
-    (node.layout.base / RESERVE).unlink(missing_ok=True)
+    remove_file(node.layout.base / RESERVE, missing_ok=True)
     _shorten_wal(node, node.system, Compactor.empty_wal)
     if runtime is not node.system:
         _shorten_wal(node, runtime, Compactor.empty_wal)

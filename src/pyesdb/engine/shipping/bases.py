@@ -17,6 +17,7 @@ from pyesdb.engine.sqlite import archive, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.errors import DiskFull, StoreRemoved
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.clock import now_us
 
 EVERY_US = 7 * 86_400_000_000
@@ -102,5 +103,5 @@ def _upload(bucket: Bucket, name: str, path: Path, check_running: Callable[[], N
             while chunk := source.read(CHUNK_BYTES):
                 check_running()
                 compressed.write(objects.to_frame(chunk))
-        path.unlink()
+        remove_file(path)
         bucket.upload(name, compressed)

@@ -15,7 +15,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.continuous_backup import BucketAddress, parse_bucket_url
 from pyesdb.model.error_text import private
 from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError, Unavailable
-from pyesdb.platform.files import CREATE_NEW, flush, publish, replace_file
+from pyesdb.platform.files import CREATE_NEW, flush, publish, remove_file, replace_file
 
 CHUNK_BYTES = 1 << 20
 REQUEST_S = 120.0
@@ -126,7 +126,7 @@ class DirectoryBucket:
                 flush(file.fileno())
             (replace_file if replace else publish)(part, path)
         finally:
-            part.unlink(missing_ok=True)
+            remove_file(part, missing_ok=True)
         files.sync(path.parent)
 
     def delete(self, names: Sequence[str]) -> None:
@@ -134,7 +134,7 @@ class DirectoryBucket:
         paths = [self._root / name for name in names]
         with typed_errors(self._root):
             for path in paths:
-                path.unlink(missing_ok=True)
+                remove_file(path, missing_ok=True)
             for folder in {path.parent for path in paths}:
                 files.sync(folder)
 

@@ -15,7 +15,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.errors import InvalidConfig, NewerFormat, WrongExpectedVersion
-from pyesdb.platform.files import replace_file
+from pyesdb.platform.files import remove_file, replace_file
 from pyesdb.runtime.telemetry.clock import now_us
 
 SINCE_MACHINE = 4
@@ -82,7 +82,7 @@ def switch_off(node: Node) -> None:
         for store_id in node.catalog.records():
             with suppress(FileNotFoundError):  # no lock is needed, because no record matters now
                 journal.clear(node.layout.folder(store_id))
-        (node.base / REPORT).unlink(missing_ok=True)
+        remove_file(node.base / REPORT, missing_ok=True)
 
 
 def save_report(node: Node, report: Report) -> None:

@@ -24,7 +24,7 @@ from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import StoreRemoved, Unavailable
-from pyesdb.platform.files import READ, read_at
+from pyesdb.platform.files import READ, read_at, remove_file
 from pyesdb.platform.inotify import DirectoryWatcher
 
 _LOCK_S = 1.0
@@ -136,7 +136,7 @@ class LocalStore:
         with suppress(FileNotFoundError):
             for file in journal.closed_files(self.folder):
                 if file.seq <= seq:
-                    file.path.unlink(missing_ok=True)
+                    remove_file(file.path, missing_ok=True)
         self.trimmed_to = seq
 
     def clear_journal(self, end: Point) -> None:

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory, TemporaryFile
+from tempfile import TemporaryFile
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -31,6 +31,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import Corrupt, DatabaseNotFound, RequestError, StoreNotFound
 from pyesdb.model.keys import Key
+from pyesdb.platform.files import temporary_directory
 from pyesdb.runtime.telemetry.clock import now_us
 
 STEPS = 1000
@@ -92,11 +93,11 @@ def open_source(
     """Read a database's index and packs, to restore to the time `at`; None is the latest time."""
     if at is not None and at > now_us() + _CLOCK_SKEW_US:
         raise RequestError(f"The time {format_time(at)} is in the future. Check its time zone.")
-    with TemporaryDirectory(dir=scratch) as folder, TemporaryFile(dir=folder) as file:
+    with temporary_directory(parent=scratch) as folder, TemporaryFile(dir=folder) as file:
         spool = EntrySpool(file)
-        with typed_errors(Path(folder)):
+        with typed_errors(folder):
             view = BucketView(open_bucket(url, database), spool).refresh()
-        yield RestoreSource(view, spool, Path(folder), at)
+        yield RestoreSource(view, spool, folder, at)
 
 
 class RestoreSource:
@@ -161,10 +162,10 @@ class RestoreSource:
         usable = [base for base in span.bases if self._at is None or base.point.time <= self._at]
         failures: list[tuple[int, str]] = []
         for base in reversed(usable):  # an older base can replace a damaged base
-            with TemporaryDirectory(dir=self._scratch) as folder:
-                replay = _Replay(Path(folder), base, on_progress or (lambda _, __: None))
+            with temporary_directory(parent=self._scratch) as folder:
+                replay = _Replay(folder, base, on_progress or (lambda _, __: None))
                 try:
-                    with typed_errors(Path(folder)):
+                    with typed_errors(folder):
                         manifest = replay.unpack(self.view.bucket.read(base.name), keys)
                         replay.apply(self._iter_records(incarnation, span, base), span, self._at)
                         path = replay.seal(

@@ -18,7 +18,7 @@ from pyesdb.engine.sqlite.errors import FAILURES, system_errno, translate, typed
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
-from pyesdb.platform.files import CREATE_NEW, rename
+from pyesdb.platform.files import CREATE_NEW, remove_file, rename
 
 Progress = Callable[[int, int], None]
 """Called with (bytes done, bytes total)."""
@@ -153,7 +153,7 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
     connection.vacuum_into(dense)
     connection.close()
     for suffix in _SUFFIXES[:-1]:
-        Path(f"{path}{suffix}").unlink(missing_ok=True)
+        remove_file(f"{path}{suffix}", missing_ok=True)
     if encrypted:
         rename(dense, path)
         return
@@ -169,4 +169,4 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
 def delete_copy(path: Path) -> None:
     """Delete an incomplete copy and the files that SQLite creates beside it."""
     for suffix in _SUFFIXES:
-        Path(f"{path}{suffix}").unlink(missing_ok=True)
+        remove_file(f"{path}{suffix}", missing_ok=True)

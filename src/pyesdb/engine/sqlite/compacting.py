@@ -24,7 +24,7 @@ from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.forking import in_sqlite, pause_for_fork
 from pyesdb.model.keys import Key
-from pyesdb.platform.files import CREATE_NEW
+from pyesdb.platform.files import CREATE_NEW, remove_file
 
 STEP_PAGES = 1000
 """Maximum number of pages that one step copies or frees."""
@@ -95,7 +95,7 @@ class Compactor:
                         backup.step(STEP_PAGES)
                         pause_for_fork()
             finally:
-                aside.unlink(missing_ok=True)
+                remove_file(aside, missing_ok=True)
 
     def _vacuum_target(self, copy_path: Path) -> str:
         if self._key is None:

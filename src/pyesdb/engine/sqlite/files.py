@@ -14,7 +14,6 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from urllib.parse import quote
 
 import apsw
@@ -31,7 +30,7 @@ from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import AccessDenied, Corrupt, NewerFormat, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.model.mutexes import new_lock
-from pyesdb.platform.files import OVERWRITE
+from pyesdb.platform.files import OVERWRITE, remove_file, temporary_directory
 from pyesdb.platform.files import sync as sync  # noqa: PLC0414  (callers use `files.sync`)
 from pyesdb.runtime.telemetry.log import logger
 
@@ -307,8 +306,8 @@ def template() -> bytes:
 
     The template has no write-ahead log yet: writes to a copy go directly into the file.
     """
-    with TemporaryDirectory(prefix="pyesdb-template-") as folder:
-        path = Path(folder, "template.db")
+    with temporary_directory("pyesdb-template-") as folder:
+        path = folder / "template.db"
         connection = open_new(path)
         # allows returning free pages in small steps later (sqlite.compacting)
         connection.execute("PRAGMA auto_vacuum=INCREMENTAL").fetchall()
@@ -322,8 +321,8 @@ def _migrate_template(content: bytes, format_: int) -> bytes:
     """Convert the template to a format. Copying is faster than migrating each new file."""
     if format_ == FIRST_FORMAT:
         return content
-    with TemporaryDirectory(prefix="pyesdb-template-") as folder:
-        path = Path(folder, "template.db")
+    with temporary_directory("pyesdb-template-") as folder:
+        path = folder / "template.db"
         path.write_bytes(content)
         connection = Connection(str(path), vfs=VFS)
         connection.execute("PRAGMA synchronous=OFF").fetchall()
@@ -380,7 +379,7 @@ def create_staging(
     format_ = formats.format_for(int(identity.get("machine", MACHINE)))
     with typed_errors(path):
         for suffix in ("-wal", "-shm"):
-            Path(f"{path}{suffix}").unlink(missing_ok=True)
+            remove_file(f"{path}{suffix}", missing_ok=True)
         _write_new(path, _migrate_template(template(), format_) if key is None else b"")
         flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
         if key is None:

@@ -18,7 +18,7 @@ from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.mutexes import new_lock
 from pyesdb.platform import IS_WINDOWS, locks
-from pyesdb.platform.files import OPEN_OR_CREATE, READ, read_at, write_at
+from pyesdb.platform.files import OPEN_OR_CREATE, READ, read_at, remove_file, write_at
 
 _GATE, _LOCK = 0, 1
 _BUSY_ERRNOS = (errno.EACCES, errno.EAGAIN)
@@ -222,7 +222,7 @@ class LockFile:
         """Delete the file while holding its lock. Windows needs the file closed first."""
         if IS_WINDOWS:
             self.close()
-        self.path.unlink(missing_ok=True)
+        remove_file(self.path, missing_ok=True)
 
     def _close_descriptor(self) -> None:
         descriptor, self._fd = self._fd, -1  # first: another file may get the number at once

@@ -15,7 +15,7 @@ from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model.keys import Key
-from pyesdb.platform.files import CREATE_NEW, rename
+from pyesdb.platform.files import CREATE_NEW, remove_file, rename
 
 _CHECK = "PRAGMA quick_check"
 
@@ -48,7 +48,7 @@ def rekey_staging(path: Path, keys: cipher.Keys | None, key: Key) -> None:
     rewrite(path, keys, temp_dir / path.name, key)
     with typed_errors(path):
         for name in (f"{path.name}-wal", f"{path.name}-shm"):
-            path.with_name(name).unlink(missing_ok=True)
+            remove_file(path.with_name(name), missing_ok=True)
         for file in sorted(temp_dir.iterdir()):
             rename(file, path.with_name(file.name))
         temp_dir.rmdir()

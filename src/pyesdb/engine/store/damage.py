@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from pyesdb.platform.files import replace_file
+from pyesdb.platform.files import remove_file, replace_file
 
 NAME = "damage.json"
 
@@ -42,4 +42,4 @@ def read_reason(path: Path) -> str:
 def clear(path: Path) -> None:
     """Delete the damage note after the store's file has passed verification."""
     with suppress(OSError):
-        (path.parent / NAME).unlink(missing_ok=True)
+        remove_file(path.parent / NAME, missing_ok=True)

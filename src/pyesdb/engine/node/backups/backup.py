@@ -45,6 +45,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import BackupInfo
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -165,7 +166,7 @@ def _fetch_if_newer(node: Node, store_id: str, part: Path) -> BackupInfo | None:
         return None
     if archive.read_manifest(part).seq >= replica.peek(last_applied):
         return info
-    part.unlink()
+    remove_file(part)
     return None
 
 

@@ -11,6 +11,7 @@ from pyesdb.engine.store.reading.progress import last_applied
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import Unavailable
+from pyesdb.platform.files import remove_file
 
 SHIPPER_LOCK = "$shipper"
 """The lock file that the shipper of a directory holds."""
@@ -40,7 +41,7 @@ def erase_journal(node: Context, runtime: StoreRuntime) -> bool:
             while any(file.path.exists() for file in closed) and time.monotonic() < deadline:
                 time.sleep(_POLL_S)
         for file in closed:
-            file.path.unlink(missing_ok=True)
+            remove_file(file.path, missing_ok=True)
         with suppress(FileNotFoundError):
             files.sync(folder / journal.NAME)
         files.sync(folder)

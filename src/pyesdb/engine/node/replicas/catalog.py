@@ -28,7 +28,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.system_entries import is_system_entry
-from pyesdb.platform.files import remove_tree
+from pyesdb.platform.files import remove_file, remove_tree
 from pyesdb.runtime.telemetry.log import logger
 
 _RETRY_S = 0.5
@@ -78,7 +78,7 @@ def _copy_if_outdated(node: Context, replication: Replication, path: Path) -> bo
         with suppress(Unavailable):  # another replica of the log may have the entry
             _fetch_catalog(node, replication)
             return True
-        path.with_name(_OUTDATED).unlink()
+        remove_file(path.with_name(_OUTDATED))
     closes = replication.catalog_closes(commit.read_last_close(path).entry)
     is_missed = has_missed_close(commit.last_entry(path, None), closes)
     if is_missed:
@@ -145,7 +145,7 @@ def _fetch_catalog(node: Context, replication: Replication) -> None:
     backup, path = draft / "backup", draft / "store.db"
     replication.fetch(SYSTEM, 0, backup)
     unpacking.unpack(backup, path)
-    backup.unlink()
+    remove_file(backup)
     if commit.incarnation_of(path, None, node.database) != 0:
         remove_tree(draft)
         raise Unavailable("The catalog of the other nodes belongs to another database.")

@@ -49,6 +49,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.log import logger
 
 STEP_S = 15.0
@@ -214,7 +215,7 @@ def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: b
         backup = draft.folder / "backup"
         node.replication.fetch(store_id, record.incarnation, backup)
         unpacking.unpack(backup, draft.file)
-        backup.unlink()
+        remove_file(backup)
         draft.sync()
         error = StoreStarting(f"Store {store_id!r} was copied from another node: try again.")
         if again:

@@ -17,6 +17,7 @@ import msgspec
 
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import CopyState
+from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.log import logger
 
 FILE = ".pyesdb.copies"
@@ -105,7 +106,7 @@ class FileStates:
             except OSError as error:
                 self._has_changed = True
                 with suppress(OSError):  # on a full disk, it would take the space that was freed
-                    self._path.unlink()
+                    remove_file(self._path)
                 logger.debug("%s cannot be written: %s", self._path, error)
 
 

@@ -27,7 +27,7 @@ from pyesdb.engine.sqlite import cipher
 from pyesdb.model.commands import Entry, RedactEvents, decode_entry, encode_entry
 from pyesdb.model.errors import Corrupt, InvalidConfig, PyesdbError
 from pyesdb.model.keys import Key
-from pyesdb.platform.files import APPEND, rename
+from pyesdb.platform.files import APPEND, remove_file, rename
 from pyesdb.runtime.telemetry.log import logger
 
 NAME = "journal"
@@ -172,7 +172,7 @@ class Journal:
         self._size = 0
         if older and _is_over_limit(older, newest):
             for file in older:
-                file.path.unlink(missing_ok=True)
+                remove_file(file.path, missing_ok=True)
 
     def close(self) -> None:
         """Release the descriptor. The next `add` opens the file again."""
@@ -237,7 +237,7 @@ def rotate_file(folder: Path, seq: int) -> None:
 def clear(folder: Path) -> None:
     """Under the write lock: delete all records."""
     for file in closed_files(folder):
-        file.path.unlink(missing_ok=True)
+        remove_file(file.path, missing_ok=True)
     if active_file_size(folder):
         os.truncate(folder / NAME, 0)
 
