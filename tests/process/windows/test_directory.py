@@ -9,6 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, transfer
+from pyesdb.engine.node import directory
 from pyesdb.platform import files
 from tests.support.windows.processes import last_word, output_of, python, running
 
@@ -38,6 +39,14 @@ def test_a_second_process_is_pointed_to_the_server(holder_reads: bool) -> None:
                 pyesdb.open("data", read_only=read_only)
             assert refusal.value.pid == pid
     pyesdb.open("data").close()
+
+
+def test_an_open_waits_for_a_holder_that_is_ending(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(directory, "RELEASE_WAIT_S", 100)
+    with running(*python(HOLDER, "False")) as holder:
+        last_word(holder)
+        monkeypatch.setattr(directory.time, "sleep", lambda _: holder.kill())
+        pyesdb.open("data").close()
 
 
 def test_a_killed_writer_loses_nothing() -> None:

@@ -12,6 +12,7 @@ import errno
 import os
 import socket
 import time
+from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
 from uuid import uuid4
@@ -63,6 +64,8 @@ REBUILD = (
 MARKER = "pyesdb.json"
 UPGRADE_WAIT_S = 15.0
 """How long an open waits for a process that upgrades the directory."""
+RELEASE_WAIT_S = 0.5
+"""How long an open waits for Windows to release the lock of a process that has just been killed."""
 POLL_S = 0.005
 _EXCLUSIVE = (
     "one of the two processes needs exclusive access: stop it, or open without exclusive=True in "
@@ -286,13 +289,27 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
         def try_lock() -> bool:
             return lock.try_acquire(lock) if exclusive else lock.try_shared()
 
-        if try_lock() or (wait_for_upgrade(lock) and try_lock()):
+        if _wait_for_release(try_lock) or (wait_for_upgrade(lock) and try_lock()):
             if exclusive:
                 lock.write(msgspec.json.encode(this_process()))
             return lock
         error = locked_error(layout.base, lock)
         lock.close()
     raise error
+
+
+def _wait_for_release(try_lock: Callable[[], bool]) -> bool:
+    """Try to lock. On Windows, repeat that briefly: a lock can outlive the wait for its process.
+
+    There, `python.exe` of a virtual environment and `pyesdb.exe` are launchers. If a launcher is
+    killed, the process that holds the lock ends after it.
+    """
+    deadline = time.monotonic() + RELEASE_WAIT_S
+    while not try_lock():
+        if not IS_WINDOWS or time.monotonic() >= deadline:
+            return False
+        time.sleep(POLL_S)
+    return True
 
 
 def wait_for_upgrade(lock: LockFile) -> bool:
