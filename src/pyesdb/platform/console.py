@@ -1,7 +1,9 @@
-"""The standard streams of a command."""
+"""The standard streams of a command, and the syntax of the user's shell."""
 
 import errno
 import io
+import re
+import shlex
 import sys
 
 
@@ -22,3 +24,22 @@ def is_closed_pipe(error: OSError) -> bool:
     if sys.platform == "win32" and error.errno == errno.EINVAL:
         return error.filename is None and error.winerror is None and not sys.stdout.isatty()
     return isinstance(error, BrokenPipeError)
+
+
+def quote_program(path: str) -> str:
+    """Format a program's path as the first word of a command; on Windows, for PowerShell."""
+    if sys.platform != "win32":
+        return shlex.quote(path)
+    return path if re.fullmatch(r"[\w:.\\-]+", path) else f"& {_quote_for_powershell(path)}"
+
+
+def format_export(name: str, value: str) -> str:
+    """Return the command that sets an environment variable; on Windows, for PowerShell."""
+    if sys.platform != "win32":
+        return f"export {name}={shlex.quote(value)}"
+    return f"$env:{name} = {_quote_for_powershell(value)}"
+
+
+def _quote_for_powershell(text: str) -> str:
+    """Double each single quote. PowerShell takes the typographic ones for quotes, too."""
+    return "'" + re.sub("['\u2018-\u201b]", r"\g<0>\g<0>", text) + "'"

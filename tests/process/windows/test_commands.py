@@ -12,8 +12,9 @@ import httpx
 import pytest
 
 import pyesdb
-from pyesdb import NewEvent
+from pyesdb import NewEvent, encryption
 from pyesdb.cli import exits
+from pyesdb.server.console.visit import find_time_zone
 from tests.support.waiting import until
 from tests.support.windows.processes import (
     PYESDB,
@@ -54,6 +55,16 @@ def test_pipes_carry_utf8_and_plain_line_ends() -> None:
     printed = output_of(*PYESDB, "read", "注文", "--json", "--data", "data")
     assert "\r" not in printed
     assert json.loads(printed)["data"] == {"by": "Zoë 店"}
+
+
+def test_printed_commands_are_for_powershell(monkeypatch: pytest.MonkeyPatch) -> None:
+    printed = output_of(*PYESDB, "cluster", "init", "shop", "--nodes", "a=127.0.0.1")
+    secret = os.path.abspath("shop/cluster.secret").replace("Zoë's", "Zoë''s")
+    assert f"$env:PYESDB_TOKEN_FILE = '{secret}'" in printed
+    monkeypatch.setattr("sys.executable", r"C:\shop\python.exe")
+    assert encryption.remedy().startswith(r"C:\shop\python.exe -m pip")
+    monkeypatch.setattr("sys.executable", r"C:\my shop\python.exe")
+    assert encryption.remedy().startswith(r"& 'C:\my shop\python.exe' -m pip")
 
 
 def test_the_doctor_finds_no_problem() -> None:
@@ -117,6 +128,10 @@ def test_the_console_shows_an_event() -> None:
         assert "注文-1" in page.text
         style = page.text.partition('rel="stylesheet" href="')[2].partition('"')[0]
         assert browser.get(page.url.join(style)).headers["content-type"].startswith("text/css")
+
+
+def test_the_console_knows_time_zones() -> None:
+    assert find_time_zone("Europe/Warsaw") is not None
 
 
 def projected() -> list[tuple[str]]:

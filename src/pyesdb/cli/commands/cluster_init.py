@@ -1,6 +1,5 @@
 """`pyesdb cluster init`: writes the certificates, the secret and the settings of each node."""
 
-import shlex
 from datetime import timedelta
 from importlib.util import find_spec
 from pathlib import Path
@@ -17,6 +16,7 @@ from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import InitializedCluster, InitializedNode
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.paths import expand_home
+from pyesdb.platform.console import format_export
 
 if TYPE_CHECKING:
     from pyesdb.cluster.node_folders import NodeFolder
@@ -130,7 +130,7 @@ def _next_steps(nodes: "list[NodeFolder]") -> list[str]:
 def _connection_lines(cluster: InitializedCluster) -> list[str]:
     return [
         "To connect as an administrator:",
-        f"  export PYESDB_URL={shlex.quote(cluster.url)}",
-        f"  export PYESDB_TOKEN_FILE={shlex.quote(cluster.token_file)}",
+        f"  {format_export('PYESDB_URL', cluster.url)}",
+        f"  {format_export('PYESDB_TOKEN_FILE', cluster.token_file)}",
         "  pyesdb cluster status",
     ]

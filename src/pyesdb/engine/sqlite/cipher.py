@@ -15,7 +15,6 @@ a file.
 
 import hashlib
 import secrets
-import shlex
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -30,6 +29,7 @@ from pyesdb.model.error_text import UPGRADE, advice
 from pyesdb.model.errors import AccessDenied, Corrupt, Fault, NewerFormat, PyesdbError
 from pyesdb.model.keys import Key
 from pyesdb.platform import IS_WINDOWS
+from pyesdb.platform.console import quote_program
 from pyesdb.platform.files import OVERWRITE, write_synced
 
 CHECK = "key.json"
@@ -109,7 +109,7 @@ def available() -> bool:
 
 def remedy() -> str:
     """The command that installs an apsw with encryption for this Python."""
-    python = shlex.quote(sys.executable or "python")
+    python = quote_program(sys.executable or "python")
     return f"{python} -m pip install --force-reinstall --no-deps apsw-sqlite3mc"
 
 
