@@ -7,6 +7,7 @@ import functools
 import threading
 import time
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -214,9 +215,14 @@ def test_a_batch_that_took_longer_than_its_leases_is_done_all_the_same(
         assert sub.subscription_info("sub").in_flight == 2
 
 
+@pytest.mark.parametrize("tick_s", [0, 0.25])
 def test_a_get_with_little_time_does_not_wait_long_for_its_turn(
-    db: Any, monkeypatch: pytest.MonkeyPatch
+    db: Any, monkeypatch: pytest.MonkeyPatch, tick_s: float
 ) -> None:
+    if tick_s:  # a coarse clock, as on Windows
+        clock = SimpleNamespace(monotonic=lambda: time.monotonic() // tick_s * tick_s)
+        monkeypatch.setattr(steps, "time", clock)
+        monkeypatch.setattr(steps, "_TICK_S", tick_s)
     monkeypatch.setattr(steps, "_GRACE_S", 0.01)
     store = db.create_store("busy", timeout=100)  # a call that waited so long would get the event
     store.append("s", one())

@@ -504,7 +504,7 @@ async def _nothing_known(_: Any) -> None:
 
 def test_the_timeout_is_of_the_whole_call(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [0.0]
-    monkeypatch.setattr("pyesdb.api.decisions.time.monotonic", lambda: now[0])
+    monkeypatch.setattr("pyesdb.api.decisions.time.perf_counter", lambda: now[0])
 
     def slow(seats: Seats) -> NewEvent:
         now[0] += 3

@@ -109,10 +109,10 @@ interrupted an append, its outcome would be unknown."""
 
 
 class Deadline:
-    """The deadline of a `handle` call."""
+    """The deadline of a `handle` call. On Windows, `time.monotonic` is too coarse for attempts."""
 
     def __init__(self, timeout_s: float) -> None:
-        self._attempt_began = time.monotonic()
+        self._attempt_began = time.perf_counter()
         self._end = self._attempt_began + timeout_s
 
     def pause_s(self, retries: int, followers: int = 0) -> float | None:
@@ -123,8 +123,9 @@ class Deadline:
         so that the caller that has waited longest tries most often. The pause is also shorter if
         other calls (`followers`) are queued after this one.
         """
-        now = time.monotonic()
-        attempt_s, left_s = now - self._attempt_began, self._end - now
+        now = time.perf_counter()
+        attempt_s = max(0.0, now - self._attempt_began)  # the last pause may have ended early
+        left_s = self._end - now
         if left_s <= min(4 * attempt_s, _LAST_ATTEMPT_S):
             return None
         attempts = min(2 << min(retries, 20), _PAUSE_ATTEMPTS_MAX)
@@ -136,13 +137,13 @@ class Deadline:
     @contextmanager
     def queue_wait(self) -> Generator[float]:
         """Yield how long the call may wait in a queue. The remaining time is for its attempts."""
-        yield max(0.0, self._end - time.monotonic()) * _QUEUE_SHARE
-        self._attempt_began = time.monotonic()
+        yield max(0.0, self._end - time.perf_counter()) * _QUEUE_SHARE
+        self._attempt_began = time.perf_counter()
 
     @property
     def remaining_s(self) -> float:
         """The remaining time in seconds. Raises DeadlineExceeded if the deadline has passed."""
-        left_s = self._end - time.monotonic()
+        left_s = self._end - time.perf_counter()
         if left_s <= 0:
             raise DeadlineExceeded(
                 "handle() timed out before its decision could be appended; nothing was stored: use "

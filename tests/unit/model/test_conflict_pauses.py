@@ -11,7 +11,7 @@ from pyesdb.api import decisions
 
 def longest_pauses(patch: pytest.MonkeyPatch, attempt_s: float) -> list[float]:
     """The pauses of a call with a timeout of 15 s that always conflicts."""
-    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    clock = SimpleNamespace(now=0.0, perf_counter=lambda: clock.now)
     patch.setattr(decisions, "time", clock)
     patch.setattr(decisions, "random", lambda: 1.0)
     deadline, pauses = decisions.Deadline(15), list[float]()
@@ -34,3 +34,13 @@ def test_a_caller_near_its_deadline_tries_most_often(monkeypatch: pytest.MonkeyP
     pauses = longest_pauses(monkeypatch, 0.02)
     assert pauses[-1] < pauses[0] / 2
     assert len(pauses) > 50
+
+
+def test_a_pause_that_ends_early_causes_no_negative_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(now=0.0, perf_counter=lambda: clock.now)
+    monkeypatch.setattr(decisions, "time", clock)
+    monkeypatch.setattr(decisions, "random", lambda: 1.0)
+    deadline = decisions.Deadline(15)
+    clock.now += 0.016
+    assert deadline.pause_s(0) == 0.032
+    assert deadline.pause_s(1) == 0

@@ -56,6 +56,9 @@ _GRACE_S = 1.0
 """How long a call may continue past its deadline, for example while its commands wait for other
 writers. This lets a call with a zero timeout return an event that is already stored."""
 
+_TICK_S = time.get_clock_info("monotonic").resolution
+"""How far the clock may lag after a wait has timed out: 16 ms on Windows before Python 3.13."""
+
 _INTERRUPTED_S = 1.0
 """How long an interrupted or cancelled consumer waits to return its events to the subscription."""
 
@@ -236,7 +239,7 @@ class ConsumerSteps(ClaimSender):
         except DeadlineExceeded as error:
             if self._outage.on_error(error):
                 return self._next_pause_s()
-            if time.monotonic() < end:
+            if time.monotonic() + _TICK_S < end:
                 raise
             if grace_s is None:  # this process may have been suspended, so try once more
                 return (yield from self._try_poll(end, _GRACE_S / 4))
