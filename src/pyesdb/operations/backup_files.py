@@ -21,6 +21,8 @@ from pyesdb.runtime.telemetry.clock import now_us
 SUFFIX = ".pyesdb"
 _TIME = "%Y%m%dT%H%M%S%fZ"
 _STAMP = re.compile(r"[0-9]{8}T[0-9]{12}Z")
+_SAME_TIME_US = 1000
+"""A name that is further ahead of the clock comes from a clock that was set back."""
 
 
 def backups_in(directory: str | PathLike[str], store_id: str) -> list[Path]:
@@ -51,9 +53,22 @@ def ids_in(directory: str | PathLike[str]) -> list[str]:
     return sorted(ids)
 
 
-def new_name(store_id: str) -> str:
-    """Return the file name for a backup that starts now."""
-    return f"{store_id}.{to_datetime(now_us()).strftime(_TIME)}{SUFFIX}"
+def new_name(directory: Path, store_id: str) -> str:
+    """Return the file name for a backup that starts now. Raises OSError.
+
+    If the clock has not advanced since the last backup, as on Windows, the name follows that
+    backup's name by a microsecond.
+    """
+    start_us = now_us()
+    future = _name_at(store_id, start_us + _SAME_TIME_US)
+    names = [path.name for path in backups_in(directory, store_id) if path.name < future]
+    while names and _name_at(store_id, start_us) <= names[-1]:
+        start_us += 1
+    return _name_at(store_id, start_us)
+
+
+def _name_at(store_id: str, time_us: int) -> str:
+    return f"{store_id}.{to_datetime(time_us).strftime(_TIME)}{SUFFIX}"
 
 
 def parse_start_time(path: Path) -> float:

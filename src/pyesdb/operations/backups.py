@@ -234,9 +234,9 @@ def back_up_one(
 ) -> tuple[BackedUp, bool]:
     """Back up one store. Also returns whether another attempt may succeed soon."""
     folder = directory / store_id
-    name = new_name(store_id)
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        name = new_name(directory, store_id)
         linked = _link_if_unchanged(db, store_id, folder / name, on_progress)
         info = linked or _write_backup(db, store_id, folder / name, on_progress)
     except (pyesdb.PyesdbError, OSError) as error:

@@ -17,6 +17,7 @@ from pyesdb import NewEvent, select
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.model.administration import CompareBackup
 from pyesdb.operations import BackedUp, back_up, backups_in
+from pyesdb.testing import frozen_clock
 from tests.support.cli.fixtures import run_here
 from tests.support.server.tools import serving
 
@@ -33,6 +34,13 @@ def one_round(db: pyesdb.Database, folder: Path, keep: int = 2) -> BackedUp:
     (row,) = back_up(db, folder / "backups", keep=keep, stores=["a"])
     assert not row.error
     return row
+
+
+def test_rounds_stay_in_order_while_the_clock_stands_still(shop: Any, tmp_path: Path) -> None:
+    with frozen_clock():
+        paths = [one_round(shop, tmp_path, keep=1).info.path for _ in range(4)]
+    assert paths == sorted(set(paths))
+    assert backups_in(tmp_path / "backups", "a") == [Path(paths[-1])]
 
 
 def test_an_idle_store_always_has_a_backup(shop: Any, tmp_path: Path) -> None:
