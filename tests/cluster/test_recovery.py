@@ -185,8 +185,12 @@ def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make
             assert servers[name].begin_generation(2)
             assert not servers[name].begin_generation(2)
         servers["c"].start()
-        until(lambda: len(servers["c"].group.refusing_members()) == 2)
-        assert not servers["a"].group.connected_names() & {servers["c"].server_name}
+
+        def has_joined() -> bool:
+            return servers["c"].server_name in servers["a"].group.connected_names()
+
+        until(lambda: len(servers["c"].group.refusing_members()) == 2 or has_joined())
+        assert not has_joined()
         servers["c"].begin_generation(2)
         servers["a"].wait_until_formed(60)
         until(lambda: sizes(logs) == [])

@@ -575,11 +575,11 @@ def test_a_removal_is_told_without_a_poller(tmp_path: Path) -> None:
 
         def read() -> None:
             try:
-                follower.get(SOON_S)
+                next(follower)  # a timeout would wake it, too
             except pyesdb.PyesdbError as error:
                 ended.append(error)
 
-        reading = threading.Thread(target=read)
+        reading = threading.Thread(target=read, daemon=True)
         reading.start()
         while not head.waiting:
             time.sleep(0.001)

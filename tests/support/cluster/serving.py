@@ -54,6 +54,8 @@ class Node:
 
     def wait_for_refusal(self) -> str:
         """What the node says when it ends by itself."""
+        assert self.process.stdout is not None
+        assert b"serving" not in self.process.stdout.readline(), self.said
         assert self.process.wait() == 2, self.said
         return self.said.splitlines()[-1]
 

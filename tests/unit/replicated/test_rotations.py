@@ -304,3 +304,11 @@ def test_a_stream_in_doubt_is_not_offered_to_a_later_list(cluster: SharingCluste
     cluster.settle()
     assert isinstance(call.answer, Appended)
     assert len(cluster.listed | cluster.retired) == 2
+
+
+def test_a_node_with_an_old_catalog_deletes_no_stream_in_use(cluster: SharingCluster) -> None:
+    (key,), late = write(cluster, 1), cluster.nodes[2]
+    late.restart(1, late.synced)
+    assert key not in late.records.shared_streams()
+    sweep(late)
+    assert key in cluster.streams
