@@ -119,6 +119,7 @@ def test_a_store_that_nobody_has_written_to_yet(data_dir: Path) -> None:
 
         def meanwhile(reader: Any) -> int:
             asked.append(1)
+            assert len(asked) <= 2, "the outdated connection is used again"
             if len(asked) == 1:  # enough for a checkpoint, under the pages that are read now
                 say('[store.append("s", [one(data="x" * 900_000)] * 4) for _ in range(6)]')
             return int(reader.all("head")[0][0])

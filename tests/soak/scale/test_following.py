@@ -85,7 +85,9 @@ def fill(follow: FollowState) -> None:
 def drained(follow: FollowState, into: list[Any] | None = None) -> list[Any]:
     found: list[Any] = [] if into is None else into
     while follow.is_behind:
+        scanned = follow.scanned
         fill(follow)
+        assert follow.scanned > scanned or not follow.is_behind
         while (event := follow.take()) is not None:
             found.append(event)
     return found

@@ -10,6 +10,8 @@ SOON_S = 60.0
 
 def taken(follower: Any, count: int) -> list[Any]:
     """The next `count` events, which must come."""
-    found = [follower.get(SOON_S) for _ in range(count)]
-    assert None not in found
+    found: list[Any] = []
+    for _ in range(count):
+        found.append(follower.get(SOON_S))
+        assert found[-1] is not None
     return found
