@@ -25,8 +25,7 @@ ON_KURRENT ?= $(addprefix tests/process/kurrent/test_,multi_stream.py subscripti
 # The tests that depend most on the Python version: threads, event loops, forks and annotations.
 ON_PYTHONS ?= $(CONTRACT) tests/unit/model tests/unit/golden tests/unit/server/test_blocking_connection.py tests/process/server/test_serve.py \
         $(ON_KURRENT)
-# What runs under Wine besides the contract.
-ON_WINDOWS ?= tests/process/windows tests/process/testing
+WINDOWS_STAGES = windows-1 windows-2 windows-3 windows-4 windows-5
 PROJECTIONS = tests/unit/projections tests/process/projections
 VENV    := .venv
 BIN     := $(VENV)/bin
@@ -152,6 +151,15 @@ $(VENV)/.lock: $(VENV)/.made requirements/lock.txt
 	tools/install-windows.sh $(BIN)/python
 	@touch $@
 
+# The wheel is installed as on Windows, with pyesdb.exe. Wine's Python needs pipes as its streams.
+.venv-windows/.wheel $(WINDOWS_STAGES): private SHELL = bash -o pipefail
+.venv-windows/.wheel: .venv-windows/.made tests/support/windows/sitecustomize.py $(shell find src -type f ! -name '*.pyc')
+	rm -rf .venv-windows/wheel
+	$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir .venv-windows/wheel .
+	cp tests/support/windows/sitecustomize.py .venv-windows/python/Lib/site-packages
+	: | tools/wine-python.sh .venv-windows/pip/pip install --quiet --no-index --no-deps --force-reinstall .venv-windows/wheel/*.whl 2>&1 | cat
+	@touch $@
+
 .PRECIOUS: .venv-3.%/.made
 .venv-3.%/.made: requirements/test.txt requirements/kurrent.txt pyproject.toml
 	python=$$(tools/other-python.sh 3.$*) && tools/make-venv.sh "$$python" $(@D)
@@ -220,15 +228,11 @@ encryption: .venv-encryption/.made $(VENV)/.check ## test encrypted stores, in a
 	.venv-encryption/bin/python tests/mutants/run.py --encryption
 	$(BIN)/python tools/try_encryption.py
 
-# The wheel is installed as on Windows, with pyesdb.exe. Wine's Python needs pipes as its streams.
-windows: SHELL = bash -o pipefail
-windows: .venv-windows/.made ## test a Windows Python under Wine: the contract, the README, a killed writer; needs micromamba
-	rm -rf .venv-windows/wheel
-	$(PIP) wheel --quiet --no-deps --no-build-isolation --wheel-dir .venv-windows/wheel .
-	cp tests/support/windows/sitecustomize.py .venv-windows/python/Lib/site-packages
-	: | tools/wine-python.sh .venv-windows/pip/pip install --quiet --no-index --no-deps --force-reinstall .venv-windows/wheel/*.whl 2>&1 | cat
+windows: $(WINDOWS_STAGES) ## test a Windows Python under Wine: the README, a killed writer, the contract (an hour); needs micromamba
+
+$(WINDOWS_STAGES): .venv-windows/.wheel
 	: | tools/wine-python.sh -m pytest -q -m 'not stress' --replay=0 --kind=default --timeout=600 --durations=25 \
-		$(addprefix --target=,$(or $(TARGETS),sync async remote remote-async)) $(ON_WINDOWS) $(filter tests/contract%,$(CONTRACT)) 2>&1 | cat
+		$(addprefix --target=,$(or $(TARGETS),sync async remote remote-async)) $(or $(FILES),$(FILES_$@)) 2>&1 | cat
 
 lint: $(VENV)/.check ## check lint rules and formatting with ruff
 	$(BIN)/ruff check .
@@ -303,12 +307,17 @@ FILES_cluster-1 = $(wildcard tests/cluster/test_[a-e]*.py)
 FILES_cluster-2 = $(wildcard tests/cluster/test_[f-o]*.py)
 FILES_cluster-3 = $(wildcard tests/cluster/test_[p-r]*.py)
 FILES_cluster-4 = $(wildcard tests/cluster/test_[s-z]*.py)
+FILES_windows-1 = tests/process/windows tests/process/testing
+FILES_windows-2 = $(wildcard tests/contract/test_[a-c]*.py)
+FILES_windows-3 = $(wildcard tests/contract/test_[d-h]*.py)
+FILES_windows-4 = $(wildcard tests/contract/test_[i-r]*.py)
+FILES_windows-5 = $(wildcard tests/contract/test_[s-z]*.py)
 FILES_process-rest = tests/process $(addprefix --ignore=tests/process/,$(PROCESS_FOLDERS) docs $(if $(FULL),deploy))
 $(foreach folder,$(PROCESS_FOLDERS),$(eval FILES_process-$(folder) = tests/process/$(folder)))
 
 CHECK_STAGES = lint types imports generated $(TEST_STAGES) docs python-$(NEWEST) replicated encryption lowest wheel
 # The newest Python's environment lacks the tools for browsers and for the manual.
-RELEASE_STAGES = clients deploy windows $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
+RELEASE_STAGES = clients deploy $(WINDOWS_STAGES) $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
         $(addprefix newest-,unit soak process-crash process-http process-console process-rest)
 NEWEST = $(lastword $(PYTHONS))
 RUN_STAGES = $(PYTHON) tools/stages.py $(if $(RESUME),--resume) $(STAGES:%=--only=%) build/$@ install
@@ -340,6 +349,7 @@ install:
 	$(if $(REQUIRE),tools/install-system.sh)
 	$(MAKE) -j3 --output-sync=target $(VENV)/.check $(if $(FULL),$(OTHERS) .venv-deploy/.made,.venv-$(NEWEST)/.made) $(VENV)/.node nats
 	$(if $(DEMO),$(MAKE) $(VENV)/.demo minio)
+	$(if $(FULL),$(MAKE) .venv-windows/.wheel)
 
 $(TEST_STAGES) $(CLUSTER_STAGES): $(VENV)/.check $(VENV)/.node nats
 	$(BIN)/python $(STAGE) $(FILES_$@)

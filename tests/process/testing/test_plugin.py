@@ -139,7 +139,7 @@ def test_every_fixture_says_what_it_is(tmp_path: Path) -> None:
     for name in ("store", "database", "async_store", "async_database", "clock", "types"):
         assert f"pyesdb_{name} -- " in said or f"pyesdb_{name} [" in said
     fixtures = re.split(r"^(?=\w)", said, flags=re.MULTILINE)
-    ours = [text for text in fixtures if text.startswith("pyesdb_") and "test_users" not in text]
+    ours = [text for text in fixtures if re.match(r"pyesdb_.*pyesdb_pytest\.py", text)]
     assert len(ours) == 6
     assert not [text for text in ours if "no docstring" in text]
 

@@ -112,6 +112,7 @@ WINDOWS_TESTS = {
     "test_directories_are_0700_and_files_0600": POSIX,
     "test_a_link_to_a_directory_is_that_directory": "Wine makes no symbolic links",
     "test_flush_and_the_end_have_a_deadline": ONE_PROCESS,
+    "test_four_processes_make_as_many_stores_as_max_stores_allows": ONE_PROCESS,
     "test_a_word_that_rode_in_a_cancelled_claim_is_sent_in_time": ONE_PROCESS,
     "test_one_whose_change_of_key_was_cut_short_is_used": "it renames the folder of an open store",
     "test_a_store_is_opened_used_and_closed": POSIX,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -52,7 +53,7 @@ class RemoteFace:
         return Serving(pyesdb.open(target, **options))
 
     def open(self, target: Any = None, **options: Any) -> Any:
-        path = Path(target).resolve()
+        path = Path(os.path.realpath(target))  # on Windows, `resolve` refuses a huge path
         own = {name: options[name] for name in ("read_only", "timeout") if name in options}
         options.pop("read_only", None)
         found = self.serving.get(path)
