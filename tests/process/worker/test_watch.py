@@ -156,9 +156,13 @@ def test_the_expiry_leaves_a_store_closed_that_a_worker_closes_meanwhile(
     with pyesdb.open(data_dir) as db:
         db.store().append("s", NewEvent("E"))
         opened = node_of(db).open_stores
-        listed = opened.all()
-        db._backend.close_files("default")
+        listed, visit = opened.all(), opened.visit
+
+        def close_and_visit(store_id: str) -> object:
+            db._backend.close_files("default")
+            return visit(store_id)
+
         with monkeypatch.context() as patch:
-            patch.setattr(opened, "all", lambda: listed)
+            patch.setattr(opened, "visit", close_and_visit)
             opened.expire()
         assert [runtime.open for runtime in listed] == [False]
