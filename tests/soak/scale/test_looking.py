@@ -37,6 +37,7 @@ def test_a_change_while_a_store_looks_is_not_lost(db: Any, monkeypatch: pytest.M
     """A revision goes with the settings of its own moment: equal revisions say nothing new."""
     store, node = db.store("acme"), node_of(db)
     let_rest(store)
+    save_as_another_process(db, 8)  # with an unchanged catalog, the store would read no settings
     real = node.catalog.template
     left = [1]
 
