@@ -1,4 +1,4 @@
-"""The catalog of a new cluster begins at a random position, which all nodes agree on."""
+"""How an empty node gets its catalog, which begins at a position that all nodes agree on."""
 
 from __future__ import annotations
 
@@ -8,9 +8,12 @@ from typing import Any
 
 import pytest
 
+import pyesdb
+from pyesdb.cluster.join import join
 from pyesdb.cluster.logs import catalog_log
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
+from pyesdb.embedded.database import EmbeddedDatabase
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes
 
@@ -41,3 +44,20 @@ def test_each_node_makes_the_same_catalog_from_its_log(
         assert {db.store("shop").info().incarnation for db in nodes.databases} == {incarnation}
     finally:
         nodes.discard()
+
+
+def test_an_empty_node_waits_for_a_slow_catalog(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    administer = EmbeddedDatabase.administer
+    errors = [pyesdb.LeaderUnavailable("An election."), pyesdb.OutcomeUnknown("No answer.")]
+
+    def fail_at_first(self: EmbeddedDatabase, *args: Any, **options: Any) -> Any:
+        if errors:
+            raise errors.pop()
+        return administer(self, *args, **options)
+
+    monkeypatch.setattr(EmbeddedDatabase, "administer", fail_at_first)
+    with join(cluster_of("shop", "a", three()[:1], SECRET), data_dir) as joined:
+        assert not errors
+        assert list(joined.database.list_stores()) == ["default"]

@@ -234,10 +234,10 @@ def test_a_database_whose_opening_was_cancelled_is_closed(
     entered, go_on = threading.Event(), threading.Event()
     real = EmbeddedDatabase.start
 
-    def start(core: EmbeddedDatabase) -> None:
+    def start(core: EmbeddedDatabase, patience_s: float) -> None:
         entered.set()
         assert go_on.wait(60)
-        real(core)
+        real(core, patience_s)
 
     async def main() -> None:
         monkeypatch.setattr(EmbeddedDatabase, "start", start)

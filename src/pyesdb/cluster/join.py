@@ -152,6 +152,7 @@ def join(
                 timeout=15.0,
                 config=config,
                 replication=replication,
+                patience_s=FORMING_S if has_log else 0.0,
             )
         )
         node = node_of(database)

@@ -1,5 +1,6 @@
 """The database backend for a directory that this process has opened."""
 
+import time
 import warnings
 from os import PathLike
 from typing import Any, TypeVar, cast
@@ -17,18 +18,22 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.registry import release
 from pyesdb.engine.node.statistics import StoreSampler
 from pyesdb.model import administration as a
-from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, RequestError
+from pyesdb.model.errors import DatabaseClosed, OutcomeUnknown, RequestError, Unavailable
 from pyesdb.model.results import StoreFigures
+from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
+_RETRY_S = 1.0
 
 
-def open_directory(target: str | PathLike[str] | None, **arguments: Any) -> "EmbeddedDatabase":
-    """Open a directory with the arguments of `pyesdb.open`."""
+def open_directory(
+    target: str | PathLike[str] | None, *, patience_s: float = 0.0, **arguments: Any
+) -> "EmbeddedDatabase":
+    """Open a directory with the arguments of `pyesdb.open`. See `start` for `patience_s`."""
     default = default_store()
     database = EmbeddedDatabase(open_target(target, **arguments), default)
     try:
-        database.start()
+        database.start(patience_s)
     except BaseException:
         database.close()
         raise
@@ -83,16 +88,25 @@ class EmbeddedDatabase:
         """Raise AccessDenied if the database was opened read-only."""
         self._shared.check_writable()
 
-    def start(self) -> None:
-        """Create the default store if it is missing, unless the database is read-only."""
+    def start(self, patience_s: float) -> None:
+        """Create the default store if it is missing, unless the database is read-only.
+
+        Retries for `patience_s`, because an empty node must first receive the cluster's catalog.
+        """
         if self.node.read_only:
             return
-        try:
-            self.administer(a.CreateStore(self.default, {}, exist_ok=True))
-        except OutcomeUnknown:
-            if newer := self.node.system.newer_entry:  # an empty node found that entry in the log
-                raise newer from None
-            raise
+        deadline = time.monotonic() + patience_s
+        while True:
+            try:
+                self.administer(a.CreateStore(self.default, {}, exist_ok=True))
+                return
+            except (OutcomeUnknown, Unavailable) as error:
+                if newer := self.node.system.newer_entry:  # an empty node found it in the log
+                    raise newer from None
+                if self.node.system.is_halted or time.monotonic() >= deadline:
+                    raise
+                logger.info("Waiting for the catalog of the cluster (%s).", error.code)
+            time.sleep(_RETRY_S)
 
     def find(self, store_id: str, types: Types | None, timeout_s: float | None) -> EmbeddedStore:
         """Look up a store by id. Raises StoreNotFound, StoreFailed or StoreStarting."""
