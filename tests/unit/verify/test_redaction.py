@@ -217,6 +217,7 @@ def test_a_repeated_import_brings_nothing_back(
     assert [recorded.json() for recorded in target.read_all()] == [{"name": "***"}] * 3
 
 
+@pytest.mark.usefixtures("unrecorded")  # a replay would lack the damage
 def test_a_damaged_append_gets_no_new_digest(tmp_path: Path) -> None:
     lab = Lab(tmp_path / "store.db")
     lab.append("a", [event(data=b'{"name":1}'), event()])
