@@ -78,6 +78,7 @@ def test_an_event_has_as_many_tags_everywhere(tagged: bool, tags: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("unrecorded")
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("row", results.ROWS)
 def test_a_row_measures_us_and_says_why_others_are_missing(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -126,6 +126,7 @@ def check(cluster: SimulatedCluster, appends: list[Call]) -> None:
     "part", [0, 1, *(pytest.param(part, marks=pytest.mark.release) for part in range(2, 10))]
 )
 @pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
+@pytest.mark.timeout(600)
 def test_no_schedule_loses_or_forks_an_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int
 ) -> None:

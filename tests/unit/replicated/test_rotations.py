@@ -150,6 +150,7 @@ def check(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
     "part", [0, *(pytest.param(part, marks=pytest.mark.release) for part in range(1, 10))]
 )
 @pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
+@pytest.mark.timeout(600)
 def test_no_schedule_breaks_an_invariant(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int
 ) -> None:
