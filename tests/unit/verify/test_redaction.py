@@ -11,6 +11,7 @@ import pytest
 import pyesdb
 from pyesdb import Decider, NewEvent, select, transfer
 from pyesdb.engine.node import redaction
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
 from tests.support.contract.erasing import MARKER, found
 from tests.support.machine.lab import Lab, event, value
@@ -226,3 +227,16 @@ def test_a_damaged_append_gets_no_new_digest(tmp_path: Path) -> None:
     assert value(lab.do(c.RedactEvents, (1,), {"data.name": b"0"}, ()))[0] == 1
     assert lab.rows("SELECT digest FROM event") == digests
     lab.close()
+
+
+def test_a_limit_counts_before_the_open_store_has_heard_of_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """In a cluster, another node may have changed the setting a moment ago."""
+    with pyesdb.open(":memory:") as db:
+        store = db.create_store("shop", allow_redaction=True)
+        store.append("a", NewEvent("E", {"name": "Ada"}))
+        monkeypatch.setattr(StoreRuntime, "configure", lambda *_: False)
+        db.update_store("shop", max_event_bytes=200)
+        with pytest.raises(pyesdb.LimitExceeded):
+            store.redact(1, data={"name": "x" * 200}, reason="test")

@@ -15,6 +15,7 @@ from pyesdb.engine.store.redaction_plan import RedactionPlan
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.administration import Redaction
 from pyesdb.model.commands import RedactEvents, with_digest
+from pyesdb.model.config import StoreConfig
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.ids import uuid7_bytes
@@ -36,9 +37,9 @@ def redact(
     job.check()
     timeout_s = runtime.config.timeout
     node.system.catch_up(timeout_s)
-    _check_redaction_allowed(node, runtime)
+    config = _check_redaction_allowed(node, runtime)
     runtime.catch_up(timeout_s)  # a lagging replica would miss acknowledged events
-    end, plan = runtime.ask(head), RedactionPlan(runtime, job)
+    end, plan = runtime.ask(head), RedactionPlan(runtime, job, config.max_event_bytes)
     total = end if job.dry_run else 2 * end  # the search is the first half
     plan.search(lambda position: on_step(min(position, end), total))
     if job.dry_run or not plan.positions:
@@ -66,14 +67,16 @@ def redact(
     return replace(plan.result, events=events, snapshots_dropped=dropped)
 
 
-def _check_redaction_allowed(node: Node, runtime: StoreRuntime) -> None:
+def _check_redaction_allowed(node: Node, runtime: StoreRuntime) -> StoreConfig:
+    """Return the store's settings from the catalog. Those of the runtime may be older."""
     if node.replication is not None and node.machine() < REDACTION_SINCE:
         raise not_upgraded_error("redact events", node.machine())
     record = node.catalog.get(runtime.store_id)
-    if record is None or not node.config_of(record).allow_redaction:
+    if record is None or not (config := node.config_of(record)).allow_redaction:
         raise InvalidConfig(
             f"Store {runtime.store_id!r} does not allow redaction. Nothing was changed. Set its "
             "setting allow_redaction to true."
         )
     if record.frozen:
         raise error_of(Refused("store_frozen"))
+    return config

@@ -30,8 +30,8 @@ _PREVIEWS = 3
 class RedactionPlan:
     """The changes of one redaction."""
 
-    def __init__(self, runtime: StoreRuntime, job: Redaction) -> None:
-        self._runtime, self._job = runtime, job
+    def __init__(self, runtime: StoreRuntime, job: Redaction, max_event_bytes: int) -> None:
+        self._runtime, self._job, self._max_event_bytes = runtime, job, max_event_bytes
         self.positions: list[int] = []
         self._last_kept: dict[int, tuple[int, int]] = {}
         """By position: the id of the event's stream, and the last version whose snapshot stays."""
@@ -88,7 +88,7 @@ class RedactionPlan:
         """Refuse what an append would refuse, because an export must be importable."""
         if redaction.DATA in self._job.replacements:
             encode_data(result.data, event.content_type, "The new data")
-        limit = self._runtime.config.max_event_bytes
+        limit = self._max_event_bytes
         size = record_bytes((event.type, b"", None, None, *result[:2], event.tags))
         old_size = len(event.data) + len(raw_metadata(event))
         if size > limit and len(result.data) + len(result.metadata) > old_size:
