@@ -27,11 +27,15 @@ def shop(db: Any) -> Any:
     return db.create_store("shop", allow_redaction=True, indexed_payload=["customer.email"])
 
 
-def test_only_the_values_change_and_a_scavenge_erases_them(shop: Any, data_dir: Path) -> None:
+def fill_and_scavenge(shop: Any) -> None:
     shop.append("a", [invoice("bob"), invoice(metadata={"by": MARKER, "n": 1}, tags=["t"])])
     shop.append("b", [invoice("bob"), invoice(), invoice("bob")])
     shop.truncate_stream("b", before_version=1)
     shop.scavenge()  # the append has lost its first event, and the file is clean
+
+
+def test_only_the_values_change(shop: Any) -> None:
+    fill_and_scavenge(shop)
     before = list(shop.read_all())
 
     result = shop.redact(ADA, metadata={"by": None, "typo": 0}, **MASK)
@@ -48,6 +52,11 @@ def test_only_the_values_change_and_a_scavenge_erases_them(shop: Any, data_dir: 
     assert list(shop.read_all(select=select.payload({"customer.email": "***"}))) == after[1:3]
     assert not list(shop.read_all(select=ADA))
     assert shop.verify().ok
+
+
+def test_a_scavenge_erases_the_old_values(shop: Any, data_dir: Path) -> None:
+    fill_and_scavenge(shop)
+    shop.redact(ADA, metadata={"by": None}, **MASK)
     scavenged = shop.scavenge()
     assert scavenged.kept_by_cluster if REPLICATED else scavenged.erased
     assert not found(data_dir)

@@ -63,6 +63,7 @@ CLUSTER_TESTS = {
     **REMOTE_TESTS,
     **local.TESTS,
     "test_a_damaged_store_is_named": FILES,
+    "test_a_scavenge_erases_the_old_values": FILES,
     "test_it_stays_when_it_was_used": INTERNALS,
     "test_a_state_that_was_deleted_meanwhile_does_not_stay_as_a_snapshot": FILES,
     "test_a_killed_backup_is_no_backup": PROCESSES,
