@@ -93,7 +93,7 @@ RULES = (
     "^Invalid path|^The reason",
     # These depend on the state of the server.
     "There is no template|is beyond it|applies only to clusters|Idempotency-Key was refused",
-    "^The expiry .* has passed",
+    "^The expiry .* has passed|is more than max_streams",
     # JSON Schema counts characters, and takes 1.0 for an integer. The document says so in words.
     "bytes of UTF-8|Expected `integer[^`]*`, got `number`",
     # These relate two parameters or fields. In a schema, they would spoil generated clients.
@@ -101,7 +101,7 @@ RULES = (
     "`data` or `data_base64`|data or data_base64|`data` is JSON, but",
     "data is declared as|first_version needs a stream|only with the store pattern",
     "Only a retry can have|needs `until`|occurs twice in `ack`|needs order=",
-    "accept no expected version|needs tombstone=true|^A token has one expiry",
+    "accept no expected version|needs tombstone=true|^A token has one expiry|replace itself",
     "^A redaction (needs|has)|only one position|inside another replaced value",
     # The phase "coverage" ignores the documented pattern of these headers.
     "^The header '(Last-Event-ID|If-Match)' is invalid: .* does not match",

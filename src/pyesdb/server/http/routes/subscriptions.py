@@ -11,7 +11,7 @@ from pyesdb.model import encoding, limits
 from pyesdb.model import errors as e
 from pyesdb.model import queries as q
 from pyesdb.model.outcomes import Done
-from pyesdb.model.subscriptions import SubscriptionInfo
+from pyesdb.model.subscriptions import REPLACES_MAX, SubscriptionInfo
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, metadata_json, to_api_event
 from pyesdb.server.http.fields import (
@@ -25,6 +25,7 @@ from pyesdb.server.http.fields import (
     Strict,
     absent,
     doc,
+    rule,
     sent_fields,
 )
 from pyesdb.server.http.request import Request
@@ -166,7 +167,8 @@ class NewSubscription(SubscriptionChanges, kw_only=True):
     after: _After = 0
     exclusive: Annotated[bool, doc("Fail even if an identical subscription exists.")] = False
     replaces: Annotated[
-        tuple[str, ...],
+        tuple[Label, ...],
+        rule(maxItems=REPLACES_MAX),
         doc("Previous names. Such a subscription is continued, with its unacknowledged events."),
     ] = ()
 
