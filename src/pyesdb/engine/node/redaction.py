@@ -37,7 +37,7 @@ def redact(
     job.check()
     timeout_s = runtime.config.timeout
     node.system.catch_up(timeout_s)
-    config = _check_redaction_allowed(node, runtime)
+    config = _config_if_allowed(node, runtime)
     runtime.catch_up(timeout_s)  # a lagging replica would miss acknowledged events
     end, plan = runtime.ask(head), RedactionPlan(runtime, job, config.max_event_bytes)
     total = end if job.dry_run else 2 * end  # the search is the first half
@@ -50,7 +50,7 @@ def redact(
         data = {"incarnation": runtime.incarnation, "events": events, "reason": job.reason}
         append_to_catalog(node.system, ACTION_PREFIX + runtime.store_id, ANY, kind, data)
 
-    _check_redaction_allowed(node, runtime)  # the search may have taken minutes
+    _config_if_allowed(node, runtime)  # the search may have taken minutes
     audit(STARTED, len(plan.positions))
     done = events = dropped = 0
     while positions := tuple(plan.positions[done : done + STEP_EVENTS]):
@@ -67,8 +67,11 @@ def redact(
     return replace(plan.result, events=events, snapshots_dropped=dropped)
 
 
-def _check_redaction_allowed(node: Node, runtime: StoreRuntime) -> StoreConfig:
-    """Return the store's settings from the catalog. Those of the runtime may be older."""
+def _config_if_allowed(node: Node, runtime: StoreRuntime) -> StoreConfig:
+    """Return the store's settings, or raise an error if the store may not be redacted.
+
+    The settings come from the catalog, because a change reaches `runtime.config` later.
+    """
     if node.replication is not None and node.machine() < REDACTION_SINCE:
         raise not_upgraded_error("redact events", node.machine())
     record = node.catalog.get(runtime.store_id)
