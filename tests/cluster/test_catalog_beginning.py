@@ -14,6 +14,7 @@ from pyesdb.cluster.logs import catalog_log
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.engine.store.runtime import StoreRuntime
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes
 
@@ -61,3 +62,22 @@ def test_an_empty_node_waits_for_a_slow_catalog(
     with join(cluster_of("shop", "a", three()[:1], SECRET), data_dir) as joined:
         assert not errors
         assert list(joined.database.list_stores()) == ["default"]
+
+
+def test_an_empty_node_does_not_wait_for_a_halted_catalog(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    attempts: list[None] = []
+
+    def halt(*_: Any) -> None:
+        assert not attempts, "the node tried again"
+        attempts.append(None)
+        monkeypatch.setattr(StoreRuntime, "is_halted", True)
+        raise pyesdb.DiskFull("The disk is full.")
+
+    monkeypatch.setattr(EmbeddedDatabase, "administer", halt)
+    with (
+        pytest.raises(pyesdb.DiskFull),
+        join(cluster_of("shop", "a", three()[:1], SECRET), data_dir),
+    ):
+        pass
