@@ -10,6 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import Append, NewEvent, select
+from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.reading import read as reads
 from tests.support.contract.other import other
 from tests.support.contract.tools import new_events, one, positions, versions
@@ -188,8 +189,11 @@ def test_a_backup_of_pages_of_several_moments_is_none(data_dir: Path, tmp_path: 
         assert not (tmp_path / "a").exists()
 
 
-def test_a_log_that_a_crash_left_empty_says_what_to_do(open_db: Any, filled: Path) -> None:
+def test_a_log_that_a_crash_left_empty_says_what_to_do(
+    open_db: Any, filled: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The process was killed after it wrote the log's header; the log's index still exists."""
+    monkeypatch.setattr(files, "_WRITER_S", 0.05)
     file = filled / "stores" / "a" / "store.db"
     file.with_name("store.db-wal").write_bytes(bytes.fromhex("377f0682") + b"x" * 28)
     file.with_name("store.db-shm").write_bytes(bytes(32768))

@@ -5,10 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import islice
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -61,10 +62,42 @@ def test_a_read_waits_for_it(data_dir: Path, monkeypatch: pytest.MonkeyPatch, be
     assert found == list(range(EVENTS))
 
 
+def test_a_connection_that_has_just_opened_waits_for_it(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    open_reader, writers = files.open_reader, list[subprocess.Popen[bytes]]()
+
+    def open_before_the_writer(path: Path, **arguments: Any) -> files.Connection:
+        connection = open_reader(path, **arguments)
+        if path.parent.name == "shop" and not writers:
+            writers.append(stack.enter_context(opening(data_dir)))
+        return connection
+
+    time = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda _: writers[0].communicate())
+    monkeypatch.setattr(files, "time", time)
+    monkeypatch.setattr(files, "open_reader", open_before_the_writer)
+    with ExitStack() as stack, pyesdb.open(data_dir, read_only=True) as db:
+        assert db.store("shop").version("s") == EVENTS - 1
+        assert writers[0].returncode == 0
+
+
+def test_a_read_waits_while_the_log_has_only_its_header(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A writer syncs the header before it writes its first frame."""
+    log = data_dir / "stores" / "shop" / "store.db-wal"
+    log.write_bytes(bytes.fromhex("377f0682").ljust(32, b"x"))
+    time = SimpleNamespace(monotonic=lambda: 0.0, sleep=lambda _: log.write_bytes(b""))
+    monkeypatch.setattr(files, "time", time)
+    with pyesdb.open(data_dir, read_only=True) as db:
+        assert db.store("shop").version("s") == EVENTS - 1
+    assert log.stat().st_size == 0
+
+
 def test_a_backup_tries_again(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(files, "_INDEX_S", 0.0)
+    monkeypatch.setattr(files, "_WRITER_S", 0.0)
     with opening(data_dir) as process, pyesdb.open(data_dir, read_only=True) as db:
 
         def go_on(*_: int) -> None:

@@ -77,10 +77,7 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             restore = advice_for(path, "restore a backup")
             return Corrupt(f"{path}: a page does not match its checksum" + restore)
         case apsw.ReadOnlyError() if index_is_not_ready(error):
-            return Unavailable(
-                f"{path} is being opened for writing by another process: try again. If the error "
-                "persists, open the database once without read_only."
-            )
+            return starting_writer_error(path)
         case OSError() if is_in_use(error):
             return Unavailable(
                 f"A file of {path} is open or protected, so Windows cannot move or delete it: "
@@ -104,6 +101,14 @@ def index_is_not_ready(error: BaseException | None) -> bool:
     """Whether a read-only connection failed because no writer has built the WAL index yet."""
     codes = apsw.SQLITE_READONLY_RECOVERY, apsw.SQLITE_READONLY_CANTINIT
     return getattr(error, "extendedresult", 0) in codes
+
+
+def starting_writer_error(path: Path | str) -> Unavailable:
+    """The error of a read-only connection while a writer starts, or after it crashed then."""
+    return Unavailable(
+        f"{path} is being opened for writing by another process: try again. If the error "
+        "persists, open the database once without read_only."
+    )
 
 
 def _find_unreadable_file(path: Path | str) -> str:

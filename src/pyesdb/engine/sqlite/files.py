@@ -22,7 +22,7 @@ import apsw.sqlite_extra
 from pyesdb.engine.sqlite import cipher, formats
 from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.connection import BUSY_MS, Connection
-from pyesdb.engine.sqlite.errors import index_is_not_ready, typed_errors
+from pyesdb.engine.sqlite.errors import index_is_not_ready, starting_writer_error, typed_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.formats import FIRST_FORMAT, FORMAT
 from pyesdb.engine.sqlite.statements import statement
@@ -52,8 +52,8 @@ LOG_PAGES = 4000
 LOG_KEPT = 64 << 20
 """A WAL up to this size is reused; a longer one is truncated when it restarts."""
 _WAL_HEADER = 32
-_INDEX_S, _INDEX_POLL_S = 2.0, 0.005
-"""How long a read-only connection waits while a writer builds the WAL index."""
+_WRITER_S, _WRITER_POLL_S = BUSY_MS / 1000, 0.005
+"""How long a read-only connection waits while a writer starts a WAL or builds its index."""
 _WRITE, _IMMUTABLE = "mode=rw", "immutable=1"
 
 _vfs_lock = new_lock()
@@ -180,14 +180,17 @@ def reader_with(path: Path, key: Key | None, *, read_only: bool) -> Connection:
     """Open a read connection with the file's key, which is None for an unencrypted file."""
     if not read_only:
         return _connect_reader(path, key, _WRITE)
-    deadline = time.monotonic() + _INDEX_S
-    while True:  # SQLite's busy timeout does not wait for this
-        try:
-            return _connect_reader(path, key, _read_only_mode(path))
-        except Unavailable as error:
-            if not index_is_not_ready(error.__cause__) or time.monotonic() > deadline:
-                raise
-        time.sleep(_INDEX_POLL_S)
+    deadline = time.monotonic() + _WRITER_S
+    while True:  # SQLite's busy timeout does not wait for a writer that is starting
+        if mode := _read_only_mode(path):
+            try:
+                return _connect_reader(path, key, mode)
+            except Unavailable as error:
+                if not index_is_not_ready(error.__cause__):
+                    raise
+        if time.monotonic() >= deadline:
+            raise starting_writer_error(path)
+        time.sleep(_WRITER_POLL_S)
 
 
 def open_without_checkpoint(
@@ -213,18 +216,22 @@ def open_without_wal(
     )
 
 
-def _read_only_mode(path: Path) -> str:
-    """Choose the URI parameters with which SQLite reads without creating or changing any file."""
-    has_index = not never_written(path)
+def _read_only_mode(path: Path) -> str | None:
+    """Choose the URI parameters with which SQLite reads without creating or changing any file.
+
+    Returns None while the WAL has only its header. A writer syncs the header before the first
+    frame. If it crashed at that moment, SQLite would block a read-only connection for ten seconds.
+    """
     wal = Path(f"{path}-wal")
     wal_bytes = wal.stat().st_size if wal.exists() else 0
-    # a WAL with only a header, beside an index left by a crash, blocks SQLite for ten seconds
-    if wal_bytes and (not has_index or wal_bytes == _WAL_HEADER):
+    if not never_written(path):  # checked last, because a writer creates the index before it writes
+        return None if wal_bytes == _WAL_HEADER else "mode=ro&readonly_shm=1"
+    if wal_bytes:
         raise Unavailable(
             f"{path} has a write-ahead log without its index: open the database once without "
             "read_only."
         )
-    return "mode=ro&readonly_shm=1" if has_index else _IMMUTABLE
+    return _IMMUTABLE
 
 
 def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = True) -> Connection:

@@ -300,8 +300,10 @@ class ReaderPool:
             if cipher.read_check(self._path) != check:  # the key was changed meanwhile
                 return self._open()
             raise
-        except BaseException:
+        except BaseException as error:
             self._close(reader)
+            if self._read_only and index_is_not_ready(error.__cause__):  # a reopen waits
+                return self._open()
             raise
         self._inode, self._key_check = inode, check
         reader.inode = inode
