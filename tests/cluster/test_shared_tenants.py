@@ -92,7 +92,11 @@ class Tenants:
         ]
 
 
-@pytest.fixture(scope="module", params=[8, pytest.param(1000, marks=pytest.mark.release)])
+# In one group, because each worker of pytest would otherwise start its own large cluster.
+LARGE = pytest.param(1000, marks=[pytest.mark.release, pytest.mark.xdist_group("1000-tenants")])
+
+
+@pytest.fixture(scope="module", params=[8, LARGE])
 def tenants(
     request: pytest.FixtureRequest, program: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Tenants]:
