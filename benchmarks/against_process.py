@@ -15,7 +15,7 @@ from typing import Any
 
 import pyesdb
 from benchmarks import ours, prepared, served
-from benchmarks.callers import Appending, Tasks
+from benchmarks.callers import Appending, Tasks, Threads
 from benchmarks.sides import Missing, Opener
 from benchmarks.work import EVENTS_PER_STREAM, Body, picks, stream_name
 
@@ -94,9 +94,19 @@ def _latency(title: str, opener: Opener) -> Comparison:
     return Comparison(f"99th percentile, {title}", "us", opener, _percentile, at_most=True)
 
 
+def _concurrent(title: str, opener: Opener, callers: type[Tasks | Threads]) -> Comparison:
+    return Comparison(title, "appends/s", opener, lambda side: callers(side, 64).rate, 0.9)
+
+
 COMPARISONS = {
     "single": Comparison("embedded, one caller", "events/s", ours.embedded, _rate(1)),
     "batches": Comparison("embedded, batches of 1000", "events/s", ours.embedded, _rate(1000)),
+    "tasks": _concurrent("embedded, 64 tasks", ours.embedded_async, Tasks),
+    "server-batches": Comparison(
+        "server, batches of 100", "events/s", served.client, _rate(100), 0.9
+    ),
+    "server-tasks": _concurrent("server, 64 tasks", served.client_async, Tasks),
+    "server-threads": _concurrent("server, 64 threads", served.client, Threads),
     "replay": Comparison("embedded, replay of a stream", "streams/s", ours.embedded, _replays, 0.9),
     "server-replay": Comparison(
         "server, replay of a stream", "streams/s", served.client, _replays, 0.9
