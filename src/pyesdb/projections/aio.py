@@ -20,6 +20,7 @@ from pyesdb.projections.readmodel import SQLITE, ReadModel
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
 from pyesdb.runtime.concurrency.blocking import finish, run_inline
+from pyesdb.runtime.concurrency.gil import run_in_executor
 
 T = TypeVar("T")
 A = TypeVar("A", bound=ModelAccess)
@@ -100,7 +101,7 @@ class _ThreadedSteps(_ShieldedSteps):
 
     def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
         """See `_ShieldedSteps.start`."""
-        return asyncio.get_running_loop().run_in_executor(self._pool, finish, step)
+        return run_in_executor(asyncio.get_running_loop(), self._pool, lambda: finish(step))
 
     def close(self) -> None:
         """Release the thread."""

@@ -6,6 +6,7 @@ from typing import Any, TypeVar
 
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import Unavailable, WrongEventLoop
+from pyesdb.runtime.concurrency.gil import run_in_executor
 
 T = TypeVar("T")
 
@@ -16,7 +17,7 @@ async def on_thread(loop: asyncio.AbstractEventLoop, executor: Any, function: Ca
     Executors refuse work after the main thread has ended. The function then runs on this thread.
     """
     try:
-        future = loop.run_in_executor(executor, function)
+        future = run_in_executor(loop, executor, function)
     except RuntimeError:
         return function()
     return await future

@@ -53,6 +53,7 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.outcomes import Appended, Outcome, Refused, error_of
 from pyesdb.platform.processes import command_of
+from pyesdb.runtime.concurrency.gil import thread_waits
 from pyesdb.runtime.concurrency.threads import run_despite_signals, run_on_thread, start_thread
 from pyesdb.runtime.telemetry.log import logger
 
@@ -287,9 +288,10 @@ class WriteQueue(WaitingCalls):
         if self.is_full():
             await self._wait_for_space_on(loop, deadline)
         call = AsyncCall(command, loop)
-        deadlines = self._deadlines_on(loop)
+        deadlines, waits = self._deadlines_on(loop), thread_waits(loop)
         try:
             deadlines.add(call, deadline)
+            waits.add(loop, call.future)
             if (handover := self._enqueue_nowait(call)) is not None:
                 # after the tasks that are ready now, so that their calls share the commit
                 loop.call_soon(self._dispatch, handover)
@@ -299,6 +301,7 @@ class WriteQueue(WaitingCalls):
             raise
         finally:
             deadlines.discard(call)
+            waits.discard(call.future)
         return self._answer_of(call)
 
     def post_on(

@@ -65,6 +65,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.refusals import not_upgraded_error
+from pyesdb.runtime.concurrency.gil import thread_waits
 from pyesdb.runtime.concurrency.threads import run_despite_signals
 from pyesdb.runtime.telemetry.log import logger
 
@@ -184,9 +185,10 @@ class Proposer(WaitingCalls):
         if self.is_full():
             await self._wait_for_space_on(loop, deadline)
         call = AsyncCall(command, loop)
-        deadlines = self._deadlines_on(loop)
+        deadlines, waits = self._deadlines_on(loop), thread_waits(loop)
         try:
             deadlines.add(call, deadline)
+            waits.add(loop, call.future)
             self._enqueue(call)
             # after the tasks that are ready now, so that their calls share the batch
             loop.call_soon(self._send_nowait)
@@ -196,6 +198,7 @@ class Proposer(WaitingCalls):
             raise
         finally:
             deadlines.discard(call)
+            waits.discard(call.future)
         return self._answer_of(call)
 
     def post(self, call: PostedCall | RemoteCall) -> None:

@@ -1,0 +1,80 @@
+"""Lets other threads run while an event loop that is never idle waits for them.
+
+A thread that needs the GIL asks for it only after 5 ms in which the holder has not released it. A
+busy loop releases the GIL in each iteration, and takes it back before the thread has woken. The
+thread may then never run, and a commit or a read would wait until its deadline.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import WeakKeyDictionary
+
+if TYPE_CHECKING:  # a program without an event loop does not load asyncio
+    from asyncio import AbstractEventLoop, Future
+    from concurrent.futures import Executor
+
+T = TypeVar("T")
+
+CHECK_S = 0.005
+"""The interval of the checks. A thread that computes gives up the GIL equally often."""
+_PAUSE_S = 0.00005
+"""Long enough for a waiting thread to wake and take the GIL."""
+
+
+class ThreadWaits:
+    """The futures of one loop that other threads will resolve. Used on that loop only.
+
+    The loop pauses only if it was busy for an interval in which none of these waits ended.
+    """
+
+    def __init__(self) -> None:
+        self._futures: set[Future[Any]] = set()
+        self._is_checking = False
+        self._has_progressed = False
+
+    def add(self, loop: AbstractEventLoop, future: Future[Any]) -> None:
+        """Begin to wait for a future."""
+        self._futures.add(future)
+        if not self._is_checking:
+            self._check_later(loop)
+
+    def discard(self, future: Future[Any]) -> None:
+        """End the wait for a future."""
+        self._futures.discard(future)
+        self._has_progressed = True
+
+    def _check_later(self, loop: AbstractEventLoop) -> None:
+        loop.call_later(CHECK_S, self._check, loop, time.thread_time())
+        self._is_checking, self._has_progressed = True, False
+
+    def _check(self, loop: AbstractEventLoop, cpu_s_before: float) -> None:
+        self._is_checking = False
+        if not self._futures:
+            return
+        if not self._has_progressed and time.thread_time() - cpu_s_before > CHECK_S / 2:
+            time.sleep(_PAUSE_S)
+        self._check_later(loop)
+
+
+_waits_by_loop: WeakKeyDictionary[AbstractEventLoop, ThreadWaits] = WeakKeyDictionary()
+
+
+def thread_waits(loop: AbstractEventLoop) -> ThreadWaits:
+    """The waits of the running loop."""
+    waits = _waits_by_loop.get(loop)
+    if waits is None:
+        waits = _waits_by_loop[loop] = ThreadWaits()
+    return waits
+
+
+def run_in_executor(
+    loop: AbstractEventLoop, executor: Executor | None, function: Callable[[], T]
+) -> Future[T]:
+    """Like `loop.run_in_executor`, but the function also progresses beside a busy loop."""
+    future, waits = loop.run_in_executor(executor, function), thread_waits(loop)
+    future.add_done_callback(waits.discard)
+    waits.add(loop, future)
+    return future
