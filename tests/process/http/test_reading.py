@@ -248,6 +248,9 @@ TEXTS = st.recursive(
     lambda inner: objects(inner) | st.builds("[{}{},{}]".format, SPACES, inner, inner),
     max_leaves=5,
 )
+ON_ONE_LINE = str.maketrans(
+    {"\n": " ", "\r": " ", "\x85": r"\u0085", "\u2028": r"\u2028", "\u2029": r"\u2029"}
+)
 
 
 def test_json_comes_back_as_written(shop: Shop) -> None:
@@ -257,6 +260,7 @@ def test_json_comes_back_as_written(shop: Shop) -> None:
         "[1.10, 12345678901234567890123, 1E400, -0]", '{"a": 1.10, "a": 12345678901234567890123}'
     )
     @example("null", '{"a":\r\n\r\n1}')
+    @example('"\u2028\u2029"', '{"\x85":null}')
     def check(data: str, metadata: str) -> None:
         body = f'{{"events": [{{"type": "E", "data": {data} , "metadata": {metadata}}}]}}'
         position = ok(shop.send("POST", "/stream/events", body, stream="s"))["position"]
@@ -264,6 +268,6 @@ def test_json_comes_back_as_written(shop: Shop) -> None:
         assert fields in shop.send("GET", "/events", after=position - 1).content
         assert shop.send("GET", f"/events/{position}/data").content == data.encode()
         line, _ = shop.send("GET", "/events", None, NDJSON, after=position - 1).content.splitlines()
-        assert line.endswith(fields.replace(b"\n", b" ").replace(b"\r", b" "))
+        assert line.decode().endswith(fields.decode().translate(ON_ONE_LINE))
 
     check()
