@@ -18,7 +18,7 @@ from benchmarks.sides import Opener, open_all
 
 TITLE = "Many stores"
 CREATE, START, LIST = "create", "open a directory of many", "list_stores of many"
-RESIDENT, REOPEN = "resident with 100 in use", "first call on a store at rest"
+RESIDENT, REOPEN = "resident with 100 in use", "first call on an idle store"
 SPREAD = "appends, 100 stores in turn"
 OPENERS: dict[str, Opener] = {"fdatasync": bare.disk}
 

@@ -44,7 +44,7 @@ def _use(database: pyesdb.Database, names: list[str]) -> float:
 
 
 def _reopen_us(directory: str, names: list[str]) -> float:
-    """The median first call on a store at rest; another one is closed for it."""
+    """The median first call on an idle store; another store is closed for it."""
     times: list[float] = []
     with pyesdb.open(directory, config={"max_open_stores": FEW}) as database:
         stores = [database.store(name) for name in names]

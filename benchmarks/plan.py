@@ -50,7 +50,7 @@ def quick(folder: Path, prepared: Path | None = None) -> Plan:
 
 
 def full(folder: Path, prepared: Path | None = None) -> Plan:
-    """About an hour on two cores."""
+    """Two to three hours on two cores."""
     return Plan(
         "full",
         folder,
