@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -88,6 +89,16 @@ def test_damaged_data_is_kept_until_it_can_be_replaced(
     server.wait_until_started()
     until(lambda: server.server_name != name)
     assert not list(server.folder.rglob(snapshot.name))
+
+
+def test_another_program_on_its_port_does_not_count_as_the_server(make: Make) -> None:
+    server = make(three())
+    server.start()
+    server.wait_until_started()
+    server.stop()
+    settings = server.data.load()
+    with socket.create_server(("127.0.0.1", settings.port)):
+        assert not server.group.accepts_clients()
 
 
 @pytest.mark.parametrize(

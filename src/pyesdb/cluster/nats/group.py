@@ -52,7 +52,8 @@ class ServerGroup:
     def accepts_clients(self) -> bool:
         """True if this node's server accepts clients, which it does after opening all streams."""
         with suppress(OSError), socket.create_connection((LOOPBACK, self._settings.port), 1):
-            return True
+            # another program may have taken the port, but only our server knows the secret path
+            return self._settings.monitor.ask("/varz") is not None
         return False
 
     def remove_departed_servers(self) -> bool:
