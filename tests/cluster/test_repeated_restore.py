@@ -60,7 +60,8 @@ class SlowCopies:
         _, *names = nodes.replications[0].placement.log_hosts(incarnation, 3)
         first, second = [nodes.databases[nodes.names.index(name)] for name in names]
         self.pool.submit(carrying_out(first, request))
-        until(lambda: getattr(node_of(first).catalog.get("new"), "ready", False))
+        catalogs = node_of(first).catalog, node_of(second).catalog
+        until(lambda: all(getattr(catalog.get("new"), "ready", False) for catalog in catalogs))
         threads: list[int] = []
 
         def again() -> set[str]:
