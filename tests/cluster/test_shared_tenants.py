@@ -92,8 +92,8 @@ class Tenants:
         ]
 
 
-# In one group, because each worker of pytest would otherwise start its own large cluster.
-LARGE = pytest.param(1000, marks=[pytest.mark.release, pytest.mark.xdist_group("1000-tenants")])
+LARGE = pytest.param(1000, marks=pytest.mark.release)
+"""One worker runs all tests of this size; see `tests.support.together`."""
 
 
 @pytest.fixture(scope="module", params=[8, LARGE])

@@ -15,7 +15,6 @@ from tests.support.programs import node_package, program
 from tests.support.server.serve_command import COMMAND, served
 
 kurrent = support.official()
-pytestmark = pytest.mark.xdist_group("first-steps")
 PAGE = HOWTO.parent / "coming-from/kurrentdb.md"
 
 

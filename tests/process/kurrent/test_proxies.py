@@ -23,7 +23,6 @@ from tests.support.server.http import PATIENCE_S, http_server
 from tests.support.waiting import until
 
 kurrent = official()
-pytestmark = pytest.mark.xdist_group("proxies")
 LARGE = [os.urandom(700_000) for _ in range(3)]
 """Together they exceed nginx's default limit for a body."""
 
