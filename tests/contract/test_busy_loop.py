@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import selectors
 import sys
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.runtime.concurrency.gil import thread_waits
 
 CALLBACK_S, CALLBACKS_MAX = 0.001, 10_000
 
@@ -68,3 +71,38 @@ def test_a_call_ends_while_the_loop_is_busy(
             return await callbacks_during(CALLS[name](db))
 
     assert busy_runner.run(count_callbacks()) < CALLBACKS_MAX
+
+
+def test_calls_that_are_cancelled_meanwhile_do_not_delay_a_call(
+    busy_runner: asyncio.Runner, tmp_path: Path
+) -> None:
+    async def cancel_waits() -> None:
+        """Not real calls, because those may release the GIL by themselves."""
+        loop = asyncio.get_running_loop()
+        while True:
+            future = loop.create_future()
+            thread_waits(loop).add(loop, future)
+            future.cancel()
+            thread_waits(loop).discard(future)
+            await asyncio.sleep(0)
+
+    async def count_callbacks() -> int:
+        async with pyesdb.open_async(tmp_path / "data", timeout=60) as db:
+            await db.store().append("s", NewEvent("E"))
+            cancelling = asyncio.create_task(cancel_waits())
+            try:
+                return await callbacks_during(CALLS["append"](db))
+            finally:
+                cancelling.cancel()
+
+    assert busy_runner.run(count_callbacks()) < CALLBACKS_MAX
+
+
+def test_a_loop_that_is_closed_during_a_wait_is_freed() -> None:
+    loop = asyncio.new_event_loop()
+    thread_waits(loop).add(loop, loop.create_future())
+    loop.close()
+    reference = weakref.ref(loop)
+    del loop
+    gc.collect()
+    assert reference() is None

@@ -52,7 +52,7 @@ class ServerGroup:
     def accepts_clients(self) -> bool:
         """True if this node's server accepts clients, which it does after opening all streams."""
         with suppress(OSError), socket.create_connection((LOOPBACK, self._settings.port), 1):
-            # another program may have taken the port, but only our server knows the secret path
+            # while our server is down, another program may have its port
             return self._settings.monitor.ask("/varz") is not None
         return False
 

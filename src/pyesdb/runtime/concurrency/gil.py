@@ -27,24 +27,26 @@ _PAUSE_S = 0.00005
 class ThreadWaits:
     """The futures of one loop that other threads will resolve. Used on that loop only.
 
-    The loop pauses only if it was busy for an interval in which none of these waits ended.
+    The loop pauses only if it was busy for an interval in which none of them was resolved.
     """
 
     def __init__(self) -> None:
-        self._futures: set[Future[Any]] = set()
+        self._future_ids: set[int] = set()
+        """Not the futures, because they would keep their loop in `_waits_by_loop` for ever."""
         self._is_checking = False
         self._has_progressed = False
 
     def add(self, loop: AbstractEventLoop, future: Future[Any]) -> None:
         """Begin to wait for a future."""
-        self._futures.add(future)
+        self._future_ids.add(id(future))
         if not self._is_checking:
             self._check_later(loop)
 
     def discard(self, future: Future[Any]) -> None:
         """End the wait for a future."""
-        self._futures.discard(future)
-        self._has_progressed = True
+        self._future_ids.discard(id(future))
+        if not future.cancelled():
+            self._has_progressed = True
 
     def _check_later(self, loop: AbstractEventLoop) -> None:
         loop.call_later(CHECK_S, self._check, loop, time.thread_time())
@@ -52,7 +54,7 @@ class ThreadWaits:
 
     def _check(self, loop: AbstractEventLoop, cpu_s_before: float) -> None:
         self._is_checking = False
-        if not self._futures:
+        if not self._future_ids:
             return
         if not self._has_progressed and time.thread_time() - cpu_s_before > CHECK_S / 2:
             time.sleep(_PAUSE_S)
