@@ -683,7 +683,7 @@ class Applier:
     def as_reader(self) -> Reader | None:
         """The write connection, for a read between two transactions; None if it cannot be used."""
         connection = self._intact_connection()
-        if connection is None or self._meta.get("format") != files.FORMAT:
+        if connection is None or self._meta.get("format", files.FIRST_FORMAT) == files.FIRST_FORMAT:
             return None  # a reader notices when another process migrates the file
         return Reader(self._path, read_only=False, connection=connection)
 
