@@ -203,7 +203,7 @@ def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -
     released = cluster.begin("c", wrapper=cluster.wrapper("a22f5762"))
     assert released.process.wait() != 0
     assert "NewerFormat" in released.said
-    assert "has format 4, this pyesdb knows 1: upgrade pyesdb" in released.said
+    assert "has format 5, this pyesdb knows 1: upgrade pyesdb" in released.said
     cluster.run("today", "c")
     cluster.check()
 

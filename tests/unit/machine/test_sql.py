@@ -54,9 +54,9 @@ WALKS = {
 
 @pytest.fixture(scope="module")
 def planned(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """The plans of a statement in format 4, followed by format 1 if it has the statement."""
+    """The plans of a statement in format 5, followed by format 1 if it has the statement."""
     folder = tmp_path_factory.mktemp("plans")
-    old, new = _filled(folder / "1.db", 2), _filled(folder / "4.db", 4)
+    old, new = _filled(folder / "1.db", 2), _filled(folder / "5.db", 5)
 
     def plans(text: str) -> list[str]:
         found = _plan(new, text)

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-MACHINE_VERSION = 4
+MACHINE_VERSION = 5
 """The newest machine version that this release implements. DESIGN.md says which rules came with
 which version.
 

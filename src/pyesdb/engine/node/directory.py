@@ -46,7 +46,7 @@ from pyesdb.platform.files import (
 )
 from pyesdb.platform.processes import command_of
 
-FORMAT = 4
+FORMAT = 5
 """The format of a directory. The machine version of its stores is at most this number."""
 CLUSTERED = 102
 """The format of the directory of a cluster's node. Programs that open directories, also older ones,

@@ -109,6 +109,9 @@ CREATE TABLE event_key (            -- recognizes repeated events (machine.event
     PRIMARY KEY (key, content)
 ) STRICT, WITHOUT ROWID;
 
+-- name: format_5
+PRAGMA user_version=5;
+
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.
 CREATE TEMP VIEW by_stream AS SELECT * FROM main.event INDEXED BY event_by_stream;
