@@ -42,7 +42,7 @@ class Watched:
         nodes.catch_up()
         peers: Any = nodes
         others = [Member(name, "127.0.0.1", 1, 2) for name in "ab"]
-        self.watch = CatalogWatch(self.node, others, peers)
+        self.watch = CatalogWatch(self.node, lambda: others, peers)
         self.queue: Any = self.node.system.queue
 
     def status(self, path: str, token: str = "") -> int:
@@ -159,7 +159,7 @@ def periods_of(nodes: Nodes, name: str) -> CatalogPeriods:
     """The periods as one node sees them. It asks only node b whether it has synced a `Close`."""
     number, others = nodes.names.index(name), [Member("b", "127.0.0.1", 1, 2)]
     node = node_of(nodes.databases[number])
-    return CatalogPeriods(node, nodes.replications[number], cast("Any", nodes), others)
+    return CatalogPeriods(node, nodes.replications[number], cast("Any", nodes), lambda: others)
 
 
 def purge_a_tenant(nodes: Nodes) -> None:
@@ -190,7 +190,7 @@ def test_a_node_ends_if_the_others_have_deleted_its_stream(
         watched.watch.raise_fatal_error()
 
     monkeypatch.setattr(catalog_watch, "START_S", 0.0)
-    starting = CatalogWatch(watched.node, (), cast("Any", nodes))
+    starting = CatalogWatch(watched.node, tuple, cast("Any", nodes))
     with pytest.raises(Unavailable, match="too old"), starting.running(has_log=True):
         pytest.fail("the node serves clients with the tokens of its old catalog")
 

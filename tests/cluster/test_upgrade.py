@@ -171,7 +171,7 @@ def test_a_running_node_ends_at_an_entry_of_the_catalog_that_it_does_not_know(no
     """It would go on accepting access tokens that were removed."""
     node, sent = node_of(nodes.databases[0]), list[int]()
     peers: Any = nodes
-    watch = CatalogWatch(node, (), peers)
+    watch = CatalogWatch(node, tuple, peers)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(catalog_watch, "terminate", sent.append)
         watch.check()

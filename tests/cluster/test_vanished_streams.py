@@ -113,7 +113,9 @@ class Shop:
         self.stream: str = self.record().current.stream
         peers: Any = nodes
         others = [Member(name, LOOPBACK, 0, 0) for name in "bc"]
-        self.upkeep = VanishedStreamWatch(self.nodes[0], nodes.replications[0], peers, others)
+        self.upkeep = VanishedStreamWatch(
+            self.nodes[0], nodes.replications[0], peers, lambda: others
+        )
 
     def record(self) -> Any:
         self.nodes[0].system.catch_up(60)

@@ -160,7 +160,7 @@ def join(
         overview, truncation = ClusterAdmin(*parts), LogTruncator(*parts)
         recovery = LostLogRecovery(cluster, server, connection, replication, peers, database)
         catalog, zones = (
-            CatalogWatch(node, cluster.others, peers),
+            CatalogWatch(node, peers.others, peers),
             ZoneRecorder(cluster, placement, node),
         )
         moving = LogMover(server, connection, replication, node)
@@ -180,14 +180,14 @@ def join(
             catalog.running(has_log=has_log),
             health.running(
                 node.periodic_tasks,
-                MissingReplicas(node, cluster.others, peers, is_new=marker is None),
+                MissingReplicas(node, peers.others, peers, is_new=marker is None),
                 node.system.catch_up,
             ),
             truncation.running(node.periodic_tasks),
             leadership.running(),
             erasure.running(),
-            PeriodCloser(node, replication, peers, cluster.others).running(),
-            VanishedStreamWatch(node, replication, peers, cluster.others).running(),
+            PeriodCloser(node, replication, peers, peers.others).running(),
+            VanishedStreamWatch(node, replication, peers, peers.others).running(),
             LogScrubber(node, replication, truncation).running(node.periodic_tasks),
             ReplicaScrubber(node, placement).running(),
             TrashScrubber(node, placement, peers).running(),

@@ -2,7 +2,8 @@
 
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
@@ -46,23 +47,33 @@ class Member(NamedTuple):
         return f"{self.name}={url_host(self.host)}:{self.port}:{self.log_port}"
 
 
-class Cluster(NamedTuple):
+Others = Callable[[], Sequence[Member]]
+"""Returns the other nodes. The list can change between two calls."""
+
+
+@dataclass
+class Cluster:
     """A cluster's configuration on one node. Use `cluster_of` to create a validated instance."""
 
     name: str
     node: str
     """The name of this node."""
     members: tuple[Member, ...]
-    """All nodes, sorted by name."""
+    """The list in effect, sorted by name. It begins as `--nodes`, and `membership` replaces it."""
     secret: Secret
     tls: Tls | None = None
     """None means that traffic between nodes is not encrypted."""
     take_over: bool = False
     """Whether a new cluster starts with the stores in this node's directory."""
-    replicas: int = 1
-    """The number of replicas for stores that do not set `replicas`."""
+    wanted_replicas: int | None = None
+    """The value of `--replicas`."""
     zone: str = ""
     """This node's zone; "" if unknown. The other nodes' zones are recorded in the catalog."""
+
+    @property
+    def replicas(self) -> int:
+        """The number of replicas for stores that do not set `replicas`."""
+        return self.wanted_replicas or (REPLICAS if self.others else 1)
 
     @property
     def own(self) -> Member:
@@ -103,13 +114,12 @@ def cluster_of(
             "The cluster secret must be one line of letters, digits and ASCII punctuation: clients "
             "send it as an access token. `pyesdb cluster init` generates a suitable secret."
         )
-    cluster = Cluster(name, node, checked, Secret(secret))
-    return cluster._replace(replicas=_check_replica_count(replicas, len(checked)))
+    if replicas is not None:
+        _check_replica_count(replicas, len(checked))
+    return Cluster(name, node, checked, Secret(secret), wanted_replicas=replicas)
 
 
-def _check_replica_count(count: int | None, nodes: int) -> int:
-    if count is None:
-        return min(REPLICAS, nodes)
+def _check_replica_count(count: int, nodes: int) -> None:
     if count % 2 == 0 or not 0 < count <= REPLICAS_MAX:
         raise RequestError(
             f"A store has 1, 3 or 5 copies, not {count}: more than half of them must answer, so "
@@ -120,7 +130,6 @@ def _check_replica_count(count: int | None, nodes: int) -> int:
             f"A cluster of {nodes} nodes cannot have {count} copies of a store: add nodes, or use "
             f"{min(REPLICAS, nodes)}"
         )
-    return count
 
 
 def check_zone(zone: str) -> str:

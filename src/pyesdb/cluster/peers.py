@@ -54,11 +54,15 @@ class Peers:
         self._cluster = cluster
         self._placement = placement
         self._token = peer_token(cluster)
-        self._open: dict[str, SyncRemoteDatabase] = {}
-        self._connecting = {member.name: threading.Lock() for member in cluster.others}
+        self._open: dict[Member, SyncRemoteDatabase] = {}
+        self._connecting: dict[Member, threading.Lock] = {}
         self._skip_until: dict[str, float] = {}
         """The time until which each disconnected node is skipped (monotonic seconds)."""
         self._closed = False
+
+    def others(self) -> tuple[Member, ...]:
+        """Return the other nodes of the list in effect."""
+        return self._cluster.others
 
     def ask(self, member: Member, request: Request[T], timeout_s: float = _TIMEOUT_S) -> T:
         """Send a short request to another node.
@@ -83,7 +87,7 @@ class Peers:
         self._skip_until.clear()
 
     def _is_connected(self, member: Member) -> bool:
-        remote = self._open.get(member.name)
+        remote = self._open.get(member)
         return remote is not None and remote.connection.link.connected
 
     def copies(self, member: Member, wanted: ListCopies) -> list[CopyState]:
@@ -192,16 +196,16 @@ class Peers:
         `timeout_s` limits the wait while another thread is connecting to the same node. Raises
         Unavailable if the node does not answer, or the error with which it refuses the connection.
         """
-        connecting = self._connecting[member.name]
+        connecting = self._connecting.setdefault(member, threading.Lock())
         if not connecting.acquire(timeout=timeout_s):
             raise Unavailable(f"Node {member.name} does not answer: see its log.")
         try:
-            remote = self._open.get(member.name)
+            remote = self._open.get(member)
             if remote is None or remote.connection.link.end_error:
                 if remote is not None:  # the link gave up, but the cause may be gone by now
                     remote.close()
                 remote = open_server(self._address(member), _TIMEOUT_S, read_only=False)
-                self._open[member.name] = remote
+                self._open[member] = remote
                 if self._closed:
                     remote.close()
             return remote
@@ -237,7 +241,13 @@ class Peers:
         """Return the client addresses of a store's nodes, in the same order on every node."""
         members = {member.name: member for member in self._cluster.members}
         hosts = self._placement.hosts(incarnation) if incarnation else ()
-        return [(members[name].host.lower(), members[name].port) for name in hosts]
+        listed = [members[name] for name in hosts if name in members]  # the list may just change
+        return [(member.host.lower(), member.port) for member in listed]
+
+    def close_unlisted(self) -> None:
+        """Close the connections to nodes that have left the list, or have another address now."""
+        for member in self._open.copy().keys() - self._cluster.others:
+            self._open.pop(member).close()
 
     def close(self) -> None:
         """Close all connections. A pending connection is closed as soon as it opens."""

@@ -62,7 +62,8 @@ def make(program: Path, tmp_path: Path) -> Iterator[Make]:
         tls: Tls | None = None,
         folder: str = "",
     ) -> LogServer:
-        cluster = cluster_of(name, node, members, secret)._replace(tls=tls)
+        cluster = cluster_of(name, node, members, secret)
+        cluster.tls = tls
         found = LogServer(cluster, tmp_path / (folder or node), program)
         made.append(found)
         return found

@@ -122,7 +122,7 @@ class Nodes:
             others, peers = [one for one in members if one.name != name], cast("Any", self)
             if chosen.sleeping:
                 cast("Any", node_of(database)).periods.awake_max = 0
-            self.sleeping.append(PeriodCloser(node_of(database), logs, peers, others))
+            self.sleeping.append(PeriodCloser(node_of(database), logs, peers, others.copy))
             self._threads.enter_context(self.sleeping[-1].running())
 
     def raise_machine(self) -> None:

@@ -62,7 +62,9 @@ class Tenants:
         nodes: Any = self.nodes
         others = [Member(name, LOOPBACK, 0, 0) for name in nodes.names]
         del others[number]
-        return VanishedStreamWatch(self.node(number), nodes.replications[number], nodes, others)
+        return VanishedStreamWatch(
+            self.node(number), nodes.replications[number], nodes, lambda: others
+        )
 
     def append(self, version: int, *store_ids: str, node: int = 0) -> None:
         """Append an event once, by default to all stores. Repeat the call while there is no log."""

@@ -115,7 +115,7 @@ class SimulatedNode:
         self.periods.records.refresh()
         peers: Any = self.cluster
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
-        self.sleeping = PeriodCloser(this, this, peers, others)
+        self.sleeping = PeriodCloser(this, this, peers, lambda: others)
         self.system.follow()
         self.store.follow()
 

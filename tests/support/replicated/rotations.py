@@ -83,7 +83,7 @@ class SharingNode:
             self.periods.attach(source, self.stores[store])
         self.records.refresh()
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
-        self.sleeping = PeriodCloser(this, this, this.cluster, others)
+        self.sleeping = PeriodCloser(this, this, this.cluster, lambda: others)
         for runtime in self.system, *self.stores.values():
             runtime.follow()
 

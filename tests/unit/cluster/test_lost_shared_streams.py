@@ -47,7 +47,7 @@ class World:
         patch.setattr(lost_shared_streams, "gather_answers", self._answers_of)
         patch.setattr(lost_shared_streams, "list_copies", lambda *_: ())
         world: Any = self
-        self.upkeep = SharedStreamRecovery(self.nodes[0], world, world, self.nodes[1:])
+        self.upkeep = SharedStreamRecovery(self.nodes[0], world, world, lambda: self.nodes[1:])
 
     def _node(self, name: str) -> SimpleNamespace:
         records = self if name == "a" else SimpleNamespace(abandoned=set())

@@ -39,7 +39,7 @@ def remain(missing: MissingReplicas, reachable: str = "bc") -> bool:
 
 
 def test_a_node_waits_for_its_own_stores_once(node: Mock) -> None:
-    missing = MissingReplicas(node, OTHERS, Mock(), is_new=False)
+    missing = MissingReplicas(node, lambda: OTHERS, Mock(), is_new=False)
     assert missing.has_any
     assert remain(missing)
     node.layout.file("shop").touch()
@@ -53,7 +53,7 @@ def test_a_node_waits_for_its_own_stores_once(node: Mock) -> None:
 def test_only_a_new_node_waits_for_the_catalog(node: Mock, is_new: bool) -> None:
     node.catalog.records.side_effect = [[], ["shop"]]
     node.periods.catch_up_once.side_effect = [Unavailable, None]
-    missing = MissingReplicas(node, OTHERS, Mock(), is_new=is_new)
+    missing = MissingReplicas(node, lambda: OTHERS, Mock(), is_new=is_new)
     assert remain(missing) == is_new
     assert remain(missing)
 
@@ -72,4 +72,4 @@ def test_a_node_does_not_wait_for_a_failed_store(
     node: Mock, answers: dict[str, Any], reachable: str, waits: bool
 ) -> None:
     node.answers = answers
-    assert remain(MissingReplicas(node, OTHERS, Mock(), is_new=True), reachable) == waits
+    assert remain(MissingReplicas(node, lambda: OTHERS, Mock(), is_new=True), reachable) == waits

@@ -135,9 +135,9 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
         secret,
         None if replicas is None else int(replicas[:6]),
     )
-    cluster = cluster._replace(take_over="take_over" in options)
+    cluster.take_over = "take_over" in options
     if "zone" in options:
-        cluster = cluster._replace(zone=check_zone(options["zone"]))
+        cluster.zone = check_zone(options["zone"])
     if tls_cert is None:
         if "tls_ca" in options:
             raise click.UsageError(
@@ -145,5 +145,5 @@ def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
             )
         return cluster
     authority = Path(options["tls_ca"]) if "tls_ca" in options else None
-    tls = Tls(Path(tls_cert), Path(tls_key or tls_cert), authority)
-    return cluster._replace(tls=tls)
+    cluster.tls = Tls(Path(tls_cert), Path(tls_key or tls_cert), authority)
+    return cluster

@@ -71,7 +71,7 @@ class Erasure:
         self._server = server
         self._replication = replication
         self._peers = peers
-        self._catalog = CatalogPeriods(node, replication, peers, server.cluster.others)
+        self._catalog = CatalogPeriods(node, replication, peers, lambda: server.cluster.others)
         assert node.periods is not None
         self._periods = node.periods
 

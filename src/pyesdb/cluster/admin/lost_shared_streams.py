@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from itertools import chain
 from typing import TypeVar
 
@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from pyesdb.cluster.logs.comparison import choose_history, ended_record
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Member
+from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.parts import PartIndex
@@ -66,7 +66,7 @@ class SharedStreamRecovery:
     """Finds lost shared streams without visiting their stores. `others` are the other nodes."""
 
     def __init__(
-        self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
+        self, node: Context, replication: Replication, peers: Peers, others: Others
     ) -> None:
         assert node.periods is not None
         self._node = node
@@ -146,8 +146,8 @@ class SharedStreamRecovery:
 
     def _ask_others(self, request: Request[T]) -> dict[str, T]:
         """Return the answers of all other nodes. Raises Unavailable."""
-        answers = gather_answers(self._peers, self._others, request, _ASK_S)
-        if silent := [member.name for member in self._others if member.name not in answers]:
+        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
+        if silent := [member.name for member in self._others() if member.name not in answers]:
             raise Unavailable(f"They resume when {' and '.join(silent)} can report on its copies.")
         return answers
 

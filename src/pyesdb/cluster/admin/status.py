@@ -103,8 +103,8 @@ class ClusterAdmin:
     @contextmanager
     def running(self) -> Generator[None]:
         """Poll the other nodes in the background while the `with` block runs."""
-        tasks, others = node_of(self._database).periodic_tasks, self._cluster.others
-        with tasks.running("overview", lambda: ask_each(others, self._poll_node, ASK_S), WATCH_S):
+        tasks = node_of(self._database).periodic_tasks
+        with tasks.running("overview", self._poll_nodes, WATCH_S):
             tasks.run_soon("overview")
             yield
 
@@ -361,6 +361,9 @@ class ClusterAdmin:
                     compare_replicas(key, replicas, nodes, log, missing, tuple(sorted(hosts)))
                 )
         return tuple(stores)
+
+    def _poll_nodes(self) -> dict[str, _NodeReport | PyesdbError]:
+        return ask_each(self._cluster.others, self._poll_node, ASK_S)
 
     def _poll_node(self, member: Member) -> _NodeReport:
         """Ask a node for its version and its clock."""

@@ -11,14 +11,14 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import AbstractContextManager
 
 from pyesdb.cluster.admin.lost_shared_streams import SharedStreamRecovery
 from pyesdb.cluster.admin.short_logs import ShortLogRepair
 from pyesdb.cluster.logs.comparison import ended_record
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Member
+from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
@@ -38,7 +38,7 @@ class VanishedStreamWatch:
     """A task that ends the periods whose streams have vanished. `others` are the other nodes."""
 
     def __init__(
-        self, node: Context, replication: Replication, peers: Peers, others: Sequence[Member]
+        self, node: Context, replication: Replication, peers: Peers, others: Others
     ) -> None:
         assert node.periods is not None
         self._node = node
@@ -117,9 +117,9 @@ class VanishedStreamWatch:
         """Ask the catalog to record that the open period has ended. Raises Unavailable."""
         until = self._records.now() + ANSWER_US
         request = AbandonStream(store_id, incarnation, record.periods[-1].stream)
-        answers = gather_answers(self._peers, self._others, request, _ASK_S)
+        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
         answers[self._replication.placement.own] = abandon_stream(self._node, request)
-        if silent := [peer.name for peer in self._others if peer.name not in answers]:
+        if silent := [peer.name for peer in self._others() if peer.name not in answers]:
             raise Unavailable(f"It resumes when {' and '.join(silent)} can report on its copy.")
         ended = ended_record(record, {name: copy for name, copy in answers.items() if copy})
         if ended is None:

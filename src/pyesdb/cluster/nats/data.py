@@ -15,6 +15,7 @@ import shutil
 import socket
 import subprocess
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -167,7 +168,7 @@ class ServerData:
             self._save(settings)
         cluster, streams = self._cluster, self.streams
         if self.certificate is not None:
-            cluster = cluster._replace(tls=self.certificate.tls)
+            cluster = replace(cluster, tls=self.certificate.tls)
         write_private(self.file, configuration(cluster, settings, self._folder, streams))
         return self.validate(program)
 

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Sequence
 
 from pyesdb.cluster.logs.catalog_log import DATABASE, catalog_streams
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Member
+from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.catalog_periods import CatalogLog
@@ -31,9 +30,7 @@ _ASK_S = 3.0
 class CatalogPeriods:
     """Drops erased texts from the catalog log. Implements `log.catalog_periods.CatalogStreams`."""
 
-    def __init__(
-        self, node: Node, replication: Replication, peers: Peers, others: Sequence[Member]
-    ) -> None:
+    def __init__(self, node: Node, replication: Replication, peers: Peers, others: Others) -> None:
         log = log_of(node.system)
         assert isinstance(log, CatalogLog)
         assert node.periods is not None
@@ -80,7 +77,7 @@ class CatalogPeriods:
             ListCopies(SYSTEM, durable=True, marks=True),
             self._replication.placement,
         )
-        answers = gather_answers(self._peers, self._others, request, _ASK_S)
+        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
         answers[placement.own] = list_copies(self._node, request)
         copies = {name: states[0] for name, states in answers.items() if states}
         since = self._waiting_since.get(entry, time.monotonic())

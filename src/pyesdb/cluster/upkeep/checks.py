@@ -42,7 +42,10 @@ class PeerChecks:
     def __init__(self, server: LogServer, follow: Callable[[], bool] = lambda: False) -> None:
         self.server = server
         self._follow = follow
-        self._others = server.cluster.others
+
+    @property
+    def _others(self) -> tuple[Member, ...]:
+        return self.server.cluster.others
 
     def wait(self) -> None:
         """Wait until each running node has accepted or refused the connection, then run the checks.

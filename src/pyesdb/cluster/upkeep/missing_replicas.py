@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 
-from pyesdb.cluster.members import Member
+from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.node.node import Node
 from pyesdb.model.administration import ListCopies
@@ -21,7 +21,7 @@ class MissingReplicas:
     `is_new` means that the node has started with an empty directory.
     """
 
-    def __init__(self, node: Node, others: Sequence[Member], peers: Peers, *, is_new: bool) -> None:
+    def __init__(self, node: Node, others: Others, peers: Peers, *, is_new: bool) -> None:
         self._node, self._others, self._peers = node, others, peers
         self._is_new = is_new
         self._has_caught_up = False
@@ -62,8 +62,8 @@ class MissingReplicas:
 
     def _may_arrive(self, store_id: str, is_reachable: Callable[[str], bool]) -> bool:
         """Whether a peer may supply the store. False if a majority is up and none has a replica."""
-        answers = gather_answers(self._peers, self._others, ListCopies(store_id), _ASK_S)
-        silent = [member.name for member in self._others if member.name not in answers]
+        answers = gather_answers(self._peers, self._others(), ListCopies(store_id), _ASK_S)
+        silent = [member.name for member in self._others() if member.name not in answers]
         if len(silent) > len(answers) or any(map(is_reachable, silent)):
             return True
         return any(not replica.problem for replicas in answers.values() for replica in replicas)

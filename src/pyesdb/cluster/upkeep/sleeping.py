@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.logs.comparison import have_same_history
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Member
+from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep.rotation import StreamRotation
 from pyesdb.cluster.upkeep.unused_streams import delete_unused_streams
@@ -141,9 +141,7 @@ def _select_waiting_streams(newest_first: Sequence[str | int]) -> set[str | int]
 class PeriodCloser:
     """A task that ends periods and deletes their streams. `others` are the other nodes."""
 
-    def __init__(
-        self, node: Node, replication: Replication, peers: Peers, others: Sequence[Member]
-    ) -> None:
+    def __init__(self, node: Node, replication: Replication, peers: Peers, others: Others) -> None:
         assert node.periods is not None
         self._node = node
         self._periods = node.periods
@@ -303,7 +301,7 @@ class PeriodCloser:
 
     @property
     def _closed_max(self) -> int:
-        return max(1, CLOSED_MAX // (1 + len(self._others)))
+        return max(1, CLOSED_MAX // (1 + len(self._others())))
 
     def _close_periods(self, periods: Mapping[int, Period]) -> None:
         """Close a limited number of periods. Start missing runtimes for the next round."""
@@ -435,8 +433,8 @@ class PeriodCloser:
         """Make the nodes sync their replicas of some stores; returns them by store and node."""
         ids = tuple({self._node.catalog.id_of(store) for store in incarnations})
         request = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)
-        answers = gather_answers(self._peers, self._others, request, _ASK_S)
-        self._silent = {member.name for member in self._others}.difference(answers)
+        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
+        self._silent = {member.name for member in self._others()}.difference(answers)
         answers[self._replication.placement.own] = list_copies(self._node, request)
         by_store: dict[int, dict[str, CopyState]] = {store: {} for store in incarnations}
         for name, copies in answers.items():
