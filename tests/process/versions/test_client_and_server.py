@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
@@ -24,14 +26,15 @@ from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
 from tests.support.operation_examples import EXAMPLES
-from tests.support.versions.fixtures import Process, Raised, Sources, Start, slow
+from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start, rare, slow
 
 PAIRS = [
-    ("a22f5762", "today"),
-    ("today", "a22f5762"),
-    slow("4356f45f", "today"),
-    slow("today", "4356f45f"),
+    (LATEST, "today"),
+    ("today", LATEST),
+    rare("4356f45f", "today"),
+    rare("today", "4356f45f"),
 ]
+"""The versions of a client and its server."""
 
 
 class Server:
@@ -104,7 +107,10 @@ async def main():
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS)
+@pytest.mark.parametrize(
+    ("client_version", "server_version"),
+    [*PAIRS, slow("a22f5762", "today"), slow("today", "a22f5762")],
+)
 def test_every_kind_of_call(
     server: Server,
     connect: Callable[[str], Process],
@@ -158,7 +164,10 @@ def test_every_kind_of_call(
     assert client("asyncio.run(main())") == [*range(50)]
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS)
+@pytest.mark.parametrize(
+    ("client_version", "server_version"),
+    [*PAIRS, rare("a22f5762", "today"), rare("today", "a22f5762")],
+)
 def test_a_long_read_needs_no_columns(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
@@ -174,7 +183,13 @@ def test_a_long_read_needs_no_columns(
 
 @pytest.mark.parametrize(
     ("release", "client_version"),
-    [("a22f5762", "a22f5762"), ("a22f5762", "today"), slow("4356f45f", "4356f45f")],
+    [
+        (LATEST, LATEST),
+        slow(LATEST, "today"),
+        rare("4356f45f", "4356f45f"),
+        rare("a22f5762", "a22f5762"),
+        rare("a22f5762", "today"),
+    ],
 )
 def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
     server: Server,
@@ -206,7 +221,7 @@ def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
         server.kill()
 
 
-@pytest.mark.parametrize("release", ["a22f5762", slow("4356f45f")])
+@pytest.mark.parametrize("release", [LATEST, rare("4356f45f"), rare("a22f5762")])
 def test_no_metric_is_gone(server: Server, connect: Callable[[str], Process], release: str) -> None:
     opener = build_opener(ProxyHandler({}))
     opener.addheaders = [("Authorization", f"Bearer {server.token}")]
@@ -235,7 +250,7 @@ db.create_store('gone'); db.remove_store('gone'); db.erase_from_trash('gone')
 """
 
 
-@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[2:])
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS)
 def test_the_calls_that_4356f45f_added(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
@@ -247,6 +262,76 @@ def test_the_calls_that_4356f45f_added(
     assert client("store.sql('SELECT max(position) FROM events').rows[0][0]") == 3
 
 
+REDACT_AND_REPLACE = """
+from datetime import UTC, datetime
+from pyesdb.operations import add_token, tokens
+
+store = db.create_store('shop', allow_redaction=True)
+store.append('s', [NewEvent('A', {'name': 'Ada'}), NewEvent('B', {})])
+store.redact(1, data={'name': ''}, reason='asked')
+store.save_subscription('old', select.event_type('A'))
+with store.consume('old') as consumer:
+    consumer.ack(consumer.get(60))
+store.save_subscription('new', select.everything, replaces='old')
+store.append('s', NewEvent('B', {}))
+add_token(db, 'shop', stores=['shop'], may=['read'], expires=datetime(2400, 1, 1, tzinfo=UTC))
+"""
+
+
+@pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:2])
+def test_the_calls_that_0_2_0_added(
+    server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
+) -> None:
+    server.start(server_version)
+    client = connect(client_version)
+    client(REDACT_AND_REPLACE)
+    assert client("store.read('s').first().json()") == {"name": ""}
+    assert client("[info.name for info in store.subscriptions()]") == ["new"]
+    assert client("store.consume('new').get(60).type") == "B"
+    assert client("[t.expires and t.expires.year for t in tokens(db)]") == [None, 2400]
+
+
+WORKER = """
+import sqlite3
+from pyesdb.projections import Projection
+from pyesdb.worker import Worker
+
+worker = Worker(URL, prefix='hall-')
+
+@worker.consumer('confirmations', select.event_type('Booked'))
+def confirm(store, event):
+    store.append(event.stream, NewEvent('Confirmed'), command_id=event.effect_id('confirm'))
+
+confirmed = Projection('confirmed', version=1)
+confirmed.setup(lambda tx: tx.execute('CREATE TABLE IF NOT EXISTS confirmed (booking TEXT)'))
+confirmed.reset(lambda tx: tx.execute('DELETE FROM confirmed'))
+confirmed.on('Confirmed')(lambda tx, e: tx.execute('INSERT INTO confirmed VALUES (?)', (e.stream,)))
+worker.projection(confirmed, into=MODEL)
+"""
+
+
+@pytest.mark.parametrize("server_version", ["today", slow(LATEST)])
+def test_workers_of_both_releases_take_turns(
+    server: Server, connect: Callable[[str], Process], tmp_path: Path, server_version: str
+) -> None:
+    """Each worker continues the other's subscription and read model, and repeats no event."""
+    server.start(server_version)
+    workers, model = [connect(LATEST), connect("today")], tmp_path / "read.db"
+    for worker in workers:
+        worker(f"URL, MODEL = {server.url()!r}, {str(model)!r}" + WORKER)
+    bookings = [f"booking-{number}" for number in range(4)]
+    with pyesdb.open(server.url(), timeout=60) as db:
+        hall = db.create_store("hall-bern")
+        for booking, worker in zip(bookings, workers * 2, strict=True):
+            hall.append(booking, pyesdb.NewEvent("Booked"))
+            worker("worker.run_until_idle(db)")
+            assert [event.type for event in hall.read(booking)] == ["Booked", "Confirmed"]
+        assert len(hall.read_all().to_list()) == 2 * len(bookings)
+    with closing(sqlite3.connect(model)) as connection:
+        assert [row[0] for row in connection.execute("SELECT * FROM confirmed")] == bookings
+
+
+@pytest.mark.slow
 def test_a_released_server_refuses_a_new_query_or_request_clearly(
     server: Server, tmp_path: Path
 ) -> None:
@@ -266,6 +351,7 @@ def test_a_released_server_refuses_a_new_query_or_request_clearly(
         assert db.store().append("s", pyesdb.NewEvent("E")).version == 0
 
 
+@pytest.mark.slow
 def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_events(
     server: Server, connect: Callable[[str], Process]
 ) -> None:
@@ -293,6 +379,7 @@ def test_a_released_server_cannot_defer_and_a_released_consumer_gets_deferred_ev
     assert client("consumer.flush(), db.store().subscription_info('sub').lag") == (None, 0)
 
 
+@pytest.mark.slow
 def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_their_results(
     server: Server, connect: Callable[[str], Process]
 ) -> None:
@@ -325,6 +412,7 @@ def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_t
     assert client("db.store().consume('custom').get(60).stream") == "kept"
 
 
+@pytest.mark.slow
 def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> None:
     server.start("a22f5762")
     worker = Worker(server.url())
@@ -336,7 +424,7 @@ def test_a_worker_says_that_the_released_server_is_too_old(server: Server) -> No
 LATER = datetime(2400, 1, 1, tzinfo=UTC)
 
 
-@pytest.mark.parametrize("release", ["a22f5762", slow("4356f45f")])
+@pytest.mark.parametrize("release", [rare("a22f5762"), slow("4356f45f")])
 def test_a_released_server_makes_no_permanent_token_of_an_expiring_one(
     server: Server, release: str
 ) -> None:
@@ -360,7 +448,7 @@ def test_a_released_server_makes_no_permanent_token_of_an_expiring_one(
         assert [token.expires for token in before] == [None, None]
 
 
-@pytest.mark.parametrize("release", ["a22f5762", slow("4356f45f")])
+@pytest.mark.parametrize("release", [slow(LATEST), rare("4356f45f"), rare("a22f5762")])
 def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
     server: Server, connect: Callable[[str], Process], release: str
 ) -> None:
@@ -381,7 +469,7 @@ def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
         client("rotate_token(db, 'brief')")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_the_backups_of_a_released_client_make_no_token_permanent(
     server: Server, connect: Callable[[str], Process], tmp_path: Path
 ) -> None:

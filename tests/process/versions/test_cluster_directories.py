@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
@@ -13,7 +14,9 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
+from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node.upkeep import file_states
+from pyesdb.operations import restore_store
 from pyesdb.operations.cluster import describe
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
@@ -22,7 +25,7 @@ from tests.support.cluster.writer import Writer
 from tests.support.kurrent.overlapping import post_numbers
 from tests.support.server.api import Shop, ok, positions, problem
 from tests.support.server.http import http_client
-from tests.support.versions.fixtures import Sources
+from tests.support.versions.fixtures import LATEST, Sources, Start, rare, slow
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
@@ -31,14 +34,14 @@ pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.timeout(400)]
 class Mixed(Cluster):
     """Three nodes, each of any version, and what was acknowledged to their client."""
 
-    def __init__(self, folder: Path, sources: Sources) -> None:
+    def __init__(self, folder: Path, sources: Sources, variables: Sequence[str]) -> None:
         super().__init__(folder)
-        self._sources = sources
+        self._sources, self.variables = sources, variables
         self.running: dict[str, Node] = {}
         self.written: dict[str, list[str]] = {}
 
     def wrapper(self, version: str) -> list[str]:
-        return ["env", f"PYTHONPATH={self._sources(version)}"]
+        return ["env", f"PYTHONPATH={self._sources(version)}", *self.variables]
 
     def run(self, version: str, names: str) -> None:
         """Stop these nodes if they run, and start them with that version."""
@@ -74,17 +77,47 @@ class Mixed(Cluster):
                     assert [event.type for event in events] == types
         self.wait_for("verify")
 
+    def check_appends_of(self, writer: Writer) -> None:
+        """Every node has each acknowledged event once, in its order."""
+        for name in self.members:
+            with pyesdb.open(self.url(name), timeout=60) as db:
+                for store_id, numbers in writer.stored.items():
+                    events = db.store(store_id).read("s", consistency="linearizable")
+                    assert [event.json() for event in events] == numbers != []
+
+    def machine(self) -> int | None:
+        with pyesdb.open(self.url("a"), timeout=60) as db:
+            return describe(db).machine
+
 
 @pytest.fixture
-def cluster(request: pytest.FixtureRequest, tmp_path: Path, sources: Sources) -> Iterator[Mixed]:
-    """A cluster of a22f5762, or of the release that a test passes as the parameter."""
-    made = Mixed(tmp_path, sources)
+def release() -> str:
+    return LATEST
+
+
+@pytest.fixture
+def variables() -> Sequence[str]:
+    """The environment of all nodes."""
+    return ()
+
+
+@pytest.fixture
+def cluster(
+    tmp_path: Path, sources: Sources, release: str, variables: Sequence[str]
+) -> Iterator[Mixed]:
+    """A test overrides `release` and `variables` with parameters."""
+    made = Mixed(tmp_path, sources, variables)
     try:
-        made.run(getattr(request, "param", "a22f5762"), "abc")
+        made.run(release, "abc")
         made.write("released")
         yield made
     finally:
         made.stop()
+
+
+def wait_for_appends(writer: Writer) -> None:
+    written = len(writer.stored["shop-0"])
+    until(lambda: len(writer.stored["shop-0"]) > written + 5)
 
 
 def defer_one(store: pyesdb.Store) -> None:
@@ -130,7 +163,8 @@ def forward_to_a_released_node(cluster: Mixed) -> None:
             assert shop.send("DELETE", "", purge="true").is_success
 
 
-def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed) -> None:
+@pytest.mark.parametrize("release", [LATEST, slow("a22f5762"), rare("4356f45f")])
+def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed, release: str) -> None:
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         cursor = db.store("released-a").read("s").to_list()[0].cursor
     cluster.run("today", "abc")
@@ -145,31 +179,107 @@ def test_all_nodes_are_stopped_and_upgraded(cluster: Mixed) -> None:
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
         store = db.store("released-a")
         store.save_subscription("sub", pyesdb.select.everything)
-        with pytest.raises(pyesdb.NewerFormat, match="pyesdb cluster upgrade"):
-            defer_one(store)
+        if release == "a22f5762":
+            with pytest.raises(pyesdb.NewerFormat, match="pyesdb cluster upgrade"):
+                defer_one(store)
         cluster.wait_for("upgrade")
+        assert cluster.machine() == MACHINE_VERSION
         defer_one(store)
         assert store.subscription_info("sub").deferred == 1
     cluster.check()
 
 
-@pytest.mark.slow
-def test_one_node_after_the_other_is_upgraded_and_one_goes_back(cluster: Mixed) -> None:
-    for version, name in ("today", "a"), ("today", "b"), ("today", "c"), ("a22f5762", "b"):
+@pytest.mark.parametrize(
+    "variables",
+    [
+        pytest.param([], id="own", marks=pytest.mark.slow),
+        pytest.param(["PYESDB_RAFT_GROUP=shared"], id="shared", marks=pytest.mark.release),
+        pytest.param(["PYESDB_MAX_AWAKE_STORES=0"], id="sleeping", marks=pytest.mark.release),
+    ],
+)
+def test_the_latest_release_is_upgraded_node_by_node_under_load(cluster: Mixed) -> None:
+    """Node a is rolled back once. No append fails, and no acknowledged event is lost."""
+    before = cluster.machine()
+    writer = Writer(cluster.address("abc"))
+    try:
+        wait_for_appends(writer)
+        for version, name in ("today", "a"), ("today", "b"), (LATEST, "a"), ("today", "c"):
+            cluster.run(version, name)
+            cluster.write(f"with-{version}-{name}")
+            wait_for_appends(writer)
+        assert run_here("cluster", "upgrade", "--url", cluster.url("b")).code == 4
+        cluster.run("today", "a")
+        assert cluster.machine() == before != MACHINE_VERSION
+        cluster.wait_for("upgrade")
+        assert cluster.machine() == MACHINE_VERSION
+        cluster.write("upgraded")
+        wait_for_appends(writer)
+    finally:
+        writer.stop()
+    cluster.check()
+    cluster.check_appends_of(writer)
+
+    cluster.running.pop("c").stop()
+    released = cluster.begin("c", wrapper=cluster.wrapper(LATEST))
+    assert released.process.wait() != 0
+    assert "NewerFormat" in released.said
+
+
+@pytest.mark.release
+def test_the_whole_cluster_and_its_backups_return_to_the_latest_release(
+    cluster: Mixed, start: Start, tmp_path: Path
+) -> None:
+    """Until `cluster upgrade`, today's nodes write only what the release can read."""
+    backup, url = str(tmp_path / "backup"), (tmp_path / "bucket").as_uri()
+    cluster.variables = [f"PYESDB_BACKUP_TO={url}", "PYESDB_BACKUP_ROUND=1s"]
+    cluster.run("today", "abc")
+    cluster.write("today")
+    with pyesdb.open(cluster.url("a"), timeout=60) as db:
+        db.backup_store("today-a", backup)
+    process, types = start(LATEST), cluster.written["today-a"]
+    process("from pyesdb.operations import restore_store")
+
+    def restored(call: str) -> list[str]:
+        process(
+            f"with open(':memory:') as db: {call}; events = list(db.store('today-a').read('s'))"
+        )
+        return process("[event.type for event in events]")
+
+    def is_shipped() -> bool:
+        with suppress(pyesdb.PyesdbError), pyesdb.open(":memory:") as db:
+            restore_store(db, "today-a", url=url)
+            return db.store("today-a").version("s") == len(types) - 1
+        return False
+
+    until(is_shipped)
+    assert restored(f"db.restore_backup({backup!r})") == types
+    assert restored(f"restore_store(db, 'today-a', url={url!r})") == types
+    cluster.run(LATEST, "abc")
+    cluster.write("returned")
+    cluster.check()
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("release", [LATEST, "a22f5762"])
+def test_one_node_after_the_other_is_upgraded_and_one_goes_back(
+    cluster: Mixed, release: str
+) -> None:
+    for version, name in ("today", "a"), ("today", "b"), ("today", "c"), (release, "b"):
         cluster.run(version, name)
         cluster.write(f"{version}-{name}")
-        (cluster.folder / name / file_states.FILE).touch()  # a cache that the release does not know
-        if name == "a":
+        (cluster.folder / name / file_states.FILE).touch()  # a cache that a22f5762 does not know
+        if (release, name) == ("a22f5762", "a"):
             forward_to_a_released_node(cluster)
     cluster.check()
     cluster.running.pop("b").stop()
     shutil.rmtree(cluster.folder / "b")
-    cluster.run("a22f5762", "b")  # it copies all stores from nodes of today
+    cluster.run(release, "b")  # it copies all stores from nodes of today
     cluster.write("copied")
     cluster.check()
 
 
-@pytest.mark.slow
+@pytest.mark.release
+@pytest.mark.parametrize("release", ["a22f5762"])
 def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -> None:
     """Nodes of both versions must apply its claims and nacks alike."""
 
@@ -208,7 +318,8 @@ def test_a_subscription_continues_while_the_nodes_are_upgraded(cluster: Mixed) -
     cluster.check()
 
 
-@pytest.mark.slow
+@pytest.mark.release
+@pytest.mark.parametrize("release", ["a22f5762"])
 def test_stores_sleep_only_after_the_upgrade(
     cluster: Mixed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -235,14 +346,11 @@ def test_stores_sleep_only_after_the_upgrade(
     until(lambda: all(asleep()))
     cluster.write("woken")
     cluster.check()
-    with pyesdb.open(cluster.url("b"), timeout=60) as db:
-        for store_id, numbers in writer.stored.items():
-            events = db.store(store_id).read("s", consistency="linearizable")
-            assert [event.json() for event in events] == numbers
+    cluster.check_appends_of(writer)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("cluster", ["4356f45f"], indirect=True)
+@pytest.mark.release
+@pytest.mark.parametrize("release", ["4356f45f"])
 def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed) -> None:
     """A client appends throughout. One node is rolled back before the version is raised."""
     writer = Writer(cluster.address("abc"))
@@ -257,10 +365,7 @@ def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed)
     finally:
         writer.stop()
     cluster.check()
-    with pyesdb.open(cluster.url("c"), timeout=60) as db:
-        for store_id, numbers in writer.stored.items():
-            events = db.store(store_id).read("s", consistency="linearizable")
-            assert [event.json() for event in events] == numbers != []
+    cluster.check_appends_of(writer)
 
     cluster.run("today", "b")
     cluster.wait_for("upgrade")
@@ -278,7 +383,7 @@ def test_a_cluster_with_sleeping_stores_is_upgraded_node_by_node(cluster: Mixed)
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("cluster", ["4356f45f"], indirect=True)
+@pytest.mark.parametrize("release", ["4356f45f"])
 def test_stores_share_streams_only_after_the_upgrade(
     cluster: Mixed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -299,14 +404,9 @@ def test_stores_share_streams_only_after_the_upgrade(
         assert not sharing()
         cluster.wait_for("upgrade")
         until(lambda: sharing() >= writer.stored.keys())
-        written = len(writer.stored["shop-0"])
-        until(lambda: len(writer.stored["shop-0"]) > written + 5)
+        wait_for_appends(writer)
     finally:
         writer.stop()
     cluster.write("sharing")
     cluster.check()
-    for name in cluster.members:
-        with pyesdb.open(cluster.url(name), timeout=60) as db:
-            for store_id, numbers in writer.stored.items():
-                events = db.store(store_id).read("s", consistency="linearizable")
-                assert [event.json() for event in events] == numbers
+    cluster.check_appends_of(writer)

@@ -1,4 +1,4 @@
-"""Projections and consumers of the last release run beside those of today."""
+"""Projections and consumers of a release run beside those of today."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.server.access.rights import Identity
 from tests.support.server.tools import serving
-from tests.support.versions.fixtures import Raised, Start
+from tests.support.versions.fixtures import LATEST, Raised, Start, rare
 from tests.support.worker.harness import counted, counting
 
 pytestmark = pytest.mark.slow
@@ -34,8 +34,11 @@ def test_both_releases_use_one_checkpoint(start: Start, data_dir: Path, tmp_path
         released("db.close()")
 
 
-def test_a_released_consumer_ends_when_it_is_replaced(start: Start, data_dir: Path) -> None:
-    released = start("4356f45f")
+@pytest.mark.parametrize("release", [LATEST, rare("4356f45f")])
+def test_a_released_consumer_ends_when_it_is_replaced(
+    start: Start, data_dir: Path, release: str
+) -> None:
+    released = start(release)
     with pyesdb.open(data_dir) as db, serving(db, authenticate=lambda _: WORKER) as server:
         store = db.create_store("shop")
         store.append("s", NewEvent("A"))

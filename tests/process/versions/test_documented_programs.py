@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.docs.examples import BLOCK, NEEDS, program, run
-from tests.support.versions.fixtures import Sources, slow
+from tests.support.versions.fixtures import LATEST_FIRST, Sources
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", [slow("1a16b51"), "a22f5762", slow("4356f45f")])
+@pytest.mark.parametrize("release", LATEST_FIRST)
 def test_what_was_documented_runs(
     sources: Sources, release: str, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:

@@ -1,4 +1,4 @@
-"""The HTTP routes and the MCP tools of 4356f45f still exist, and accept what they accepted."""
+"""The HTTP routes and the MCP tools of each release still exist, and accept what they accepted."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.versions.fixtures import ROOT, Sources, Start
+from tests.support.versions.fixtures import LATEST, ROOT, Sources, Start, rare
 from tests.support.versions.schemas import Json, find_openapi_breaks, find_tool_breaks
 
 DOCUMENT = "docs/reference/openapi.json"
@@ -45,7 +45,9 @@ def edit(document: Json, path: str, value: Any) -> Json:
     return document
 
 
-def test_the_openapi_document_breaks_no_client(released: Json) -> None:
+@pytest.mark.parametrize("release", ["4356f45f", LATEST])
+def test_the_openapi_document_breaks_no_client(sources: Sources, release: str) -> None:
+    released = json.loads((sources(release).parent / DOCUMENT).read_bytes())
     assert len(released["paths"]) > 30
     assert list(find_openapi_breaks(released, json.loads((ROOT / DOCUMENT).read_bytes()))) == []
 
@@ -101,10 +103,11 @@ def test_the_comparison_allows_an_addition(released: Json, path: str, value: Any
 
 
 @pytest.mark.slow
-def test_the_mcp_tools_break_no_client(start: Start) -> None:
-    for version in "4356f45f", "today":
+@pytest.mark.parametrize("release", [LATEST, rare("4356f45f")])
+def test_the_mcp_tools_break_no_client(start: Start, release: str) -> None:
+    for version in release, "today":
         start(version)(LIST_TOOLS)
-    before, now = start("4356f45f")("tools"), start("today")("tools")
+    before, now = start(release)("tools"), start("today")("tools")
     assert list(find_tool_breaks(before, now)) == []
 
     del now["list_stores"], now["read_events"]["properties"]["stream"]

@@ -1,4 +1,4 @@
-"""The requests that 4356f45f documented get the same responses from its server and from today's."""
+"""A release's documented requests get the same responses from its server and from today's."""
 
 from __future__ import annotations
 
@@ -19,28 +19,27 @@ import pytest
 from tests.support.programs import program
 from tests.support.server.http import http_client
 from tests.support.server.route_examples import Tour
-from tests.support.versions.fixtures import Sources, Start
+from tests.support.versions.fixtures import LATEST, ROOT, Sources, Start, rare
 
 pytestmark = pytest.mark.slow
-RELEASE = "4356f45f"
 _VARYING = re.compile(
     r"\d{4}-\d\d-\d\d[T ][\d:.]+(Z|\+00:00)"  # a time
     r"|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\b[0-9a-f]{32,64}\b|pyesdb_[\w-]{43}"  # random
     r'|(?<="lease":")[^"]+|\b0\.\d\.0\b'
 )
 _MEASURED = re.compile(
-    r'"(pid|calls|trash_until|lag_s|file_bytes|figures)":([\d.e-]+|null|\{.*?\})'
+    r'"(pid|calls|trash_until|lag_s|file_bytes|figures|machine)":([\d.e-]+|null|\{.*?\})'
 )
 _HEADERS = "content-type", "etag", "cache-control", "allow", "www-authenticate"
 
 
 def masked(text: str) -> str:
-    """Replace what differs between two runs of the same server, and the version."""
+    """Replace what differs between two runs of the same server, and the versions."""
     return _MEASURED.sub(r'"\1":0', _VARYING.sub("*", text))
 
 
 def as_sentence(message: str) -> str:
-    """The release's messages lacked the capital letter and the full stop."""
+    """The messages of 4356f45f lacked the capital letter and the full stop."""
     return message[:1].upper() + message[1:].removesuffix(".") + "."
 
 
@@ -106,7 +105,8 @@ def summary_of(response: httpx.Response) -> dict[str, Any]:
 def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
     """Request each route on a missing store, then twice on a real one, then without a token."""
     names = {each["operationId"] for path in document["paths"].values() for each in path.values()}
-    tour, missing = (Tour(name, allow_redaction=None) for name in ("tour", "missing"))
+    allow_redaction = True if "redact_events" in names else None
+    tour, missing = (Tour(name, allow_redaction=allow_redaction) for name in ("tour", "missing"))
     responses: dict[str, Any] = {}
     routes = [route for route in tour.routes() if route.name in names - {"get_openapi"}]
     assert len(routes) == len(names) - 1  # `test_http_and_mcp` compares the document
@@ -126,20 +126,23 @@ def run_reference(document: Any, port: int, token: str) -> dict[str, Any]:
     return summaries
 
 
+@pytest.mark.parametrize("release", [LATEST, rare("4356f45f")])
 def test_documented_requests_get_the_same_responses(
-    sources: Sources, start: Start, tmp_path: Path
+    sources: Sources, start: Start, tmp_path: Path, release: str
 ) -> None:
-    docs, old = sources(RELEASE).parent / "docs", start(RELEASE)
+    docs, old = sources(release).parent / "docs", start(release)
     page = (docs / "howto/http.md").read_text("utf-8")
     document = json.loads((docs / "reference/openapi.json").read_bytes())
+    current = json.loads((ROOT / "docs/reference/openapi.json").read_bytes())
+    documents = {release: document, "today": current}
     old(f"from pyesdb import operations\ndb = open({str(tmp_path / 'seed')!r})")
     token = old("''.join(operations.add_token(db, 'admin', stores=['*'], may=['admin']))")
     old("db.close()")
     results: list[dict[str, Any]] = []
-    for version in RELEASE, "today":
+    for version in release, "today":
         data = shutil.copytree(tmp_path / "seed", tmp_path / "data")  # for equal incarnations
         with server_of(sources(version), data) as port, http_client(port, token) as client:
-            assert (client.get("/openapi.json").json() == document) == (version == RELEASE)
+            assert client.get("/openapi.json").json() == documents[version]
             manual = run_manual(page, port, token, tmp_path)
             results.append(manual | run_reference(document, port, token))
         shutil.rmtree(data)

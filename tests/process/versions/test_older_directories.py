@@ -19,7 +19,15 @@ from pyesdb.runtime.telemetry.clock import set_source
 from pyesdb.transfer import export_events, import_events
 from tests.support.cli.fixtures import run_here
 from tests.support.contract.erasing import found
-from tests.support.versions.fixtures import RELEASES, Process, Raised, Start, slow
+from tests.support.versions.fixtures import (
+    LATEST,
+    LATEST_FIRST,
+    RELEASES,
+    Process,
+    Raised,
+    Start,
+    rare,
+)
 
 WRITE = """
 import pickle
@@ -97,7 +105,7 @@ datastore.close()
 """
 
 
-@pytest.fixture(params=["1a16b51", "a22f5762", slow("4356f45f")])
+@pytest.fixture(params=LATEST_FIRST)
 def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
     """A process of each release. It has written a directory with everything, and was killed."""
     process = start(request.param)
@@ -121,6 +129,7 @@ def whole(db: pyesdb.Database) -> None:
     assert verify_catalog(db).problems == ()
 
 
+@pytest.mark.parametrize("older", RELEASES, indirect=True)
 @pytest.mark.usefixtures("older", "an_hour_later")
 def test_everything_is_there_and_goes_on(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
@@ -212,14 +221,15 @@ def test_everything_is_restored_from_its_backups(data_dir: Path) -> None:
         whole(after)
 
 
-def test_a_release_of_format_2_and_today_take_turns_with_a_directory(
-    start: Start, data_dir: Path
+@pytest.mark.parametrize("release", [LATEST, rare("a22f5762")])
+def test_a_release_and_today_take_turns_with_a_directory(
+    start: Start, data_dir: Path, release: str
 ) -> None:
     """Today reads beside it, upgrades the directory after it, and is then refused by it.
 
     The way back is an export.
     """
-    released, backup = start("a22f5762"), f"{data_dir}.backup"
+    released, backup = start(release), f"{data_dir}.backup"
     released(f"db = open({str(data_dir)!r}, durability='os'); store = db.store()")
     released("store.append('s', NewEvent('E')); store.save_subscription('sub', select.everything)")
     with pytest.raises(pyesdb.DatabaseLocked, match="Nothing was changed"):
@@ -268,7 +278,7 @@ def test_a_backup_of_today_is_refused_by_the_released_version(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", LATEST_FIRST)
 def test_its_read_models_and_aggregates_go_on(start: Start, data_dir: Path, release: str) -> None:
     for turn, version in enumerate((release, release, "today", "today"), 1):
         process = start(version)

@@ -12,10 +12,18 @@ import pyesdb
 from pyesdb.engine.node.directory import FORMAT
 from pyesdb.engine.store.offline.commit import last_entry
 from pyesdb.operations import verify_catalog
-from tests.support.versions.fixtures import TODAY, Process, Raised, Start, slow
+from tests.support.versions.fixtures import (
+    LATEST,
+    LATEST_FIRST,
+    RELEASES,
+    TODAY,
+    Process,
+    Raised,
+    Start,
+)
 
 APPEND = "db.store().append('s', NewEvent('E')).version"
-one_release = pytest.mark.parametrize("older", ["a22f5762"], indirect=True)
+one_release = pytest.mark.parametrize("older", [LATEST], indirect=True)
 """For tests that start several processes, and check only today's code."""
 
 
@@ -23,7 +31,7 @@ def marker(data_dir: Path) -> int:
     return json.loads((data_dir / "pyesdb.json").read_text("utf-8"))["format"]
 
 
-@pytest.fixture(params=["1a16b51", "a22f5762", slow("4356f45f")])
+@pytest.fixture(params=LATEST_FIRST)
 def older(request: pytest.FixtureRequest, start: Start, data_dir: Path) -> Process:
     """A process of each release, with the directory open."""
     process = start(request.param)
@@ -76,6 +84,7 @@ def test_all_processes_that_have_it_open_are_named(older: Process, data_dir: Pat
         older("db.close()")
 
 
+@pytest.mark.parametrize("older", RELEASES, indirect=True)
 def test_closed_it_is_upgraded_and_the_older_release_says_so(
     older: Process, data_dir: Path
 ) -> None:

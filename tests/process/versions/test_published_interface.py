@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.surface import published
 from tests.support.surface.spec import load_surface
-from tests.support.versions.fixtures import RELEASES, ROOT, Sources, surface_of
+from tests.support.versions.fixtures import LATEST, OLDER, RELEASES, ROOT, Sources, rare, surface_of
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
@@ -20,7 +20,9 @@ def test_the_interface_has_everything(sources: Sources, release: str) -> None:
     assert published.lost(before, published.of_interface(load_surface())) == []
 
 
-@pytest.mark.parametrize(("release", "unlisted"), [("a22f5762", ()), ("4356f45f", ("worker",))])
+@pytest.mark.parametrize(
+    ("release", "unlisted"), [(LATEST, ()), rare("4356f45f", ("worker",)), rare("a22f5762", ())]
+)
 def test_modules_commands_settings_and_json_have_everything(
     sources: Sources, release: str, unlisted: tuple[str, ...]
 ) -> None:
@@ -40,8 +42,8 @@ def test_modules_commands_settings_and_json_have_everything(
     assert published.lost(published.read(before), published.facts()) == []
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.release
+@pytest.mark.parametrize("release", OLDER)
 def test_the_changelog_tells_the_releases_apart(sources: Sources, release: str) -> None:
     usage = subprocess.check_output(
         [sys.executable, "-m", "pyesdb.cli", "--help"],

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.versions.fixtures import RELEASES, Start
+from tests.support.versions.fixtures import LATEST_FIRST, Start
 
 
-@pytest.mark.parametrize("version", [*RELEASES, "today"])
+@pytest.mark.parametrize("version", [*LATEST_FIRST, "today"])
 @pytest.mark.slow
 def test_typed_events_come_back_as_they_did(start: Start, version: str) -> None:
     process = start(version)

@@ -13,6 +13,7 @@ import os
 import subprocess
 import sys
 import tarfile
+import tomllib
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
@@ -27,13 +28,25 @@ from tests.support.unpacking import unpack
 ROOT = Path(__file__).parents[3]
 TODAY = Path(pyesdb.__file__).parents[1]
 """The sources under test, which may be those of a mutant."""
-RELEASES = "1a16b51", "a22f5762", "4356f45f"
+OLDER = "1a16b51", "a22f5762", "4356f45f"
 """They write the formats 1, 2 and 3. The first has no server, and only the last has HTTP routes."""
+LATEST = "c22b414e"
+"""Version 0.2.0. It writes format 4, and is the first release with buckets."""
+RELEASES = *OLDER, LATEST
 
 
 def slow(*values: str) -> Any:
     """Parameters of a test that `make versions` leaves to `make slow`."""
     return pytest.param(*values, marks=pytest.mark.slow)
+
+
+def rare(*values: object) -> Any:
+    """Parameters with an older release, which only `make release-check` tests."""
+    return pytest.param(*values, marks=pytest.mark.release)
+
+
+LATEST_FIRST = [LATEST, *map(rare, OLDER)]
+"""All releases, for a test that `make check` runs only with the latest."""
 
 
 def surface_of(release: str) -> str:
@@ -88,6 +101,14 @@ class Process:
 Sources = Callable[[str], Path]
 
 
+def _declare_version(folder: Path) -> None:
+    """Make a release report its own version, and not the version that is installed."""
+    number = tomllib.loads((folder / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+    info = folder / "src" / f"pyesdb-{number}.dist-info"
+    info.mkdir()
+    (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: pyesdb\nVersion: {number}\n")
+
+
 @pytest.fixture(scope="session")
 def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
     """The folder with the package of a release, or of "today". Its documentation is beside it."""
@@ -96,14 +117,17 @@ def sources(tmp_path_factory: pytest.TempPathFactory) -> Sources:
     def of(version: str) -> Path:
         if version == "today":
             return TODAY
-        paths = "src", "docs", "README.md", "tests/__init__.py", surface_of(version)
+        paths = "src", "docs", "README.md", "pyproject.toml", "tests/__init__.py"
+        support = "tests/support" if version == LATEST else surface_of(version)
+        command = ["git", "archive", version, *paths, support]
         try:
-            archive = subprocess.check_output(["git", "archive", version, *paths], cwd=ROOT)
+            archive = subprocess.check_output(command, cwd=ROOT)
         except (FileNotFoundError, subprocess.CalledProcessError):
             absent("history", f"git cannot find commit {version} in this copy")
         folder = tmp_path_factory.mktemp(version)
         with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
             unpack(tar, folder)
+        _declare_version(folder)
         return folder / "src"
 
     return of

@@ -1,0 +1,80 @@
+"""Today's version restores and continues the bucket of a release, and the release notices that."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from tests.support.versions.fixtures import LATEST, Process, Raised, Start
+
+SHIP = """
+from datetime import UTC, datetime
+from pyesdb import operations
+
+db = open(BASE, durability='os')
+shop = db.create_store('shop')
+shop.append('s', NewEvent('E', 'base')); operations.ship(db, URL)
+shop.append('s', NewEvent('E', 'entry')); operations.ship(db, URL)
+shipped_at = datetime.now(UTC).isoformat()
+shop.append('s', NewEvent('E', 'journal'))
+db.close()
+"""
+RESTORE = """
+with open(':memory:') as target:
+    operations.restore_store(target, 'shop', at=at, url=URL)
+    restored = [event.json() for event in target.store('shop').read('s')]
+"""
+
+
+@pytest.fixture
+def url(tmp_path: Path) -> str:
+    return (tmp_path / "bucket").as_uri()
+
+
+@pytest.fixture
+def released(start: Start, data_dir: Path, url: str) -> Iterator[Process]:
+    """It has shipped a base and an entry. A third event is still in the journal."""
+    process = start(LATEST)
+    process(f"BASE, URL = {str(data_dir)!r}, {url!r}" + SHIP)
+    yield process
+    process.kill()
+
+
+def restore(url: str, at: datetime | None = None) -> list[str]:
+    with pyesdb.open(":memory:") as db:
+        operations.restore_store(db, "shop", at=at, url=url)
+        return [event.json() for event in db.store("shop").read("s")]
+
+
+def test_the_backup_continues_over_the_upgrade_without_a_gap(
+    released: Process, data_dir: Path, url: str
+) -> None:
+    assert restore(url) == ["base", "entry"]
+    before = operations.backup_windows(url, "shop")
+    with pyesdb.open(data_dir, durability="os") as db:
+        upgraded_at = datetime.now(UTC)
+        db.store("shop").append("s", NewEvent("E", "today"))
+        operations.ship(db, url)
+    [window] = operations.backup_windows(url, "shop")
+    assert (window.since, len(window.gaps)) == (before[0].since, 0)
+    assert restore(url, datetime.fromisoformat(released("shipped_at"))) == ["base", "entry"]
+    assert restore(url, upgraded_at) == ["base", "entry", "journal"]
+    assert restore(url) == ["base", "entry", "journal", "today"]
+    assert not operations.verify_restore(url).errors
+
+
+def test_the_release_restores_only_the_times_before_the_upgrade(
+    released: Process, data_dir: Path, url: str
+) -> None:
+    with pyesdb.open(data_dir, durability="os") as db:
+        db.store("shop").append("s", NewEvent("E", "today"))
+        operations.ship(db, url)
+    released("at = datetime.fromisoformat(shipped_at)" + RESTORE)
+    assert released("restored") == ["base", "entry"]
+    with pytest.raises(Raised, match=r"^NewerFormat:"):
+        released("at = None" + RESTORE)
