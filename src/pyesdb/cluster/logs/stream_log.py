@@ -36,8 +36,9 @@ from pyesdb.cluster.logs.stream_info import (
 )
 from pyesdb.cluster.nats import connection as c
 from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
+from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.commands import Entry, decode_entry, encode_entry
+from pyesdb.model.commands import Entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
 from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.telemetry.clock import now_us
@@ -447,9 +448,11 @@ class StreamLog(StreamLink[Batch]):
         check: StreamCheck,
         subject: str,
         on_closed: Callable[[StreamLog], None],
+        codec: BatchCodec = PLAIN,
     ) -> None:
         super().__init__(connection, check.question.stream, subject, check.after)
         self.check = check
+        self._codec = codec
         self._pool = pool
         self._on_closed = on_closed
         self._deliver: Deliver | None = None
@@ -504,7 +507,7 @@ class StreamLog(StreamLink[Batch]):
         return self._deliver is not None
 
     def _encode(self, batch: Batch) -> bytes:
-        return encode_entry(Entry(0, 0, batch.commands))
+        return self._codec.encode(batch.commands)
 
     def _close(self) -> None:
         self._deliver = None  # `_start` may have run since `close`
@@ -602,7 +605,7 @@ class StreamLog(StreamLink[Batch]):
         delay_s = None
         try:
             if self._deliver is deliver:
-                entries = [_to_entry(message) for message in messages]
+                entries = [self._to_entry(message) for message in messages]
                 deliver(entries)
         except NotYetError as pause:
             delay_s = pause.delay_s
@@ -618,6 +621,9 @@ class StreamLog(StreamLink[Batch]):
                 self._connection.call_soon(self._on_delivered, deliver, [])
             else:
                 self._connection.call_soon(self._redeliver_later, delay_s, deliver, messages)
+
+    def _to_entry(self, message: c.StreamMessage) -> Entry:
+        return Entry(message.number, message.time, self._codec.decode(message.body))
 
     def _redeliver_later(
         self, delay_s: float, deliver: Deliver, undelivered: list[c.StreamMessage]
@@ -648,12 +654,6 @@ def start_task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
 def _log_task_error(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         logger.error("Following a log: %r", error, exc_info=error)
-
-
-def _to_entry(message: c.StreamMessage) -> Entry:
-    return msgspec.structs.replace(
-        decode_entry(message.body), seq=message.number, time=message.time
-    )
 
 
 def short_log_error(stream: str, applied: int) -> StoreFailed:

@@ -21,10 +21,11 @@ from weakref import WeakValueDictionary
 import msgspec
 
 from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
+from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.part_sender import PartSender, Transport
 from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.commands import Entry, decode_entry
+from pyesdb.model.commands import Entry
 from pyesdb.model.errors import PyesdbError, StoreFailed
 from pyesdb.runtime.concurrency.weak import live_values
 from pyesdb.runtime.telemetry.log import logger
@@ -104,10 +105,13 @@ class PartLogs:
 class PartLog:
     """The log of one period. Any thread may call the methods of the contract."""
 
-    def __init__(self, logs: PartLogs, store_id: str, period: PeriodKey) -> None:
+    def __init__(
+        self, logs: PartLogs, store_id: str, period: PeriodKey, codec: BatchCodec = PLAIN
+    ) -> None:
         self._logs = logs
         self.store_id = store_id
         self.period = period
+        self.codec = codec
         self.is_held = True
         self.offered = Progress()
         """The last entry that the store may have applied."""
@@ -243,7 +247,7 @@ class PartLog:
             batches = self._take_cached()
             must_notify, self._must_notify = self._must_notify, False
             self._deliverer = threading.get_ident()
-        entries, error = _decode(first, batches)
+        entries, error = _decode(self.codec, first, batches)
         try:
             if deliver is not None and (entries or must_notify):
                 deliver(entries)
@@ -298,12 +302,14 @@ class PartLog:
         self.is_held = self._must_notify = True
 
 
-def _decode(first: int, batches: list[tuple[int, bytes]]) -> tuple[list[Entry], PyesdbError | None]:
+def _decode(
+    codec: BatchCodec, first: int, batches: list[tuple[int, bytes]]
+) -> tuple[list[Entry], PyesdbError | None]:
     """Decode batches up to the first failure. Return the entries, and the error or None."""
     entries: list[Entry] = []
     for number, (time_us, batch) in enumerate(batches, first):
         try:
-            entries.append(Entry(number, time_us, decode_entry(batch).commands))
+            entries.append(Entry(number, time_us, codec.decode(batch)))
         except PyesdbError as error:
             return entries, error
         except (msgspec.DecodeError, UnicodeDecodeError) as error:

@@ -15,8 +15,8 @@ from typing import Protocol
 import msgspec
 
 from pyesdb.engine.log.contract import Batch
+from pyesdb.engine.log.encoding import BatchCodec
 from pyesdb.engine.log.parts import PeriodKey, Prefix, encode_message
-from pyesdb.model.commands import Entry, encode_entry
 
 MESSAGE_BYTES = 64 << 10
 """The maximum total size of the batches in one message. A larger batch is sent alone."""
@@ -36,6 +36,7 @@ class ProposingLog(Protocol):
     """The log that has proposed a batch."""
 
     period: PeriodKey
+    codec: BatchCodec
     is_held: bool
 
     def notify(self) -> None:
@@ -97,7 +98,7 @@ class PartSender:
 
     def propose(self, origin: ProposingLog, batch: Batch) -> None:
         """Queue a batch."""
-        body = encode_entry(Entry(0, 0, batch.commands))
+        body = origin.codec.encode(batch.commands)
         with self._mutex:
             if self._origins.get(batch) is origin:
                 return

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyesdb.engine.log.encoding import EntryCipher
 from pyesdb.engine.machine.forgetting import FORGOTTEN
 from pyesdb.engine.machine.state import newest_state
 from pyesdb.engine.shipping import objects
@@ -322,7 +323,7 @@ class _Replay:
 
     def apply(self, records: Iterator[journal.Record], span: Span, at: int | None) -> None:
         """Apply the records up to a time."""
-        entry_cipher = journal.EntryCipher(self.key) if self.key else None
+        entry_cipher = EntryCipher(self.key) if self.key else None
         first = self._base.point.seq
         with closing(Applier(self._file, "os", keys=self._keys)) as applier:
             for batch in self._iter_batches(records, at):

@@ -16,17 +16,16 @@ import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from hashlib import blake2b
 from pathlib import Path
 from struct import Struct as Layout
 from typing import NamedTuple
 from zlib import crc32
 
+from pyesdb.engine.log.encoding import EntryCipher
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.sqlite import cipher
 from pyesdb.model.commands import Entry, RedactEvents, decode_entry, encode_entry
-from pyesdb.model.errors import Corrupt, InvalidConfig, PyesdbError
-from pyesdb.model.keys import Key
+from pyesdb.model.errors import PyesdbError
 from pyesdb.platform.files import APPEND, remove_file, rename
 from pyesdb.runtime.telemetry.log import logger
 
@@ -46,7 +45,6 @@ _FRAME = Layout(">4sII")
 """The record header: the magic, then the length and CRC-32 of the rest of the record."""
 _HEAD = Layout(">qq16s16s?")
 _BODY = _FRAME.size + _HEAD.size
-_NONCE_BYTES = 12
 _CLOSED = re.compile(rf"{NAME}\.([0-9]+)\.([0-9]+)")
 
 
@@ -70,40 +68,6 @@ class JournalSwitch:
     """At most this many journals of quiet stores stay open, to save two system calls a commit."""
     holders: set[object] = field(default_factory=set[object])
     """The journals that use a spare descriptor."""
-
-
-class EntryCipher:
-    """Encrypts the entries of an encrypted store, with a key derived from the store's key."""
-
-    def __init__(self, key: Key) -> None:
-        try:
-            from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
-            from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
-        except ImportError:
-            raise InvalidConfig(
-                "Continuous backup of an encrypted store needs more packages: pip install "
-                '"pyesdb[backup]"'
-            ) from None
-        derived = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
-        try:
-            self._cipher, self._invalid = AESGCMSIV(derived), InvalidTag
-        except UnsupportedAlgorithm:
-            raise InvalidConfig(
-                "Continuous backup of an encrypted store needs AES-GCM-SIV, which this OpenSSL "
-                "lacks. Install the wheel of `cryptography` from PyPI."
-            ) from None
-
-    def encrypt(self, head: bytes, body: bytes) -> bytes:
-        """Encrypt a record's body, and authenticate its head."""
-        nonce = os.urandom(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, body, head)
-
-    def decrypt(self, head: bytes, body: bytes) -> bytes:
-        """Reverse `encrypt`. Raises Corrupt."""
-        try:
-            return self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], head)
-        except self._invalid:
-            raise Corrupt("An entry cannot be decrypted with the store's key.") from None
 
 
 class Journal:

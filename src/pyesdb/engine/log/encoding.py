@@ -1,0 +1,124 @@
+"""The bytes of a batch in a replicated log, and the cipher for the entries of encrypted stores.
+
+    plain       the entry in MessagePack, with 0 as its number and its time
+    encrypted   `_MARKER`, a nonce, and the AES-256-GCM-SIV ciphertext of the plain form
+
+Invariant: the only plain batch in the log of an encrypted store is a `Close`. It has no data of
+the tenant, and a node without the key must be able to send it and to find it.
+"""
+
+import os
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Protocol
+
+import msgspec
+
+from pyesdb.model.commands import Close, Command, Entry, decode_entry, encode_entry
+from pyesdb.model.errors import Corrupt, InvalidConfig, StoreFailed
+from pyesdb.model.keys import Key
+
+ENCRYPTION_SINCE = 5
+"""The first machine version of a catalog whose nodes can all follow an encrypted store."""
+_MARKER = b"\xc1\x01"
+"""A byte that MessagePack never uses, and the version of the encrypted form."""
+_NONCE_BYTES = 12
+
+
+class EntryCipher:
+    """Encrypts the entries of an encrypted store, with a key derived from the store's key."""
+
+    def __init__(self, key: Key) -> None:
+        try:
+            from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
+            from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
+        except ImportError:
+            raise InvalidConfig(
+                "An encrypted store needs another package for continuous backup, and in a "
+                "cluster: pip install cryptography"
+            ) from None
+        derived = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
+        try:
+            self._cipher, self._invalid = AESGCMSIV(derived), InvalidTag
+        except UnsupportedAlgorithm:
+            raise InvalidConfig(
+                "An encrypted store needs AES-GCM-SIV for continuous backup and in a cluster, but "
+                "this OpenSSL lacks it. Install the wheel of `cryptography` from PyPI."
+            ) from None
+
+    def encrypt(self, head: bytes, body: bytes) -> bytes:
+        """Encrypt a body, and authenticate its head."""
+        nonce = os.urandom(_NONCE_BYTES)
+        return nonce + self._cipher.encrypt(nonce, body, head)
+
+    def decrypt(self, head: bytes, body: bytes) -> bytes:
+        """Reverse `encrypt`. Raises Corrupt."""
+        try:
+            return self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], head)
+        except (self._invalid, ValueError):  # ValueError: the body is shorter than a nonce
+            raise Corrupt("An entry cannot be decrypted with the store's key.") from None
+
+
+class BatchCodec(Protocol):
+    """Converts the batches of one store to bytes and back."""
+
+    def encode(self, commands: list[Command]) -> bytes:
+        """Encode a batch."""
+        ...
+
+    def decode(self, body: bytes) -> list[Command]:
+        """Decode a batch. Raises PyesdbError or msgspec.DecodeError."""
+        ...
+
+
+class _PlainCodec:
+    def encode(self, commands: list[Command]) -> bytes:
+        return encode_entry(Entry(0, 0, commands))
+
+    def decode(self, body: bytes) -> list[Command]:
+        return decode_entry(body).commands
+
+
+PLAIN: BatchCodec = _PlainCodec()
+
+
+class EncryptingCodec:
+    """The codec of an encrypted store. No other store accepts its batches, even with this key."""
+
+    def __init__(self, key: Key, incarnation: int) -> None:
+        self._cipher = EntryCipher(key)
+        self._head = _MARKER + incarnation.to_bytes(8)
+
+    def encode(self, commands: list[Command]) -> bytes:
+        """See `BatchCodec`."""
+        body = PLAIN.encode(commands)
+        if _is_only_close(commands):
+            return body
+        return _MARKER + self._cipher.encrypt(self._head, body)
+
+    def decode(self, body: bytes) -> list[Command]:
+        """See `BatchCodec`."""
+        if not body.startswith(_MARKER):
+            if _is_only_close(commands := PLAIN.decode(body)):
+                return commands
+            raise StoreFailed("The log of an encrypted store has an entry that is not encrypted.")
+        try:
+            plain = self._cipher.decrypt(self._head, body[len(_MARKER) :])
+        except Corrupt as error:  # not passed on, because the node would replace its intact file
+            raise StoreFailed(f"The store's log is damaged. {error}") from None
+        return PLAIN.decode(plain)
+
+
+def _is_only_close(commands: Sequence[Command]) -> bool:
+    return len(commands) == 1 and isinstance(commands[0], Close)
+
+
+def ends_period(body: bytes) -> bool:
+    """Whether a batch of any store ends with a `Close`. Needs no key. Raises PyesdbError."""
+    if body.startswith(_MARKER):
+        return False
+    try:
+        commands = PLAIN.decode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise StoreFailed(f"An entry of the log cannot be decoded: {error}") from None
+    return bool(commands) and isinstance(commands[-1], Close)
