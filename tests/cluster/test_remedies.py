@@ -88,6 +88,11 @@ FOLLOWED = {
     Remedy.AWAIT_NEW_LOG: "test_cut_logs::test_a_copy_that_is_ahead_of_its_log_wins",
     Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_copy_needs_no_backup_if_another_is_whole",
     Remedy.RESTORE_BACKUP: "test_remedies::test_a_backup_is_restored_beside_damaged_copies",
+    Remedy.SAME_NODES: "test_membership::test_one_changed_settings_file_changes_no_member",
+    Remedy.ADD_OR_REMOVE: "test_membership::test_an_unknown_node_holds_nothing",
+    Remedy.REMOVE_STOPPED: "test_membership::test_an_unknown_node_holds_nothing",
+    Remedy.START_OR_CANCEL: "test_membership::test_a_node_is_added_and_removed",
+    Remedy.USE_ODD_NUMBER: "test_membership::test_a_node_is_added_and_removed",
     Remedy.ADD_NODES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
     Remedy.LOWER_REPLICAS: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
     Remedy.GIVE_ZONES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
@@ -101,7 +106,10 @@ WRITERS = {
         "_print_status _format_status _upgrade_notes _problem_lines _replica_notes "
         "_summarize_health"
     ),
-    "cluster/admin/status.py": "describe _replica_count_warnings _describe_stores _node",
+    "cluster/admin/status.py": "describe_replicas _replica_count_warnings _describe_stores _node",
+    "cluster/admin/member_status.py": "with_members _joining_node",
+    "cluster/membership/view.py": "differences",
+    "cluster/members.py": "even_size_warning",
     "cluster/logs/comparison.py": "compare_replicas _problem_of _replica_status _remedy_for "
     "_remedy_for_history",
     "cluster/admin/sharing_warnings.py": "stream_problems held_stream_warnings raft_group_warnings",

@@ -1,6 +1,7 @@
 """Runs a cluster node: joins the cluster, opens the node's stores, and leaves again.
 
     cluster.json   the cluster and the node that the directory belongs to
+    members.json   the members, as this node last knew them
     log/           the nats-server of the node
     pyesdb.json, stores/, ...   its replicas of the stores
 
@@ -22,7 +23,9 @@ import msgspec
 
 from pyesdb.api.sync.database import Database
 from pyesdb.cluster.admin.erasure import Erasure
+from pyesdb.cluster.admin.growth import Growth
 from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, LostLogRecovery
+from pyesdb.cluster.admin.members import MemberAdmin
 from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.cluster.admin.take_over import (
     TakeOver,
@@ -37,6 +40,7 @@ from pyesdb.cluster.logs.catalog_log import DATABASE, find_catalog, find_or_make
 from pyesdb.cluster.logs.presence import others_with_stores, serve_presence
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.membership.watch import Membership
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers
@@ -79,6 +83,7 @@ class JoinedNode(NamedTuple):
     overview: ClusterAdmin
     peers: Peers
     recovery: LostLogRecovery
+    members: MemberAdmin
     health: HealthWatch
     placement: Placement
 
@@ -89,6 +94,18 @@ class JoinedNode(NamedTuple):
         """
         reachable = filter(self.health.heartbeats.is_reachable, self.placement.hosts(incarnation))
         return next(reachable, None) == self.placement.own
+
+
+class _Parts(NamedTuple):
+    """The parts of a node that start before its database is open."""
+
+    server: LogServer
+    connection: NatsConnection
+    replication: Replication
+    peers: Peers
+    membership: Membership
+    health: HealthWatch
+    checks: PeerChecks
 
 
 class DirectoryOwner(msgspec.Struct):
@@ -122,19 +139,23 @@ def join(
         peers = Peers(cluster, placement)
         stack.callback(peers.close)
         server = LogServer(cluster, base / "log")
-        generation = GenerationWatch(base, server, peers)
+        membership = Membership(cluster, base, placement, peers, server)
+        membership.prepare_start()
+        _warn_of_size(cluster)
+        generation = GenerationWatch(base, server, peers, membership.ask_members)
         generation.follow()
         _start_log_server(server, peers, base, stack)
         stack.enter_context(generation.running())
         checks = PeerChecks(server, generation.follow)
         checks.wait()
         connection = _connect(server, stack)
-        serve_presence(connection, cluster, base)
+        stack.enter_context(membership.running(connection))
+        serve_presence(connection, cluster, base, membership.is_decided)
         health = HealthWatch(connection, cluster, [base, server.folder], server.is_disabled)
         health.heartbeats.start()
         if marker is None or takeover is not None or is_unfinished(base):
             logger.info("Waiting for the other nodes of cluster %s.", cluster.name)
-            server.wait_until_formed(FORMING_S, checks.check)
+            server.wait_until_formed(FORMING_S, checks.check, membership.is_cluster_formed)
             checks.check_clock()
         replication = _start_replication(server, connection, placement, peers, stack)
         if takeover is not None:
@@ -155,47 +176,66 @@ def join(
                 patience_s=FORMING_S if has_log else 0.0,
             )
         )
-        node = node_of(database)
-        parts = cluster, replication, peers, database
-        overview, truncation = ClusterAdmin(*parts), LogTruncator(*parts)
-        recovery = LostLogRecovery(cluster, server, connection, replication, peers, database)
-        catalog, zones = (
-            CatalogWatch(node, peers.others, peers),
-            ZoneRecorder(cluster, placement, node),
-        )
-        moving = LogMover(server, connection, replication, node)
-        node.confirm_elsewhere = peers.confirm
-        leadership = LeadershipTransfer(server, connection, health.heartbeats)
-        node.erasure = erasure = Erasure(node, server, replication, peers)
-        for name, task, every_s in (
-            ("compare nodes", checks.report, EVERY_S),
-            ("clock", partial(_watch_clock, checks, health, leadership), CLOCK_EVERY_S),
-            ("move logs", moving.move, MOVE_EVERY_S),
-            ("zones", zones.check, ZONE_EVERY_S),
-            ("lost logs", recovery.report, REPORT_EVERY_S),
-        ):
-            node.periodic_tasks.add(name, task, every_s)
-        with (
-            database,
-            catalog.running(has_log=has_log),
-            health.running(
-                node.periodic_tasks,
-                MissingReplicas(node, peers.others, peers, is_new=marker is None),
-                node.system.catch_up,
-            ),
-            truncation.running(node.periodic_tasks),
-            leadership.running(),
-            erasure.running(),
-            PeriodCloser(node, replication, peers, peers.others).running(),
-            VanishedStreamWatch(node, replication, peers, peers.others).running(),
-            LogScrubber(node, replication, truncation).running(node.periodic_tasks),
-            ReplicaScrubber(node, placement).running(),
-            TrashScrubber(node, placement, peers).running(),
-            overview.running(),
-        ):
-            _register_node(node, replication, zones, is_new=marker is None)
-            yield JoinedNode(database, overview, peers, recovery, health, placement)
-        catalog.raise_fatal_error()
+        parts = _Parts(server, connection, replication, peers, membership, health, checks)
+        with _running(parts, database, has_log=has_log, is_new=marker is None) as joined:
+            yield joined
+
+
+@contextmanager
+def _running(
+    parts: _Parts, database: Database, *, has_log: bool, is_new: bool
+) -> Generator[JoinedNode]:
+    """Run the tasks of a node whose database is open. Closes the database."""
+    server, connection, replication, peers, membership, health, checks = parts
+    cluster, placement = server.cluster, replication.placement
+    node = node_of(database)
+    membership.follow_catalog(node)
+    overview = ClusterAdmin(cluster, replication, peers, database)
+    truncation = LogTruncator(cluster, replication, peers, database)
+    recovery = LostLogRecovery(cluster, server, connection, replication, peers, database)
+    catalog, zones = (
+        CatalogWatch(node, peers.others, peers),
+        ZoneRecorder(cluster, placement, node),
+    )
+    moving = LogMover(server, connection, replication, node)
+    node.confirm_elsewhere = peers.confirm
+    leadership = LeadershipTransfer(server, connection, health.heartbeats)
+    node.erasure = erasure = Erasure(node, server, replication, peers)
+    erasure.check_members = membership.check_agreement
+    server.has_all_leaders = moving.has_all_leaders
+    growth = Growth(membership, server, node, overview, recovery)
+    members = MemberAdmin(membership, server, placement, node, overview, growth)
+    for name, task, every_s in (
+        ("compare nodes", checks.report, EVERY_S),
+        ("clock", partial(_watch_clock, checks, health, leadership), CLOCK_EVERY_S),
+        ("move logs", moving.move, MOVE_EVERY_S),
+        ("zones", zones.check, ZONE_EVERY_S),
+        ("lost logs", recovery.report, REPORT_EVERY_S),
+    ):
+        node.periodic_tasks.add(name, task, every_s)
+    with (
+        database,
+        catalog.running(has_log=has_log),
+        health.running(
+            node.periodic_tasks,
+            MissingReplicas(node, peers.others, peers, is_new=is_new),
+            node.system.catch_up,
+        ),
+        truncation.running(node.periodic_tasks),
+        leadership.running(),
+        erasure.running(),
+        PeriodCloser(node, replication, peers, peers.others).running(),
+        VanishedStreamWatch(node, replication, peers, peers.others).running(),
+        LogScrubber(node, replication, truncation).running(node.periodic_tasks),
+        ReplicaScrubber(node, placement).running(),
+        TrashScrubber(node, placement, peers).running(),
+        overview.running(),
+    ):
+        _register_node(node, replication, zones, is_new=is_new)
+        members.try_record_first_list()
+        with members.running():
+            yield JoinedNode(database, overview, peers, recovery, members, health, placement)
+    catalog.raise_fatal_error()
 
 
 def _register_node(
@@ -220,6 +260,15 @@ def _watch_clock(checks: PeerChecks, health: HealthWatch, leadership: Leadership
     health.is_clock_wrong = is_wrong
     if is_wrong:
         leadership.hand_over_logs()
+
+
+def _warn_of_size(cluster: Cluster) -> None:
+    if not cluster.others:
+        logger.warning(
+            "The cluster %s has one node: its events are lost with the disk of that node, and "
+            "nothing answers while it is down. Use three nodes for anything but a first try.",
+            cluster.name,
+        )
 
 
 def _check_settings(config: Config | None) -> None:

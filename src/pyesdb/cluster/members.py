@@ -9,6 +9,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
 
 from pyesdb.cluster.certificates import Tls
+from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import RequestError
 from pyesdb.wire.local import is_loopback
@@ -102,7 +103,7 @@ def cluster_of(
             f"{node!r} is not one of the nodes of this cluster: {', '.join(names)}. Use one of "
             "these names, or add this node to the list on every node."
         )
-    _check_reachable(checked)
+    check_reachable(checked)
     if len(secret) < SECRET_MIN:
         raise RequestError(
             f"The cluster secret has {len(secret)} characters, and needs at least {SECRET_MIN}: "
@@ -132,6 +133,12 @@ def _check_replica_count(count: int, nodes: int) -> None:
         )
 
 
+def check_node_name(name: str) -> str:
+    """Return the name of a node if it is valid; raises RequestError."""
+    _check_name("node", name)
+    return name
+
+
 def check_zone(zone: str) -> str:
     """Return the name of a zone if it is valid; raises RequestError."""
     if not _ZONE.match(zone):
@@ -144,11 +151,15 @@ def check_zone(zone: str) -> str:
 
 def parse_members(text: str) -> tuple[Member, ...]:
     """Parse a list such as `a=10.0.0.1,b=10.0.0.2:2115:2116,c=[::1]:1:2`. Raises RequestError."""
-    return check_members([_parse_member(part.strip()) for part in text.split(",")])
+    return check_members(parse_nodes(text))
 
 
-def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
-    """Check that the nodes can form a cluster, and sort them by name; raises RequestError."""
+def parse_nodes(text: str) -> tuple[Member, ...]:
+    """Like `parse_members`, for some nodes of a cluster."""
+    return _check_nodes([_parse_member(part.strip()) for part in text.split(",")])
+
+
+def _check_nodes(members: Iterable[Member]) -> tuple[Member, ...]:
     checked = tuple(sorted(members))
     for member in checked:
         _check_name("node", member.name)
@@ -156,18 +167,28 @@ def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
     if len(checked) == 0:
         raise RequestError(f"A cluster needs nodes: {_FORM}")
     _check_distinct(checked)
-    if len(checked) % 2 == 0:
-        fewer = len(checked) - 1
-        more = (
-            "stops as soon as one of them fails, as a single node does"
-            if fewer == 1
-            else f"survives no more failures than a cluster of {fewer}"
-        )
+    return checked
+
+
+def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
+    """Check that the nodes can form a cluster, and sort them by name; raises RequestError."""
+    checked = _check_nodes(members)
+    if len(checked) == 2:
         raise RequestError(
-            f"A cluster of {len(checked)} nodes {more}, because more than half of the nodes must "
-            f"work: use {fewer} or {fewer + 2} nodes."
+            "A cluster of 2 nodes stops as soon as one of them fails, as a single node does, "
+            "because more than half of the nodes must work: use 1 or 3 nodes."
         )
     return checked
+
+
+def even_size_warning(count: int) -> str:
+    """Return the warning for a cluster with an even number of nodes; "" for an odd number."""
+    if count % 2:
+        return ""
+    return (
+        f"a cluster of {count} nodes survives no more failures than a cluster of {count - 1}, "
+        f"because more than half of the nodes must work: {Remedy.USE_ODD_NUMBER}"
+    )
 
 
 def url_host(host: str) -> str:
@@ -289,7 +310,8 @@ def _check_distinct(members: tuple[Member, ...]) -> None:
             owners[address] = member.name
 
 
-def _check_reachable(members: tuple[Member, ...]) -> None:
+def check_reachable(members: tuple[Member, ...]) -> None:
+    """Raise RequestError if only some of the nodes have a loopback address."""
     local = [member for member in members if is_loopback(member.host)]
     if local and len(local) < len(members):
         raise RequestError(

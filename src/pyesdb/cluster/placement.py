@@ -9,12 +9,14 @@ Only zones with a free node are considered. A node without a zone counts as its 
 cluster without zones the hash alone decides.
 """
 
+import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.engine.node.replication import PlacementRules
+from pyesdb.model.members import MemberList
 
 _RANKINGS_MAX = 100_000
 
@@ -23,18 +25,38 @@ class Placement:
     """The placement of stores and logs on `nodes`, as computed by the node named `own`."""
 
     def __init__(self, nodes: Iterable[str], own: str, replicas: int) -> None:
-        self.nodes = tuple(sorted(nodes))
+        self.nodes: tuple[str, ...] = tuple(sorted(nodes))
         self.own = own
-        self.replicas = replicas
+        self.replicas: int = replicas
         """The number of replicas for stores that do not set `replicas`."""
         self.rules = PlacementRules()
+        """The catalog's rules, in which guests count as drained."""
+        self.on_members: Callable[[MemberList | None], None] = lambda _: None
+        """Receives the catalog's list of members before the other rules take effect."""
+        self._recorded = self.rules
+        self._guests: frozenset[str] = frozenset()
         self._rankings: dict[int, tuple[str, ...]] = {}
+        self._changing = threading.Lock()
 
     def follow(self, rules: PlacementRules) -> None:
         """Place the stores by these rules from now on."""
-        if rules != self.rules:
-            self.rules = rules
-            self._rankings = {}  # must be assigned last: see `_rank_nodes`
+        self.on_members(rules.members)
+        with self._changing:
+            if rules != self._recorded:
+                self._recorded = rules
+                self._combine_rules()
+
+    def set_nodes(self, nodes: Iterable[str], replicas: int, guests: frozenset[str]) -> None:
+        """Place the stores on these nodes from now on, but not on the `guests` among them."""
+        setting = tuple(sorted(nodes)), replicas, guests
+        with self._changing:
+            if setting != (self.nodes, self.replicas, self._guests):
+                self.nodes, self.replicas, self._guests = setting
+                self._combine_rules()
+
+    def _combine_rules(self) -> None:
+        self.rules = self._recorded._replace(drained=self._recorded.drained | self._guests)
+        self._rankings = {}  # must be assigned last: see `_rank_nodes`
 
     def hosts(self, incarnation: int) -> tuple[str, ...]:
         """Return the nodes that host a store, in the order in which calls are routed to them.

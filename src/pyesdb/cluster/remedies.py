@@ -28,6 +28,14 @@ class Remedy(StrEnum):
     UPGRADE_NODE = "install the release of the other nodes on node {node}, and restart it"
     UPGRADE_CLUSTER = "`pyesdb cluster upgrade` raises it"
 
+    # -- members
+    SAME_NODES = "give all nodes the same --nodes, in a rolling restart"
+    ADD_OR_REMOVE = (
+        "add it with `pyesdb cluster add`, or stop it and run `pyesdb cluster remove {node}`"
+    )
+    START_OR_CANCEL = "start it, or cancel with `pyesdb cluster remove {node}`"
+    REMOVE_STOPPED = "if that lasts while all members run, `pyesdb cluster remove NODE` drops it"
+
     # -- logs
     RECOVER = "`pyesdb cluster recover` makes new ones"
     SAME_REPLICAS = "give them the same release and the same --replicas"
@@ -79,6 +87,7 @@ class Remedy(StrEnum):
 
     # -- placement
     ADD_NODES = "add some"
+    USE_ODD_NUMBER = "add or remove one node"
     LOWER_REPLICAS = "lower its setting replicas"
     GIVE_ZONES = "start every node with --zone"
     USE_THREE_ZONES = "use three zones, each with less than half of the nodes"

@@ -21,6 +21,7 @@ from pyesdb.model.commands import encoded_size
 from pyesdb.model.config import StoreConfig, StoreSettings
 from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, RestoredStore
 from pyesdb.model.errors import RequestError
+from pyesdb.model.members import MemberList
 from pyesdb.model.names import SYSTEM, check_label, check_store_id, check_tags, check_template_name
 from pyesdb.model.queries import Page
 from pyesdb.model.redaction import DATA, Replacements, check_replacements
@@ -479,6 +480,30 @@ class DrainNode(Request[None], frozen=True):
 
     node: str
     drained: bool = True
+
+
+class DescribeMembers(Request[MemberList], frozen=True):
+    """The newest list of members that a node knows."""
+
+    CHANGES = False
+
+    node: str = ""
+    """The sender's name, if the sender is a node."""
+
+
+class AddNodes(Request[MemberList], frozen=True):
+    """Record nodes as joining. Each becomes active by itself once it runs. Can be repeated."""
+
+    nodes: str
+    """The nodes, in the syntax of `--nodes`."""
+
+
+class RemoveNodes(Request[MemberList], frozen=True):
+    """Drain nodes and record them as leaving. The cluster finishes the removal. Can be repeated."""
+
+    LONG = True
+
+    names: tuple[str, ...]
 
 
 class UpgradeCluster(Request[ClusterUpgrade], frozen=True):

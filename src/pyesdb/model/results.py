@@ -316,6 +316,10 @@ class ServerState(msgspec.Struct, frozen=True):
     """The node's default `raft_group` setting; "" outside a cluster, and from earlier releases."""
 
 
+MemberState = Literal["joining", "active", "leaving"]
+"""A joining node holds no stores yet, and a leaving node hands its stores over."""
+
+
 class NodeState(msgspec.Struct, frozen=True):
     """A node of a cluster, as another one sees it."""
 
@@ -335,6 +339,8 @@ class NodeState(msgspec.Struct, frozen=True):
     """The node's zone, or ""."""
     machine: int | None = None
     """The node's newest supported machine version; None if it has not reported one."""
+    state: MemberState = "active"
+    """Whether the node is being added or removed."""
 
 
 class NodeCopy(msgspec.Struct, frozen=True):
@@ -391,6 +397,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     """The number of awake stores, excluding the catalog; None from earlier releases."""
     sharing: int = 0
     """How many of the awake stores share their Raft group."""
+    former_servers: int = 0
+    """How many log servers of replaced or removed nodes still count toward the majority."""
 
 
 class ClusterUpgrade(msgspec.Struct, frozen=True):

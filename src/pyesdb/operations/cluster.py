@@ -9,16 +9,20 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.config.load import Config
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.model.administration import (
+    AddNodes,
     DescribeCluster,
+    DescribeMembers,
     DrainNode,
     FinishErasure,
     ListCopies,
     PlanRecovery,
     RecoverLogs,
+    RemoveNodes,
     UpgradeCluster,
     VerifyCopy,
 )
 from pyesdb.model.errors import NewerFormat
+from pyesdb.model.members import MemberList
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import ClusterState, ClusterUpgrade, CopyState, LogRecovery
 
@@ -64,6 +68,28 @@ def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
     Raises RequestError if too few nodes would be left.
     """
     backend_of(db).administer(DrainNode(node, drained))
+
+
+def members(db: pyesdb.Database) -> MemberList:
+    """The members of the cluster, and the nodes that are joining."""
+    return backend_of(db).administer(DescribeMembers())
+
+
+def add_nodes(db: pyesdb.Database, nodes: str) -> MemberList:
+    """Record nodes, given as in `--nodes`, as joining. Each becomes a member when it runs.
+
+    Raises RequestError, and ConflictError during another change or before `upgrade`.
+    """
+    return backend_of(db).administer(AddNodes(nodes))
+
+
+def remove_nodes(db: pyesdb.Database, *names: str) -> MemberList:
+    """Begin to remove nodes, running or not. `describe` shows the progress.
+
+    Raises RequestError if too few nodes would be left, and ConflictError during another change, or
+    if the cluster would lose its majority or the last current replica of a store.
+    """
+    return backend_of(db).administer(RemoveNodes(names))
 
 
 def upgrade(db: pyesdb.Database) -> ClusterUpgrade:

@@ -60,6 +60,7 @@ class Server:
             certificate=certificate.state if certificate else lambda: None,
             overview=joined and joined.overview,
             recovery=joined and joined.recovery,
+            members=joined and joined.members,
             nodes=joined and joined.peers.addresses,
             places=joined and joined.peers.addresses_of,
         )

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from pyesdb import RequestError
-from pyesdb.cluster.members import Member, cluster_of, listen_host, parse_members
+from pyesdb.cluster.members import Member, cluster_of, even_size_warning, listen_host, parse_members
 
 SECRET = "0123456789abcdef"
 THREE = "b=10.0.0.2:2125:2126,a=10.0.0.1,c=[fd00::0001]:1:2"
@@ -38,6 +38,12 @@ def of(nodes: int, replicas: int | None = None) -> int:
     """How many copies a store has in a cluster of so many nodes."""
     members = [Member(f"n{number}", f"10.0.0.{number}") for number in range(1, nodes + 1)]
     return cluster_of("shop", "n1", members, SECRET, replicas).replicas
+
+
+def test_an_even_number_of_nodes_gets_a_warning() -> None:
+    assert len(parse_members("a=h,b=i,c=j,d=k")) == 4
+    assert "of 4 nodes survives no more failures than a cluster of 3" in even_size_warning(4)
+    assert [even_size_warning(count) for count in (1, 3, 5)] == [""] * 3
 
 
 def test_three_nodes_have_a_copy_of_a_store() -> None:
@@ -85,7 +91,6 @@ def test_copies_that_a_cluster_cannot_have_are_refused(
         ("a=h,b=i,a=j", "Two nodes have the name 'a'"),
         ("a=h,b=i,c=H:2116:2117", "H:2116 is given twice, for a and c"),
         ("a=h,b=i", "A cluster of 2 nodes stops as soon as one of them fails.*use 1 or 3 nodes"),
-        ("a=h,b=i,c=j,d=k", "of 4 nodes survives no more failures than a cluster of 3.*use 3 or 5"),
     ],
 )
 def test_nodes_that_cannot_form_a_cluster_are_refused(text: str, said: str) -> None:

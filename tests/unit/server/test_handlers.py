@@ -6,6 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cluster.admin.lost_logs import LostLogRecovery
+from pyesdb.cluster.admin.members import MemberAdmin
 from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.embedded.handlers import HANDLERS
 from pyesdb.engine.node.statistics import StoreSampler
@@ -15,7 +16,7 @@ from pyesdb.wire import files
 
 def test_each_request_has_one_handler() -> None:
     kinds = [handler.kind for handler in HANDLERS] + list(get_args(files.TransferRequest))
-    for owner in StoreSampler, ClusterAdmin, LostLogRecovery:
+    for owner in StoreSampler, ClusterAdmin, LostLogRecovery, MemberAdmin:
         kinds += [handler.kind for handler in object.__new__(owner).handlers()]
     assert sorted(kinds, key=str) == sorted(a.Request.__subclasses__(), key=str)
 

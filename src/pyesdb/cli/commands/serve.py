@@ -334,12 +334,6 @@ def _open_database(
 
 @contextmanager
 def _join_cluster(cluster: "Cluster") -> Generator["JoinedNode"]:
-    if len(cluster.members) == 1:
-        logger.warning(
-            "The cluster %s has one node: its events are lost with the disk of that node, and "
-            "nothing answers while it is down. Use three nodes for anything but a first try.",
-            cluster.name,
-        )
     from pyesdb.cluster.join import join
 
     directory = resolve_target(local_directory())

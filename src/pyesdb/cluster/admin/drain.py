@@ -1,6 +1,6 @@
 """Drains a node, which moves its stores to other nodes, and counts the stores that remain on it."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from pyesdb.cluster.logs.replication import Replication
@@ -16,21 +16,29 @@ from pyesdb.model.results import CopyState
 
 def drain(node: Node, cluster: Cluster, placement: Placement, name: str, *, drained: bool) -> None:
     """Mark a node as drained, or undo that. Raises RequestError if too few nodes would remain."""
-    already_drained = [other for other, state in node.catalog.nodes().items() if state.drained]
-    remaining = {member.name for member in cluster.members}.difference(already_drained, [name])
+    if drained:
+        check_enough_nodes(node, cluster, placement, [name])
+    set_drained(node, name, drained=drained)
+
+
+def check_enough_nodes(
+    node: Node, cluster: Cluster, placement: Placement, names: Collection[str]
+) -> None:
+    """Raise RequestError if, without these nodes, too few would be left for some store or log."""
+    drained = node.catalog.placement().drained | placement.rules.drained
+    remaining = {member.name for member in cluster.members}.difference(drained, names)
+    rest = f"without node {' and '.join(sorted(names))} only {len(remaining)} nodes are left"
     replicas = max(cluster.replicas, placement.log_replicas_min)
-    if drained and len(remaining) < replicas:
+    if len(remaining) < replicas:
         raise RequestError(
-            f"Some stores or their logs have {replicas} copies, and without node {name} only "
-            f"{len(remaining)} nodes are left: add nodes first."
+            f"Some stores or their logs have {replicas} copies, and {rest}: add nodes first."
         )
-    for record in node.catalog.records().values() if drained else ():
+    for record in node.catalog.records().values():
         if record.exists and (count := node.config_of(record).replicas) > len(remaining):
             raise RequestError(
-                f"Store {record.store_id!r} has {count} copies, and without node {name} only "
-                f"{len(remaining)} nodes are left: add nodes first, or lower its setting replicas."
+                f"Store {record.store_id!r} has {count} copies, and {rest}: add nodes first, or "
+                "lower its setting replicas."
             )
-    set_drained(node, name, drained=drained)
 
 
 def count_stores_left(

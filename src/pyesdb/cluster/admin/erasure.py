@@ -4,7 +4,8 @@ Erased data stays in a log until its stream is deleted, so an erasure ends the p
 the shared streams that the store has used. Each node then examines its own files, because no other
 node knows their contents.
 
-Invariant: data is reported as erased only if every node of the cluster has confirmed that.
+Invariant: data is reported as erased only if every node of the cluster has confirmed that, and all
+nodes agree on who the members are.
 """
 
 from __future__ import annotations
@@ -72,6 +73,8 @@ class Erasure:
         self._replication = replication
         self._peers = peers
         self._catalog = CatalogPeriods(node, replication, peers, lambda: server.cluster.others)
+        self.check_members: Callable[[], None] = lambda: None
+        """Raises Unavailable if a node that is not a member may have data of the cluster."""
         assert node.periods is not None
         self._periods = node.periods
 
@@ -164,9 +167,12 @@ class Erasure:
                 return self.erase_traces(request)
             return self._peers.ask(member, request, 2 * WAIT_S)
 
-        for name, obstacle in ask_each(cluster.members, ask, 2 * WAIT_S).items():
+        members = cluster.members
+        for name, obstacle in ask_each(members, ask, 2 * WAIT_S).items():
             if obstacle:
                 raise Unavailable(f"Node {name}: {obstacle}")
+        if not set(members).issuperset(cluster.members):
+            raise Unavailable("A node has joined meanwhile.")
 
     # -- on each node
 
@@ -191,6 +197,7 @@ class Erasure:
                 _wait(partial(clean_catalog_replica, node), "Its catalog is not rewritten yet")
                 names[0] = SYSTEM
             self._check_trash(names)
+            self.check_members()
         except Unavailable as error:
             return str(error)
         return ""

@@ -99,6 +99,8 @@ class ClusterAdmin:
         self._reports: dict[str, _NodeReport] = {}
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
+        self.add_members: Callable[[ClusterState], ClusterState] = lambda state: state
+        """Adds the members' part to a status (`member_status`)."""
 
     @contextmanager
     def running(self) -> Generator[None]:
@@ -171,10 +173,14 @@ class ClusterAdmin:
 
     def describe(self, pattern: str) -> ClusterState:
         """Return the state of the nodes, and of the stores whose ids match a pattern."""
-        reports = ask_each(self._cluster.others, self._poll_node, ASK_S)
-        running = [
-            peer for peer in self._cluster.others if isinstance(reports[peer.name], _NodeReport)
-        ]
+        return self.add_members(self.describe_replicas(pattern))
+
+    def describe_replicas(self, pattern: str) -> ClusterState:
+        """Like `describe`, but only for the list in effect, without changes of members."""
+        members = self._cluster.members
+        others = [member for member in members if member.name != self._cluster.node]
+        reports = ask_each(others, self._poll_node, ASK_S)
+        running = [peer for peer in others if isinstance(reports[peer.name], _NodeReport)]
         logs: dict[int, LogSize] = {}
         remedy = Remedy.RECOVER if len(running) == len(reports) else Remedy.START_ALL
         problem, missing = "", f"it has no log. If that lasts, {remedy}"
@@ -205,7 +211,7 @@ class ClusterAdmin:
             changed = (before ^ self._ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
         stores = tuple([_with_stream(store, periods.get(store.incarnation)) for store in stores])
-        nodes = [self._node(member, reports.get(member.name)) for member in self._cluster.members]
+        nodes = [self._node(member, reports.get(member.name)) for member in members]
         placement = self._replication.placement
         remaining = count_stores_left(node_of(self._database), self._replication, copies, logs)
         remaining = {

@@ -262,6 +262,7 @@ def undo_take_over(base: Path) -> None:
 
 def _undo_take_over(base: Path, database: str) -> None:
     remove_file(base / directory.CLUSTER_FILES[0], missing_ok=True)  # allow joining another cluster
+    remove_file(base / directory.MEMBERS_FILE, missing_ok=True)
     directory.set_format(base, database)
     remove_file(base / PLAN)
 

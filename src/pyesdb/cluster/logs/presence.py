@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable, Collection
 from pathlib import Path
 
 import msgspec
@@ -30,18 +31,31 @@ class Presence(msgspec.Struct):
     """The highest machine version that the node supports. Older releases omit it."""
     reports_progress: bool = False
     """Whether the node answers a `roll_call`. Older releases omit it."""
+    announces_members: bool = False
+    """Whether the node announces its list of members. Older releases omit it."""
 
 
-def serve_presence(connection: NatsConnection, cluster: Cluster, base: Path) -> None:
-    """Start answering other nodes that ask whether this node has, or should have, stores."""
+def serve_presence(
+    connection: NatsConnection,
+    cluster: Cluster,
+    base: Path,
+    is_decided: Callable[[], bool] = lambda: True,
+) -> None:
+    """Start answering other nodes that ask whether this node has, or should have, stores.
+
+    A new node answers only when it knows whether it is a member, because it takes no logs before.
+    """
 
     async def answer(message: Msg) -> None:
+        if not is_decided():
+            return
         presence = Presence(
             cluster.node,
             is_database(base),
             cluster.take_over,
             MACHINE_VERSION,
             reports_progress=True,
+            announces_members=True,
         )
         await message.respond(msgspec.json.encode(presence))
 
@@ -55,15 +69,15 @@ def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: 
 
 def other_nodes(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
     """Collect the reports of all other nodes, sorted by name."""
-    names = {member.name for member in cluster.members}
     deadline = time.monotonic() + timeout_s
     while True:
-        request = ask_presence(connection, len(names), _ANSWER_S)
+        names = {member.name for member in cluster.members}
+        request = ask_presence(connection, len(names), _ANSWER_S, names)
         answers = connection.call(request, len(names) * _ANSWER_S + API_S)
         by_node = {presence.node: presence for presence in answers}
         silent = names - by_node.keys()
         if not silent:
-            return [by_node[member.name] for member in cluster.others]
+            return [by_node[name] for name in sorted(names - {cluster.node})]
         if time.monotonic() >= deadline:
             raise Unavailable(
                 f"No answer from {' and '.join(sorted(silent))}: see the log of each node that "
@@ -71,7 +85,12 @@ def other_nodes(connection: NatsConnection, cluster: Cluster, timeout_s: float) 
             )
 
 
-async def ask_presence(connection: NatsConnection, count: int, timeout_s: float) -> list[Presence]:
-    """Collect the reports of up to `count` nodes, including this one."""
-    answers = await connection.ask_all(_SUBJECT, count, timeout_s)
-    return [msgspec.json.decode(answer, type=Presence) for answer in answers]
+async def ask_presence(
+    connection: NatsConnection, count: int, timeout_s: float, names: Collection[str] | None = None
+) -> list[Presence]:
+    """Collect the reports of up to `count` nodes, including this one, and only of `names`."""
+    decode = msgspec.json.Decoder(Presence).decode
+    answers = await connection.ask_all(
+        _SUBJECT, count, timeout_s, lambda answer: names is None or decode(answer).node in names
+    )
+    return [decode(answer) for answer in answers]

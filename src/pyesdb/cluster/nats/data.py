@@ -50,10 +50,15 @@ class ServerData:
         """The generation of the logs (`log_generation`)."""
         self.began = 0
         """The size of nats-server.log when the node or the current log generation started."""
+        self.is_guest = False
+        """True while the other nodes may not list this node. Its server then takes no logs."""
         self._lock: LockFile | None = None
-        self.certificate: CertificateCopy | None = None
-        if cluster.tls is not None and cluster.others:
-            self.certificate = CertificateCopy(cluster.tls, cluster.own.host, folder)
+        self._certificate = cluster.tls and CertificateCopy(cluster.tls, cluster.own.host, folder)
+
+    @property
+    def certificate(self) -> CertificateCopy | None:
+        """The copy of the TLS files. A single node has no routes, and needs none."""
+        return self._certificate if self._cluster.others else None
 
     def lock(self) -> None:
         """Create and lock the folder. Raises DatabaseLocked if another process uses it."""
@@ -99,12 +104,14 @@ class ServerData:
             )
             raise Fault(message) from error
         is_alone = len(self._cluster.members) == 1
-        if settings.is_alone not in (None, is_alone):  # the streams would become unreadable
+        keeps_streams = self.generation <= settings.generation
+        if keeps_streams and settings.is_alone not in (None, is_alone):  # they would be unreadable
             raise InvalidConfig(
                 (
                     f"The cluster {self._cluster.name} was started with one node, and the logs "
                     f"of a single node cannot be replicated to others: delete {self._folder}, "
-                    "start all nodes, then create new logs with `pyesdb cluster recover`."
+                    "start all nodes, then create new logs with `pyesdb cluster recover`. Or start "
+                    "it as before, then run `pyesdb cluster upgrade` and `pyesdb cluster add`."
                 )
                 if settings.is_alone
                 else (
@@ -169,6 +176,9 @@ class ServerData:
         cluster, streams = self._cluster, self.streams
         if self.certificate is not None:
             cluster = replace(cluster, tls=self.certificate.tls)
+        settings = msgspec.structs.replace(
+            settings, takes_no_logs=settings.takes_no_logs or self.is_guest
+        )
         write_private(self.file, configuration(cluster, settings, self._folder, streams))
         return self.validate(program)
 

@@ -2,6 +2,7 @@
 
 import re
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -9,6 +10,7 @@ from pyesdb.cluster.members import Cluster, Member, url_host
 from pyesdb.cluster.nats.administration import measure_clock_offsets, remove_server, step_down
 from pyesdb.cluster.nats.configuration import NatsSettings, node_of
 from pyesdb.cluster.nats.data import ServerData
+from pyesdb.cluster.nats.former_servers import GroupState, Server, removable_servers
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import logger
@@ -39,13 +41,14 @@ class ServerGroup:
         running = 1 + sum(1 for server in others if not server.get("offline"))
         return bool(group.get("leader")) and 2 * running > int(group.get("cluster_size", 0))
 
-    def is_formed(self, state: dict[str, Any]) -> bool:
+    def is_formed(self, state: dict[str, Any], *, is_joining: bool = False) -> bool:
         """True if streams can be used. `state` is the answer to /jsz."""
         if state.get("disabled") or not state.get("config"):
             return False
         group: dict[str, Any] = state.get("meta_cluster") or {}
-        size = len(self._cluster.members)
-        if size > 1 and not (group.get("leader") and group.get("cluster_size") == size):
+        if self._cluster.others and not (
+            group.get("leader") and (is_joining or not self.count_former_servers())
+        ):
             return False
         return self.accepts_clients()
 
@@ -56,38 +59,44 @@ class ServerGroup:
             return self._settings.monitor.ask("/varz") is not None
         return False
 
-    def remove_departed_servers(self) -> bool:
-        """Remove former servers from the group. Returns True if there were none."""
+    def leader(self) -> str:
+        """Return the name of the server that leads the group, or ""."""
+        return str(self._fetch_group_state().get("leader") or "")
+
+    def size(self) -> int:
+        """Return how many servers count toward the group's majority."""
+        return int(self._fetch_group_state().get("cluster_size", 1))
+
+    def count_former_servers(self) -> int:
+        """Count the servers in the group that belong to no member, and are not connected."""
+        nodes = {member.name for member in self._cluster.members}
+        return max(0, self.size() - len(nodes.union(map(node_of, self.connected_names()))))
+
+    def remove_former_servers(
+        self, lists_agree: Callable[[], bool], has_all_leaders: Callable[[], bool]
+    ) -> bool:
+        """Remove a former server, if this server leads. Returns True if nothing is left to do."""
         if not self._cluster.others:
             return True
         group = self._fetch_group_state()
         if not group.get("leader"):
             return False
-        if group.get("cluster_size") == len(self._cluster.members) and not self.emptied:
+        replicas: list[dict[str, Any]] = group.get("replicas") or []  # only the leader has them
+        if not replicas or (self.size() == len(self._cluster.members) and not self.emptied):
             return True
-        self._remove_replaced_servers(group)
-        return False
-
-    def _remove_replaced_servers(self, group: dict[str, Any]) -> None:
-        """Remove the servers of nodes that were replaced or lost their data.
-
-        Former servers still count when the majority is calculated. If every member has a connected
-        server, each offline server must be a former server. A drained member without logs
-        (`emptied`) need not be connected.
-        """
-        replicas: list[dict[str, Any]] = group.get("replicas") or []
-        online = sorted(
-            [node_of(str(peer["name"])) for peer in replicas if not peer.get("offline")]
-        )
-        departed = self.emptied.difference(online)
-        if online != [peer.name for peer in self._cluster.others if peer.name not in departed]:
-            return
-        if any(peer.name not in departed for peer in self.missing_members()):
-            return
-        for server in replicas:
-            if server.get("offline"):
-                error = remove_server(self._settings, str(server["peer"]))
-                logger.info("Removing the server %s: %s", server["name"], error or "done")
+        connected = self.connected_names()
+        servers = [
+            Server(name, str(peer["peer"]), bool(peer.get("offline")), name in connected)
+            for peer in replicas
+            if (name := str(peer["name"]))
+        ]
+        listed = frozenset([member.name for member in self._cluster.members])
+        state = GroupState(self._cluster.node, listed, self.emptied)
+        removable = removable_servers(servers, state, lists_agree, has_all_leaders)
+        for server in removable:
+            error = remove_server(self._settings, server.peer)
+            logger.info("Removing the server %s: %s", server.name, error or "done")
+        return not removable
 
     def step_down(self, successor: str) -> None:
         """Make another server the leader of the group."""

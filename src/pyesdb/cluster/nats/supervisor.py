@@ -41,7 +41,7 @@ POLL_S = 0.05
 CHECK_S = 1.0
 REMIND_S = 30.0
 """How often to repeat the message that lists the nodes that a forming cluster is waiting for."""
-TIDY_S = 30.0
+TIDY_S = 2.0
 """How often to check for former servers after a check has found none."""
 WATCH_S = 0.5
 """How often to check whether the server is running, and whether a former server must be removed.
@@ -103,6 +103,10 @@ class LogServer:
         """True if the running server process was connected to another server at the last check."""
         self.check_replaceable: Callable[[], None] | None = None
         """Raises PyesdbError unless other nodes have all logs. If None, damaged data is kept."""
+        self.lists_agree: Callable[[], bool] = lambda: True
+        """Whether all nodes agree on the members."""
+        self.has_all_leaders: Callable[[], bool] = lambda: False
+        """Whether every log is known to have a leader."""
         self._launch_offset = 0
         """The size of the server's log file when its process was started."""
         self._damage = ""
@@ -160,21 +164,37 @@ class LogServer:
                 self.data.configure(find_program(self._program)[0], settings)
                 self._reload()
 
-    def begin_generation(self, generation: int) -> bool:
+    def reconfigure(self, *, is_guest: bool) -> None:
+        """Give the running server the routes of the list in effect, and the tag of a guest."""
+        with self._process_lock:
+            self.data.is_guest = is_guest
+            if self._pid() is not None:
+                before = self.data.file.read_bytes()
+                self.data.configure(find_program(self._program)[0], self.data.load())
+                if self.data.file.read_bytes() != before:
+                    self._reload()
+
+    def begin_generation(self, generation: int, prepare: Callable[[], None] = lambda: None) -> bool:
         """Delete this node's logs if they are older than `generation`. Return True if deleted.
 
-        New logs can be created once the other nodes have also deleted their logs.
+        New logs can be created once the other nodes have also deleted their logs. `prepare` is
+        called while a running server is stopped. If it raises an error, the logs are kept.
         """
         with self._process_lock:
             if generation <= self.data.generation:
                 return False
-            self.data.generation = generation
             if self._watcher is None:
+                self.data.generation = generation
                 return True  # `start` does the rest
+            self._stop_process()
+            was_alone = not self.cluster.others
+            prepare()
+            self.data.generation = generation
             logger.warning(
                 "The logs of this node are deleted, and generation %d begins.", generation
             )
-            self._stop_process()
+            if was_alone and self.data.certificate is not None:
+                self.data.certificate.make()
             self.data.began = size_of(self.data.log)
             self._restart()
             return True
@@ -201,9 +221,15 @@ class LogServer:
                 "setting."
             )
 
-    def wait_until_formed(self, timeout_s: float, check: Callable[[], None] | None = None) -> None:
-        """Wait until the servers of all members have formed a cluster that has a leader.
+    def wait_until_formed(
+        self,
+        timeout_s: float,
+        check: Callable[[], None] | None = None,
+        is_joining: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Wait until the members' servers have formed a group that has a leader.
 
+        The group must have no former servers, unless this node `is_joining` a running cluster.
         `check` is called about once a second, and may end the wait by raising an error.
         At the deadline, raises LeaderUnavailable with the names of the missing members. Raises
         Fault if the server has stopped, and InvalidConfig if it would acknowledge entries before an
@@ -221,7 +247,7 @@ class LogServer:
                     reported_at = time.monotonic()
                 checked_at = time.monotonic()
             state = self.monitor.ask("/jsz")
-            if state is not None and self.group.is_formed(state):
+            if state is not None and self.group.is_formed(state, is_joining=is_joining()):
                 self.check_sync()
                 return
             with self._process_lock:
@@ -326,10 +352,10 @@ class LogServer:
                         tidied_at = -inf
                         continue
                 self._renew_certificate()
-                if (
-                    now := time.monotonic()
-                ) > tidied_at + TIDY_S and self.group.remove_departed_servers():
-                    tidied_at = now
+                if time.monotonic() > tidied_at + TIDY_S and self.group.remove_former_servers(
+                    self.lists_agree, self.has_all_leaders
+                ):
+                    tidied_at = time.monotonic()
             except (PyesdbError, OSError) as error:
                 logger.warning("Monitoring nats-server failed: %s", error)
             except Exception:  # noqa: BLE001  (this thread must keep running)

@@ -61,7 +61,7 @@ class PeerChecks:
             if not silent:
                 break
             if time.monotonic() - probed_at > _PROBE_S:
-                if not any(map(_is_reachable, silent)):
+                if not any(map(is_log_port_open, silent)):
                     break
                 probed_at = time.monotonic()
             time.sleep(_POLL_S)
@@ -133,7 +133,8 @@ def is_clock_outvoted(ahead: list[float]) -> bool:
     return 2 * max(agreeing, default=0) > len(ahead) + 1
 
 
-def _is_reachable(member: Member) -> bool:
+def is_log_port_open(member: Member) -> bool:
+    """Whether a node's log server accepts connections from this machine."""
     try:
         socket.create_connection((member.host, member.log_port), _PROBE_S).close()
     except OSError:

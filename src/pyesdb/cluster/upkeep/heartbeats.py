@@ -54,13 +54,17 @@ class Heartbeats:
         self._assess = assess
         self._own = cluster.node.encode()
         self._missed = {member.name.encode(): MISSED_MAX + 1 for member in cluster.members}
-        self._majority = len(cluster.members) // 2 + 1
+        self._cluster = cluster
         self.beats = 0
         """The number of this node's heartbeats: a clock that stops while the process is paused."""
         self._hears_all: dict[str, float] = {}
         """When each node last announced that it hears from all nodes (monotonic seconds)."""
         self._slow_until: dict[bytes, int] = {}
         """The beat until which the disk of each node counts as slow."""
+
+    @property
+    def _majority(self) -> int:
+        return len(self._missed) // 2 + 1
 
     def start(self) -> None:
         """Start sending heartbeats. They stop when the connection is closed."""
@@ -132,8 +136,9 @@ class Heartbeats:
         steady, last = 0, time.monotonic()
         while True:
             is_late, last = time.monotonic() - last > 1.5 * BEAT_S, time.monotonic()
-            for name in self._missed:
-                self._missed[name] += 1
+            names = [member.name.encode() for member in self._cluster.members]
+            # a node becomes a member only while it runs
+            self._missed = {name: self._missed.get(name, 0) + 1 for name in names}
             health = self._assess()
             self.beats += 1
             hears_all = max(self._missed.values()) <= _JITTER

@@ -9,6 +9,7 @@ secret cannot cause the deletion of the current logs.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
 
@@ -25,10 +26,13 @@ _ASK_S = 3.0
 class GenerationWatch:
     """Compares this node's log generation with the other nodes. `base` is the node's directory."""
 
-    def __init__(self, base: Path, server: LogServer, peers: Peers) -> None:
+    def __init__(
+        self, base: Path, server: LogServer, peers: Peers, ask_members: Callable[[], None]
+    ) -> None:
         self._base = base
         self._server = server
         self._peers = peers
+        self._ask_members = ask_members
 
     def follow(self) -> bool:
         """Delete this node's logs and return True if another node has a newer generation."""
@@ -36,7 +40,10 @@ class GenerationWatch:
         has_joined = marker is not None and marker.format == directory.CLUSTERED
         request = DescribeLogs(marker.database if marker and has_joined else "")
         generations = gather_answers(self._peers, self._server.cluster.others, request, _ASK_S)
-        return self._server.begin_generation(max(generations.values(), default=0))
+        newest = max(generations.values(), default=0)
+        if newest > self._server.data.generation:
+            self._ask_members()  # a new server takes the size of its group from its routes
+        return self._server.begin_generation(newest)
 
     def running(self) -> AbstractContextManager[None]:
         """Call `follow` periodically, for the duration of a block."""

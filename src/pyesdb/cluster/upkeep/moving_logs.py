@@ -9,6 +9,7 @@ When `placement` changes, JetStream moves the log, adding new replicas before it
 
 Invariants:
 - A replica leaves a drained node only if two other replicas remain and all others are current.
+  If that node is down, replicas on other drained nodes that are down are not waited for.
 - New replicas are placed only on connected servers.
 - The number of replicas changes only after this node has caught up with the catalog.
 """
@@ -22,6 +23,7 @@ from zlib import crc32
 
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import (
+    has_majority,
     incarnation_of,
     is_moving,
     key_of,
@@ -63,6 +65,7 @@ class LogMover:
         rules = self._node.catalog.placement()
         drained = rules.drained
         self._server.set_draining(yes=self._server.cluster.node in drained)
+        self._server.group.emptied &= drained
         running = {self._server.cluster.node, *map(node_of, self._server.group.connected_names())}
         if (rules, running) == self._settled_for and time.monotonic() < self._settled_until:
             return
@@ -79,11 +82,27 @@ class LogMover:
                 rules = self._node.catalog.placement()  # the placement now uses the same rules
             for stream in led_streams:
                 self._adjust_replicas(stream, running)
-            if has_all and not drained and all(self._is_settled(info, running) for info in streams):
+            is_settled = all(self._is_settled(info, running) for info in streams)
+            if has_all and is_settled and not self._is_draining(drained):
                 self._settled_for = rules, running
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
             logger.debug("The logs are not moved now: %s", error)
+
+    def _is_draining(self, drained: frozenset[str]) -> bool:
+        """Whether a drained node may still have logs. Removed nodes stay drained in the catalog."""
+        placement = self._replication.placement
+        if not placement.rules.drained.isdisjoint(placement.nodes):
+            return True
+        return bool(drained) and self._server.group.size() > len(placement.nodes)
+
+    def has_all_leaders(self) -> bool:
+        """Whether every log has a leader, which has all committed entries."""
+        try:
+            streams = self._replication.streams.infos(whole=True)
+        except Unavailable:
+            return False
+        return all(map(has_majority, streams))
 
     def _list_streams(self) -> tuple[list[dict[str, Any]], bool]:
         """Return the logs that answer, and whether all logs answered.
@@ -181,7 +200,11 @@ def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | No
     names = [*[peer["name"] for peer in replicas], group["leader"]]
     if min(len(names), stream["config"]["num_replicas"]) < _REPLICAS_TO_LEAVE:
         return None
+    lost = {p["name"] for p in replicas if p.get("offline") and node_of(p["name"]) in drained}
+    if 2 * len(lost) >= len(names):
+        lost = set[str]()
     for name in names:
-        if node_of(name) in drained and {*current, group["leader"]}.issuperset({*names} - {name}):
+        awaited = {*names} - (lost if name in lost else {name})
+        if node_of(name) in drained and {*current, group["leader"]}.issuperset(awaited):
             return str(name)
     return None

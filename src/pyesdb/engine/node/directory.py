@@ -54,7 +54,8 @@ refuse this format: their writes would bypass the replicated logs.
 
 The value does not change with `FORMAT`, so that a node can return to the previous release. After
 `pyesdb cluster upgrade`, the catalog's machine version keeps that release out."""
-CLUSTER_FILES = NODE_FILE, "log"
+MEMBERS_FILE = "members.json"
+CLUSTER_FILES = NODE_FILE, "log", MEMBERS_FILE
 """What a cluster keeps in the directory of its node, besides the stores."""
 REBUILD = (
     "close the database in all processes, then rebuild the catalog from the stores in the "

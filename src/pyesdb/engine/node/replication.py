@@ -11,6 +11,7 @@ from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.administration import EraseTraces
 from pyesdb.model.errors import PyesdbError, StoreStarting
+from pyesdb.model.members import MemberList
 from pyesdb.model.results import CopyState
 
 
@@ -35,6 +36,8 @@ class PlacementRules(NamedTuple):
     """The setting `replicas` of each store that sets it, by incarnation."""
     raft_groups: Mapping[int, str] = MappingProxyType({})
     """Each store's `raft_group`. The catalog updates this in place, so do not iterate over it."""
+    members: MemberList | None = None
+    """The recorded members; None before machine version 5."""
 
 
 class NewStream(NamedTuple):

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
     from pyesdb.cluster.admin.lost_logs import LostLogRecovery
+    from pyesdb.cluster.admin.members import MemberAdmin
     from pyesdb.cluster.admin.status import ClusterAdmin
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.embedded.store import EmbeddedStore
@@ -62,6 +63,7 @@ class ServiceOptions(NamedTuple):
     """The start time of each store's latest scheduled backup."""
     overview: ClusterAdmin | None = None
     recovery: LostLogRecovery | None = None
+    members: MemberAdmin | None = None
     nodes: Callable[[int | None], Sequence[Address]] | None = None
     """Returns the other nodes of the cluster, in the order to try for a store's incarnation."""
     places: Callable[[int], Sequence[tuple[str, int]]] | None = None
@@ -192,7 +194,7 @@ class SharedState:
         self, request: a.Request[Any], on_progress: OnProgress | None, visible: Visible
     ) -> Any:
         """Answer a request. A handler of the server or its cluster replaces the database's."""
-        for owner in self, self.options.overview, self.options.recovery:
+        for owner in self, self.options.overview, self.options.recovery, self.options.members:
             for handler in owner.handlers() if owner else ():
                 if handler.kind is type(request):
                     context = self.database.context(on_progress, visible)

@@ -11,9 +11,9 @@ version of its stream, so only one of several concurrent changes succeeds. The i
 store is the position of its StoreCreated; its revision is the position of the newest event that
 changed its settings.
 
-Other modules describe the remaining streams: `tokens` (`$token-<name>`), `nodes` (`$node-<name>`
-and `$zone-<name>`), `model.console_records` (`$action-<id>` and `$session-<name>`) and `shipping`
-(`$backup`).
+Other modules describe the remaining streams: `tokens` (`$token-<name>`), `nodes` (`$members`,
+`$node-<name>` and `$zone-<name>`), `model.console_records` (`$action-<id>` and `$session-<name>`)
+and `shipping` (`$backup`).
 """
 
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
@@ -26,8 +26,15 @@ import msgspec
 
 from pyesdb.engine.node.catalog import first_event, shipping
 from pyesdb.engine.node.catalog.actor import actor
+from pyesdb.engine.node.catalog.nodes import (
+    MEMBERS_STREAM,
+    ZONE_PREFIX,
+    MembersRecord,
+    NodeRecord,
+    ZoneRecord,
+    members_record,
+)
 from pyesdb.engine.node.catalog.nodes import PREFIX as NODE_PREFIX
-from pyesdb.engine.node.catalog.nodes import ZONE_PREFIX, NodeRecord, ZoneRecord
 from pyesdb.engine.node.catalog.nodes import next_record as following_node
 from pyesdb.engine.node.catalog.tokens import ACCESS_STREAM, TokenRecord, next_record
 from pyesdb.engine.node.catalog.tokens import PREFIX as TOKEN_PREFIX
@@ -190,6 +197,7 @@ class CatalogFold:
         """True if the database has ever had an access token."""
         self.nodes: dict[str, NodeRecord] = {}
         self.zones: dict[str, ZoneRecord] = {}
+        self.members = MembersRecord()
         self.texts: dict[int, int] = {}
         """Events with a description or tags: their position, and the store's incarnation."""
         self.described: set[int] = set()
@@ -218,7 +226,7 @@ class CatalogFold:
                 self._rules = None
             if record.exists:
                 self._record_raft_group(record)
-        if event.stream.startswith((TEMPLATE_PREFIX, NODE_PREFIX, ZONE_PREFIX)):
+        if event.stream.startswith((TEMPLATE_PREFIX, NODE_PREFIX, ZONE_PREFIX, MEMBERS_STREAM)):
             self._rules = None
 
     def _affected_ids(self, event: RecordedEvent) -> Iterable[str]:
@@ -254,15 +262,21 @@ class CatalogFold:
             self.guarded = True
         elif event.stream == shipping.STREAM:
             self.shipping.add(event)
-        elif event.stream.startswith(NODE_PREFIX):
-            self.nodes[event.stream.removeprefix(NODE_PREFIX)] = following_node(event)
-        elif event.stream.startswith(ZONE_PREFIX):
-            name = event.stream.removeprefix(ZONE_PREFIX)
-            self.zones[name] = ZoneRecord(event.version, event.json()["zone"])
+        elif event.stream.startswith((NODE_PREFIX, ZONE_PREFIX, MEMBERS_STREAM)):
+            self._add_node_event(event)
         elif event.stream.startswith(SESSION_PREFIX):
             data = event.json()
             name = event.stream.removeprefix(SESSION_PREFIX)
             self.logouts.add(name, data["id"], data["until"], to_us(event.created))
+
+    def _add_node_event(self, event: RecordedEvent) -> None:
+        if event.stream.startswith(NODE_PREFIX):
+            self.nodes[event.stream.removeprefix(NODE_PREFIX)] = following_node(event)
+        elif event.stream.startswith(ZONE_PREFIX):
+            name = event.stream.removeprefix(ZONE_PREFIX)
+            self.zones[name] = ZoneRecord(event.version, event.json()["zone"])
+        elif event.stream == MEMBERS_STREAM:
+            self.members = members_record(event)
 
     def _record_texts(self, record: Record, event: RecordedEvent) -> None:
         if any(name in event.data for name in _QUOTED) and settings_with_texts(event.json()):
@@ -291,6 +305,7 @@ class CatalogFold:
                 if (count := self._setting(record, "replicas"))
             },
             self._raft_groups,
+            self.members.members,
         )
 
     def _record_raft_group(self, record: Record) -> None:
@@ -629,6 +644,10 @@ class Catalog:
     def nodes(self) -> dict[str, NodeRecord]:
         """The nodes of a cluster that are or were drained."""
         return self._read(lambda fold: dict(fold.nodes))
+
+    def members(self) -> MembersRecord:
+        """The members of a cluster."""
+        return self._read(lambda fold: fold.members)
 
     def zone(self, name: str) -> ZoneRecord:
         """The zone of a node of a cluster."""

@@ -1,5 +1,6 @@
-"""Nodes of a cluster in the catalog: two streams of `$system` for each.
+"""Nodes of a cluster in the catalog: two streams of `$system` for each, and one for all.
 
+    $members        MembersChanged, with the whole list (from machine version 5)
     $node-<name>    NodeDrained -> NodeReturned, and drained again
     $zone-<name>    NodeZoneChanged
 
@@ -10,11 +11,20 @@ because older releases mistake any other event in `$node-<name>` for NodeReturne
 import msgspec
 
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.members import MemberList
 
 PREFIX = "$node-"
 DRAINED, RETURNED = "NodeDrained", "NodeReturned"
 ZONE_PREFIX = "$zone-"
 ZONE_CHANGED = "NodeZoneChanged"
+MEMBERS_STREAM, MEMBERS_CHANGED = "$members", "MembersChanged"
+
+
+class MembersRecord(msgspec.Struct, frozen=True):
+    """The members of the cluster; None if they were never recorded."""
+
+    version: int = -1
+    members: MemberList | None = None
 
 
 class NodeRecord(msgspec.Struct, frozen=True):
@@ -29,6 +39,11 @@ class ZoneRecord(msgspec.Struct, frozen=True):
 
     version: int = -1
     zone: str = ""
+
+
+def members_record(event: RecordedEvent) -> MembersRecord:
+    """The members after an event of `$members`."""
+    return MembersRecord(event.version, msgspec.json.decode(event.data, type=MemberList))
 
 
 def next_record(event: RecordedEvent) -> NodeRecord:

@@ -1,9 +1,40 @@
-"""Records a cluster node's drain state and zone in the catalog. Both changes are idempotent."""
+"""Records a cluster's members, and each node's drain state and zone, in the catalog."""
+
+from collections.abc import Mapping
+
+import msgspec
 
 from pyesdb.engine.node.catalog import nodes as n
-from pyesdb.engine.node.catalog.catalog import append_change, append_to_catalog
+from pyesdb.engine.node.catalog.catalog import (
+    Change,
+    append_change,
+    append_to_catalog,
+    append_together,
+)
 from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import WrongExpectedVersion
+from pyesdb.model.members import MemberList
+
+
+def record_members(
+    node: Context,
+    previous: n.MembersRecord,
+    members: MemberList,
+    drained: Mapping[str, bool],
+    drains: Mapping[str, n.NodeRecord],
+) -> None:
+    """Record a list of members, together with the drain state of the nodes in `drained`.
+
+    Raises WrongExpectedVersion if the list is no longer `previous`, or if the drain state of one of
+    these nodes is no longer as in `drains`.
+    """
+    data = msgspec.to_builtins(members)
+    changes: list[Change] = [(n.MEMBERS_STREAM, previous.version, n.MEMBERS_CHANGED, data)]
+    for name, is_drained in sorted(drained.items()):
+        if (record := drains.get(name)) or is_drained:
+            kind = n.DRAINED if is_drained else n.RETURNED
+            changes.append((n.PREFIX + name, record.version if record else -1, kind, {}))
+    append_together(node.system, changes)
 
 
 def set_drained(node: Context, name: str, *, drained: bool) -> None:

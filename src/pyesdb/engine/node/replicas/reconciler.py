@@ -98,6 +98,11 @@ class Reconciler:
         self._requested_ids.put(store_id)
         self._waiter.wake()
 
+    def recheck_all(self) -> None:
+        """Reconcile all stores, because they may belong on other nodes now."""
+        for store_id in self._node.catalog.records():
+            self.recheck(store_id)
+
     def unsettled(self) -> list[StoreRuntime]:
         """Return the replicas that are not known to be settled. Any thread may call this."""
         return list(self._node.pending_replicas.union(self._unsettled.copy().values()))

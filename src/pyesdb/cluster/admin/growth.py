@@ -1,0 +1,117 @@
+"""Grows a cluster of one node, whose nats-server cannot replicate the logs that it has.
+
+The node waits until the joining nodes run. It then stops its nats-server, syncs its replicas, and
+begins a new generation of logs with all nodes (`lost_logs`). Appends wait meanwhile. A single node
+is its own majority, so it changes the list in its saved file, and the catalog records it later.
+
+Invariant: the old logs are deleted only when every replica has synced all entries that it applied,
+and had caught up with its log before.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace as copy_with
+
+from msgspec.structs import replace
+
+from pyesdb.cluster.admin.lost_logs import FORMING_S, LostLogRecovery
+from pyesdb.cluster.admin.status import ClusterAdmin
+from pyesdb.cluster.certificates import check_tls
+from pyesdb.cluster.membership import changes
+from pyesdb.cluster.membership.watch import Membership
+from pyesdb.cluster.nats.port_holder import wait_for_log_port
+from pyesdb.cluster.nats.supervisor import LogServer
+from pyesdb.cluster.upkeep.checks import is_log_port_open
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.model.administration import ListCopies
+from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.members import MemberList
+from pyesdb.runtime.telemetry.log import logger
+
+RUNNING_S = 5.0
+"""A joining node counts as running for this long after it has asked for the list."""
+
+
+class Growth:
+    """Turns a single node with joining nodes into a replicated cluster."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        server: LogServer,
+        node: Node,
+        overview: ClusterAdmin,
+        recovery: LostLogRecovery,
+    ) -> None:
+        self._membership, self._server, self._node = membership, server, node
+        self._overview, self._recovery = overview, recovery
+        self._asked_at: dict[str, float] = {}
+        self.obstacle = ""
+        """Why the cluster cannot grow yet, although the joining nodes run; or ""."""
+
+    def note_request(self, sender: str) -> None:
+        """Record that a node has asked for the list, which proves its secret and its network."""
+        members = self._membership.saved.members
+        if members and members.find(sender):
+            self._asked_at[sender] = time.monotonic()
+
+    def running_nodes(self) -> set[str]:
+        """Return the listed nodes that have asked for the list recently."""
+        since = time.monotonic() - RUNNING_S
+        return {name for name, at in self._asked_at.copy().items() if at > since}
+
+    def advance(self) -> None:
+        """Begin or finish the growth, if it is due. Raises PyesdbError."""
+        members = self._membership.saved.members
+        joining = members.names("joining") if members else frozenset[str]()
+        is_due = joining and joining <= self.running_nodes() and not self._server.cluster.others
+        if members and is_due and self._is_ready(members):
+            grown = changes.with_active(members, joining, "joining")
+            generation = self._server.data.generation + 1
+            self._server.begin_generation(generation, lambda: self._commit(grown, generation))
+        if self._membership.saved.new_generation:
+            self._server.wait_until_formed(FORMING_S)
+            self._recovery.recover()
+            with self._membership.viewed() as view:
+                view.saved = replace(view.saved, new_generation=0)
+            logger.info("The cluster has grown to %d nodes.", len(self._server.cluster.members))
+
+    def _is_ready(self, members: MemberList) -> bool:
+        before = self.obstacle
+        try:
+            self._check_ready(members)
+            self.obstacle = ""
+        except PyesdbError as error:
+            self.obstacle = str(error)
+            if self.obstacle != before:
+                logger.warning("The cluster cannot grow yet: %s", error)
+        return not self.obstacle
+
+    def _check_ready(self, members: MemberList) -> None:
+        """Raise an error if the new logs could not start, or if a replica needs the old logs."""
+        nodes = tuple(map(changes.to_member, members.nodes))
+        cluster = copy_with(self._server.cluster, members=nodes)
+        for member in cluster.others:
+            if not is_log_port_open(member):
+                raise Unavailable(
+                    f"Port {member.log_port} of node {member.name} cannot be reached."
+                )
+        wait_for_log_port(cluster)
+        if cluster.tls is not None:
+            check_tls(cluster.tls, cluster.own.host)
+        state = self._overview.describe_replicas("*")
+        if state.problem:
+            raise Unavailable("The logs do not answer.")
+        for store in state.stores:
+            if store.problem or any(copy.problem for copy in store.copies):
+                raise Unavailable(f"Store {store.store_id} has a problem.")
+
+    def _commit(self, grown: MemberList, generation: int) -> None:
+        """Sync all replicas, and save the new list. The nats-server must be stopped."""
+        request, before = ListCopies(durable=True, removed=True), None
+        # entries that arrived before the stop may still be applied
+        while (copies := list_copies(self._node, request)) != before:
+            before = copies
+        self._membership.grow(grown, generation)

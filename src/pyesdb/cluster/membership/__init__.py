@@ -1,0 +1,1 @@
+"""Which nodes are members of the cluster, as one node knows it."""

@@ -1,0 +1,64 @@
+"""The file members.json, in which a node remembers the cluster's members for its next start."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.cluster.members import Member
+from pyesdb.cluster.private_files import write_private
+from pyesdb.engine.node.directory import MEMBERS_FILE
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.model.errors import Corrupt
+from pyesdb.model.members import MemberList
+
+
+class Wish(msgspec.Struct, frozen=True):
+    """The change of members that a node asks for, because its `--nodes` has changed."""
+
+    add: frozenset[str] = frozenset()
+    remove: frozenset[str] = frozenset()
+    is_consent: bool = False
+    """True if a new directory began with this `--nodes`. It agrees, but does not ask by itself."""
+
+
+class SavedMembers(msgspec.Struct, frozen=True):
+    """The content of members.json."""
+
+    option: tuple[Member, ...]
+    """The value of `--nodes` at the last start."""
+    option_number: int = 0
+    """The number of the newest list when `--nodes` last changed. Later addresses override it."""
+    wish: Wish = Wish()
+    members: MemberList | None = None
+    """The newest recorded list that this node has seen."""
+    added: int | None = None
+    """`ListedNode.added` of the member that this directory is; None until a list names it."""
+    is_admitted: bool = False
+    """Without a recorded list: whether the other nodes have been seen to list this node."""
+    omitted_by: frozenset[str] = frozenset()
+    """Until then: the nodes whose last announcement did not list this node."""
+    new_generation: int = 0
+    """While a single node grows: the generation of the new logs, until they all exist."""
+
+
+def read_saved(base: Path) -> SavedMembers | None:
+    """Read members.json from a node's directory; None if there is none. Raises Corrupt."""
+    path = base / MEMBERS_FILE
+    with typed_errors(path):
+        try:
+            return msgspec.json.decode(path.read_bytes(), type=SavedMembers)
+        except FileNotFoundError:
+            return None
+        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            raise Corrupt(
+                f"{path} is damaged ({error}): delete the file, and start the node with all "
+                "current nodes in --nodes."
+            ) from None
+
+
+def write_saved(base: Path, saved: SavedMembers) -> None:
+    """Replace members.json atomically."""
+    with typed_errors(base / MEMBERS_FILE):
+        write_private(base / MEMBERS_FILE, msgspec.json.encode(saved).decode())

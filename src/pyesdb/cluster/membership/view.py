@@ -1,0 +1,276 @@
+"""What one node knows about the cluster's members, and what follows from it. No I/O.
+
+From machine version 5, the list in effect is the newest list that the catalog has recorded. Before,
+it is the node's `--nodes`. Nodes announce their lists to each other, and a node of an earlier
+release, which announces nothing, counts as agreeing.
+
+A *guest* is a running node that the others do not count as a member: it is joining or unknown.
+
+Invariants:
+- A guest gets no store replica and no log replica.
+- While `differences` is not empty, no erasure is confirmed and no unknown server is removed.
+- A node asks for other members only if its `--nodes` differs from that of its previous start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.cluster.members import REPLICAS, Member
+from pyesdb.cluster.membership import changes
+from pyesdb.cluster.membership.saved import SavedMembers, Wish
+from pyesdb.cluster.remedies import Remedy
+from pyesdb.model.members import MemberList
+
+MISSED_MAX = 4
+"""A node counts as running until it has missed more announcements than this."""
+
+
+class Announcement(msgspec.Struct, frozen=True):
+    """What a node tells the others each second."""
+
+    node: Member
+    listed: frozenset[str]
+    """The names of the members in its list in effect."""
+    members: MemberList | None = None
+    wish: Wish = Wish()
+    is_guest: bool = False
+    has_catalog: bool = False
+
+
+def at_start(
+    saved: SavedMembers | None, option: tuple[Member, ...], *, is_new: bool
+) -> SavedMembers:
+    """Combine what a node has saved with its `--nodes`. `is_new` means an empty directory."""
+    if is_new or saved is None:  # an earlier release has saved nothing
+        return SavedMembers(option, wish=Wish(is_consent=is_new), is_admitted=not is_new)
+    if saved.option == option:
+        return saved
+    before, now = _names(saved.option), _names(option)
+    wish = Wish((saved.wish.add | (now - before)) & now, (saved.wish.remove | before) - now)
+    number = saved.members.number if saved.members else 0
+    return replace(saved, option=option, option_number=number, wish=_unmet(wish, saved.members))
+
+
+class MemberView:
+    """One node's knowledge of the members. The caller must serialize changes."""
+
+    def __init__(self, node: str, saved: SavedMembers) -> None:
+        self.node = node
+        self.saved = saved
+        self.database = ""
+        """The identity of this node's database, once it has a catalog."""
+        self._heard: dict[str, tuple[Announcement, int]] = {}
+        """The last announcement of each running node, and the beat at which it arrived."""
+        self._admitted: set[str] = set()
+        """The nodes that have announced that they are no guests."""
+        self._agreeing: set[str] = set()
+        """The nodes of earlier releases."""
+        self._beat = 0
+        self._try_admit()
+
+    # -- what the node learns
+
+    def set_database(self, database: str) -> None:
+        """Name this node's database. A list of another database with the same name is dropped."""
+        self.database = database
+        if self.saved.members and self.saved.members.database != database:
+            self.saved = replace(self.saved, members=None, added=None)
+
+    def learn(self, members: MemberList | None) -> None:
+        """Adopt a recorded list if it is newer, and belongs to this node's database."""
+        saved = self.saved
+        if members is None or members.number <= (saved.members.number if saved.members else 0):
+            return
+        if self.database not in ("", members.database):
+            return
+        wish, added = saved.wish, saved.added
+        if wish.is_consent and saved.members is None:
+            option = _names(saved.option)
+            wish = replace(wish, add=option, remove=members.names() - option)
+        if added is None and (own := members.find(self.node)):
+            added = own.added
+        for name in saved.members.names() - members.names() if saved.members else ():
+            self._heard.pop(name, None)  # a removed node stops
+        self.saved = replace(saved, members=members, added=added, wish=_unmet(wish, members))
+
+    def hear(self, announcement: Announcement) -> bool:
+        """Record an announcement. Return True if its sender did not count as running."""
+        name = announcement.node.name
+        if name == self.node:
+            return False
+        is_new = name not in self._heard
+        self._heard[name] = announcement, self._beat
+        if not announcement.is_guest:
+            self._admitted.add(name)
+        self.learn(announcement.members)
+        if not self.saved.is_admitted:
+            omitted_by = self.saved.omitted_by - {name}
+            if self.node not in announcement.listed:
+                omitted_by |= {name}
+            self.saved = replace(self.saved, omitted_by=omitted_by)
+            self._try_admit()
+        return is_new
+
+    def hear_older_release(self, name: str) -> None:
+        """Record that a node runs a release that announces nothing."""
+        self._agreeing.add(name)
+        self._try_admit()
+
+    def beat(self) -> None:
+        """Count one of this node's announcements. A paused node therefore forgets no other."""
+        self._beat += 1
+        self._heard = {
+            name: heard
+            for name, heard in self._heard.items()
+            if self._beat - heard[1] <= MISSED_MAX
+        }
+
+    def _try_admit(self) -> None:
+        listed = _names(self.saved.option)
+        agreeing = listed & {self.node, *self._heard, *self._agreeing}
+        if 2 * len(agreeing) > len(listed) and listed.isdisjoint(self.saved.omitted_by):
+            self.saved = replace(self.saved, is_admitted=True)
+
+    # -- the list in effect
+
+    @property
+    def own(self) -> Member:
+        """This node, at the address on which it listens."""
+        return next(member for member in self.saved.option if member.name == self.node)
+
+    @property
+    def listed(self) -> frozenset[str]:
+        """The names of the members. Joining nodes are not members yet."""
+        members = self.saved.members
+        return members.names("active", "leaving") if members else _names(self.saved.option)
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether this node must hold no stores, because the others may not count it."""
+        if self.saved.members is None:
+            return not self.saved.is_admitted
+        return self.node not in self.listed or self.is_removed
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether this node has heard enough to know if it is a guest."""
+        return bool(self.saved.members or self.saved.is_admitted or self.saved.omitted_by)
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether the catalog has removed the member that this directory was."""
+        members, added = self.saved.members, self.saved.added
+        if members is None or added is None:
+            return False
+        own = members.find(self.node)
+        return own is None or own.added != added
+
+    def in_effect(self) -> tuple[Member, ...]:
+        """Return the members and this node, with the addresses that this node uses.
+
+        `--nodes` wins over an older recorded address, so that an operator can readdress a cluster
+        that has no majority, and each node may reach the others by its own names for them.
+        """
+        saved = self.saved
+        by_name = {member.name: member for member in saved.option}
+        for node in saved.members.nodes if saved.members else ():
+            if node.name != self.node and (
+                node.name not in by_name or node.moved > saved.option_number
+            ):
+                by_name[node.name] = changes.to_member(node)
+        return tuple([by_name[name] for name in sorted(self.listed | {self.node})])
+
+    def held_back(self) -> frozenset[str]:
+        """Return the nodes of `in_effect` that count as drained, because they are guests."""
+        guests = {self.node} if self.is_guest else set[str]()
+        if self.saved.members is None:
+            omitted = {name for other in self.heard() for name in self.listed - other.listed}
+            new = omitted - self._admitted - {self.node}
+            if len(self.listed - new - guests) >= REPLICAS:  # else replicas would be deleted
+                guests |= new
+        return frozenset(guests)
+
+    def announcement(self) -> Announcement:
+        """Return what this node tells the others."""
+        saved = self.saved
+        return Announcement(
+            self.own, self.listed, saved.members, saved.wish, self.is_guest, bool(self.database)
+        )
+
+    def heard(self) -> list[Announcement]:
+        """Return the last announcement of each other node that is running."""
+        return [announcement for announcement, _ in self._heard.values()]
+
+    def running(self) -> frozenset[str]:
+        """Return the names of this node and of the nodes whose announcements arrive."""
+        return frozenset([self.node, *self._heard])
+
+    def differences(
+        self, connected: Collection[str] = (), *, with_joining: bool = True
+    ) -> list[str]:
+        """Describe each disagreement about the members. `connected` are the log servers' nodes."""
+        members, listed = self.saved.members, self.listed
+        joining = members.names("joining") if members else frozenset[str]()
+        remedy = Remedy.ADD_OR_REMOVE if members else Remedy.SAME_NODES
+        notes = [f"node {name} is joining" for name in sorted(joining) if with_joining]
+        notes += [
+            f"node {name} runs, but is not a member: {remedy.format(node=name)}"
+            for name in sorted(self.running().union(connected) - listed - joining)
+        ]
+        notes += [
+            f"node {other.node.name} lists {_join(other.listed)}, and node {self.node} lists "
+            f"{_join(listed)}: {Remedy.SAME_NODES}"
+            for other in sorted(self.heard(), key=lambda other: other.node)
+            if other.listed != listed and other.node.name in listed
+        ]
+        return notes
+
+    # -- changes that this node should record
+
+    def first_list(self, cluster: str) -> MemberList | None:
+        """Return the list to record in a catalog that has none, if all nodes agree on it."""
+        if self.saved.members or self.differences() or self.running() != self.listed:
+            return None
+        members = sorted([self.own, *[other.node for other in self.heard()]])
+        return changes.first_list(cluster, self.database, members)
+
+    def may_become_active(self) -> bool:
+        """Whether this node is joining, and every running member knows that."""
+        members, added = self.saved.members, self.saved.added
+        if members is None or added is None or self.is_removed or len(self.listed) == 1:
+            return False
+        return self.node in members.names("joining") and all(
+            other.members is not None and other.members.number >= added
+            for other in self.heard()
+            if other.node.name in self.listed
+        )
+
+    def agreed_wish(self) -> Wish:
+        """Return the part of this node's wish that all remaining members share."""
+        wish = self.saved.wish
+        remaining = self.listed - wish.remove
+        if wish.is_consent or self.is_guest or not remaining <= self.running():
+            return Wish()
+        others = [other.wish for other in self.heard() if other.node.name in remaining]
+        add = wish.add.intersection(*[other.add for other in others])
+        is_shared = all(other.remove >= wish.remove for other in others)
+        return Wish(add, wish.remove if is_shared else frozenset())
+
+
+def _unmet(wish: Wish, members: MemberList | None) -> Wish:
+    """Drop the parts of a wish that the recorded list fulfils."""
+    if members is None:
+        return wish
+    return replace(wish, add=wish.add - members.names(), remove=wish.remove & members.names())
+
+
+def _names(members: Sequence[Member]) -> frozenset[str]:
+    return frozenset([member.name for member in members])
+
+
+def _join(names: Collection[str]) -> str:
+    return ",".join(sorted(names))

@@ -1,0 +1,255 @@
+"""Keeps a node's list in effect up to date, and passes it on to the parts that use it.
+
+A list arrives from the catalog, in another node's announcement, or as a member's answer while the
+log servers are not connected. It takes effect in memory at once. A thread then saves it, rewrites
+the routes of the nats-server, and stops a node that was removed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import threading
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+from nats.aio.msg import Msg
+
+from pyesdb.cluster.logs.presence import ask_presence
+from pyesdb.cluster.members import Cluster, Member
+from pyesdb.cluster.membership import changes
+from pyesdb.cluster.membership.saved import SavedMembers, read_saved, write_saved
+from pyesdb.cluster.membership.view import Announcement, MemberView, at_start
+from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.connection import API_S, NatsConnection
+from pyesdb.cluster.nats.supervisor import LogServer, stop_orphaned_server
+from pyesdb.cluster.peers import Peers, gather_answers
+from pyesdb.cluster.placement import Placement
+from pyesdb.engine.node import directory
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas.reconciler import Reconciler
+from pyesdb.model.administration import DescribeMembers
+from pyesdb.model.errors import InvalidConfig, Unavailable
+from pyesdb.model.members import MemberList
+from pyesdb.platform.signals import terminate
+from pyesdb.runtime.concurrency.background import run_periodic
+from pyesdb.runtime.telemetry.log import logger
+
+_SUBJECT = "pyesdb.members"
+BEAT_S = 1.0
+EVERY_S = 0.25
+_ASK_S = 3.0
+
+
+class Membership:
+    """A node's `MemberView`, connected to its directory `base`, its peers and its log server.
+
+    `cluster.members` must be the node's `--nodes`. From then on, it is the list in effect.
+    """
+
+    def __init__(
+        self, cluster: Cluster, base: Path, placement: Placement, peers: Peers, server: LogServer
+    ) -> None:
+        self._cluster, self._base = cluster, base
+        self._placement, self._peers, self._server = placement, peers, server
+        marker = directory.read_marker(base)
+        database = marker.database if marker and marker.format == directory.CLUSTERED else ""
+        self._written = read_saved(base)
+        saved = at_start(self._written, cluster.members, is_new=not database)
+        self._view = MemberView(cluster.node, saved)
+        if database:
+            self._view.set_database(database)
+        self._lock = threading.Lock()
+        self._saving = threading.Lock()
+        self._routed: tuple[tuple[Member, ...], bool] | None = None
+        """The members, and whether this node was a guest, when the log server was configured."""
+        self._placed: tuple[tuple[str, ...], frozenset[str]] | None = None
+        self._reconciler: Reconciler | None = None
+        self._is_stopping = False
+        with self.viewed():
+            pass
+        placement.on_members = self.learn
+
+    @contextmanager
+    def viewed(self) -> Generator[MemberView]:
+        """Lock the view for a block that must not wait for anything, and apply its changes."""
+        with self._lock:
+            view, cluster = self._view, self._cluster
+            yield view
+            cluster.members = view.in_effect()
+            names = [member.name for member in cluster.members]
+            self._placement.set_nodes(names, cluster.replicas, view.held_back())
+
+    @property
+    def saved(self) -> SavedMembers:
+        """What this node remembers for its next start."""
+        return self._view.saved
+
+    def learn(self, members: MemberList | None) -> None:
+        """Adopt a recorded list, if it is newer."""
+        known = self.saved.members
+        if members is not None and (known is None or members.number > known.number):
+            with self.viewed() as view:
+                view.learn(members)
+
+    def is_decided(self) -> bool:
+        """Whether this node knows if it is a guest, and has configured its log server for that."""
+        with self.viewed() as view:
+            return view.is_decided and self._routed == (view.in_effect(), view.is_guest)
+
+    def is_cluster_formed(self) -> bool:
+        """Whether a running node has a catalog, so that this node joins an existing cluster."""
+        with self.viewed() as view:
+            return any(other.has_catalog for other in view.heard())
+
+    def differences(self) -> list[str]:
+        """See `MemberView.differences`."""
+        connected = set(map(node_of, self._server.group.connected_names()))
+        with self.viewed() as view:
+            return view.differences(connected)
+
+    def check_agreement(self) -> None:
+        """Raise Unavailable if a node that is not a member may have data of the cluster."""
+        if differences := self.differences():
+            raise Unavailable(f"The members are not settled: {differences[0]}")
+        if self._server.group.count_former_servers():
+            raise Unavailable("The log servers still count a server that is not a member's.")
+
+    # -- before the log server starts
+
+    def prepare_start(self) -> None:
+        """Ask the members for the newest list. Raises InvalidConfig if this node was removed."""
+        self.ask_members()
+        if self._view.is_removed:
+            self.save()
+            stop_orphaned_server(self._server.folder)
+            raise self._removed_error()
+        with self.viewed() as view:
+            saved, is_alone = view.saved, len(view.listed) == 1 and not view.is_guest
+            if saved.members and is_alone and not self._server.folder.exists():
+                self._adopt_wish(view, saved.members)
+            self._server.data.is_guest = view.is_guest
+        self._server.begin_generation(saved.new_generation)
+        self._server.lists_agree = lambda: not self.differences()
+
+    def _adopt_wish(self, view: MemberView, members: MemberList) -> None:
+        """Let a single node whose logs were deleted grow, although its catalog cannot change."""
+        wanted = [node for node in view.saved.option if node.name in view.saved.wish.add]
+        if wanted:
+            nodes = sorted([*map(changes.to_member, members.nodes), *wanted])
+            grown = changes.first_list(members.cluster, members.database, nodes)
+            view.learn(msgspec.structs.replace(grown, number=members.number + 1))
+
+    def ask_members(self) -> None:
+        """Ask the other nodes for their lists, without the log servers."""
+        request = DescribeMembers(self._cluster.node)
+        for members in gather_answers(self._peers, self._peers.others(), request, _ASK_S).values():
+            self.learn(members)
+
+    # -- while the node runs
+
+    def follow_catalog(self, node: Node) -> None:
+        """From now on, take lists from the node's catalog, and move its replicas after a change."""
+        with self.viewed() as view:
+            view.set_database(node.database)
+        self.learn(node.catalog.members().members)
+        self._reconciler, self._placed = node.reconciler, None
+
+    @contextmanager
+    def running(self, connection: NatsConnection) -> Generator[None]:
+        """Exchange announcements and apply changes, for the duration of a block.
+
+        If the node is removed meanwhile, the process gets SIGTERM, and the block raises an error.
+        """
+
+        async def announce() -> None:
+            with self.viewed() as view:
+                if view.is_removed:
+                    return
+                body = msgspec.json.encode(view.announcement())
+            with suppress(Unavailable):
+                await connection.publish(_SUBJECT, body, BEAT_S / 10)
+
+        async def on_announcement(message: Msg) -> None:
+            announcement = msgspec.json.decode(message.data, type=Announcement)
+            with self.viewed() as view:
+                is_new = view.hear(announcement)
+            if is_new:
+                await announce()
+
+        async def beat() -> None:
+            while True:
+                await announce()
+                if not self._view.is_decided:
+                    await self._find_older_releases(connection)
+                await asyncio.sleep(BEAT_S)
+                with self.viewed() as view:
+                    view.beat()
+
+        connection.call(connection.subscribe(_SUBJECT, on_announcement), API_S)
+        connection.start(beat())
+        try:
+            self.apply()
+            with run_periodic(self.apply, "pyesdb-members", EVERY_S, level=logging.WARNING):
+                yield
+        finally:
+            if self._is_stopping:
+                raise self._removed_error()
+
+    async def _find_older_releases(self, connection: NatsConnection) -> None:
+        with suppress(Unavailable):
+            for presence in await ask_presence(connection, len(self._cluster.members), EVERY_S):
+                if not presence.announces_members:
+                    with self.viewed() as view:
+                        view.hear_older_release(presence.node)
+
+    def apply(self) -> None:
+        """Bring the log server, the connections, the replicas and the saved list up to date."""
+        with self.viewed() as view:
+            routed = view.in_effect(), view.is_guest
+            placed = self._placement.nodes, view.held_back()
+            is_cut_off = view.is_guest and view.running().isdisjoint(view.listed - {view.node})
+            is_removed, is_recorded = view.is_removed, view.saved.members is not None
+        if routed != self._routed and not is_removed:
+            self._server.reconfigure(is_guest=routed[1])
+            self._routed = routed
+            self._peers.close_unlisted()
+        if placed != self._placed:
+            if self._reconciler is not None:
+                self._reconciler.recheck_all()
+            self._placed = placed
+        self.save()
+        if is_removed and not self._is_stopping:
+            self._is_stopping = True
+            logger.warning("This node was removed from the cluster, so it stops.")
+            terminate(os.getpid())
+        elif is_cut_off and is_recorded:  # a single node has no routes, and waits for this request
+            self.ask_members()
+
+    def grow(self, members: MemberList, generation: int) -> None:
+        """Durably adopt the list with which a single node begins a generation of logs."""
+        with self._saving:
+            saved = msgspec.structs.replace(self.saved, members=members, new_generation=generation)
+            write_saved(self._base, saved)
+            self._written = saved
+            with self.viewed() as view:
+                view.learn(members)
+                view.saved = msgspec.structs.replace(view.saved, new_generation=generation)
+
+    def save(self) -> None:
+        """Write members.json if it is outdated."""
+        with self._saving:
+            if (saved := self.saved) != self._written:
+                write_saved(self._base, saved)
+                self._written = saved
+
+    def _removed_error(self) -> InvalidConfig:
+        return InvalidConfig(
+            f"Node {self._cluster.node} was removed from the cluster {self._cluster.name}, so it "
+            f"no longer runs. Disable its service, and delete {self._base}, which no erasure "
+            "reaches. To use this machine again, run `pyesdb cluster add`, and start the node "
+            "with an empty directory."
+        )

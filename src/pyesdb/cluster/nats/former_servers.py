@@ -1,0 +1,65 @@
+"""Decides which stopped servers may be removed from the group of nats-servers.
+
+A former server counts toward the majority until it is removed. But JetStream gives a removed
+server's replicas to other servers, empty. If the server only seemed to be stopped, a log would then
+have two majorities.
+
+Invariant: a server that may belong to a node which this node does not list is removed only if that
+node is drained, and has no logs.
+"""
+
+import re
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from pyesdb.cluster.nats.configuration import node_of
+
+_SERVER_NAME = re.compile(r"[a-z0-9_-]+")
+
+
+class Server(NamedTuple):
+    """Another server of the group, as its leader sees it."""
+
+    name: str
+    peer: str
+    """The id by which the group knows the server."""
+    is_offline: bool
+    """JetStream sets this when a server says that it stops, or else after about three minutes."""
+    is_connected: bool
+
+    @property
+    def node(self) -> str:
+        """The server's node; "" if the leader has not seen the server since the leader started."""
+        return node_of(self.name) if _SERVER_NAME.fullmatch(self.name) else ""
+
+
+class GroupState(NamedTuple):
+    """What the leader's node knows about the nodes."""
+
+    own: str
+    listed: frozenset[str]
+    emptied: frozenset[str]
+    """The drained nodes whose servers hold no logs."""
+
+
+def removable_servers(
+    servers: Sequence[Server],
+    state: GroupState,
+    lists_agree: Callable[[], bool],
+    has_all_leaders: Callable[[], bool],
+) -> list[Server]:
+    """Return the servers that are not connected, and that no node needs any more."""
+    running = {server.node for server in servers if server.is_connected and not server.is_offline}
+    running.add(state.own)
+    is_complete = state.listed - state.emptied <= running
+
+    def is_removable(server: Server) -> bool:
+        if not server.node:  # if every node has a running server, this one must be a former one
+            return server.is_offline and is_complete and lists_agree()
+        if server.node in state.emptied:
+            return server.is_offline or server.node not in state.listed
+        # A missing node may be the last one with a log's newest entries.
+        is_replaced = server.node in running and server.node in state.listed
+        return is_replaced and (is_complete or has_all_leaders())
+
+    return [server for server in servers if not server.is_connected and is_removable(server)]
