@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from uuid import uuid4
 
 from pyesdb.cluster.logs.presence import Presence, other_nodes
-from pyesdb.cluster.logs.replication import BEGINS, Replication
+from pyesdb.cluster.logs.replication import BEGINS, MACHINE, Replication
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import NO_STREAM, NatsConnection, StreamError
@@ -26,8 +26,6 @@ from pyesdb.runtime.telemetry.log import logger
 
 DATABASE = "database"
 """The key of the database identity in the log's metadata."""
-MACHINE = "machine"
-"""Metadata key for the machine version that all nodes supported when they formed the cluster."""
 _RETRY_S = 0.5
 _PATIENCE_S = 10.0
 """After this time, a waiting node logs what it is waiting for."""

@@ -22,6 +22,7 @@ from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, Str
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.catalog_periods import SUCCESSOR, preceding_close
 from pyesdb.engine.log.contract import Log, State
+from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.log_records import LogRecords
@@ -33,6 +34,8 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 BEGINS = "begins"
 """A key in the metadata of the catalog's log. The catalog's events begin after this position."""
+MACHINE = "machine"
+"""Another such key: the machine version with which the cluster was formed."""
 
 
 class CopySource(Protocol):
@@ -192,6 +195,10 @@ class Replication:
         """See `node.replication.Replication`."""
         return int(self.streams.metadata(0).get(BEGINS, 0))
 
+    def first_machine_version(self) -> int:
+        """See `node.replication.Replication`."""
+        return int(self.streams.metadata(0).get(MACHINE, 0))
+
     def stale_since(self, incarnation: int) -> int | None:
         """See `node.replication.Replication`. The settings of a store are in the catalog's log."""
         periods = {owner: self.streams.record_of(owner).current for owner in (0, incarnation)}
@@ -269,10 +276,12 @@ class Replication:
         is_single = self.placement.replicas_of(incarnation) == 1
         return "own" if is_single else self.placement.rules.raft_groups.get(incarnation)
 
-    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
+    def log(
+        self, store_id: str, incarnation: int, period: Period = FIRST, codec: BatchCodec = PLAIN
+    ) -> Log:
         """See `node.replication.Replication`."""
         if is_shared(period.stream):
-            return self.shared.log(store_id, incarnation, period)
+            return self.shared.log(store_id, incarnation, period, codec)
         name = self.streams.stream_of(incarnation, period)
         subject = f"{self.streams.prefix}.log.{period.stream or incarnation}"
 
@@ -282,9 +291,13 @@ class Replication:
         question = Question(name, store_id, incarnation)
         check = StreamCheck(self._connection, self._roll_call, question, period.after, recorded_end)
         pool = self._pool if incarnation else self._catalog_pool
-        log = StreamLog(self._connection, pool, check, subject, self._receiver.on_log_closed)
+        log = StreamLog(self._connection, pool, check, subject, self._receiver.on_log_closed, codec)
         self._connection.call_soon(self._receiver.logs.__setitem__, name, log)
         return log
+
+    def read_period(self, incarnation: int, period: Period) -> list[tuple[int, bytes]]:
+        """See `node.replication.Replication`."""
+        return self.shared.read_period(incarnation, period)
 
     def delete(self, incarnation: int) -> None:
         """See `node.replication.Replication`."""

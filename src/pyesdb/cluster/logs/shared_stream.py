@@ -276,6 +276,24 @@ class SharedStream(StreamLink[Flight]):
 
     # -- lagging stores
 
+    async def read_period(self, period: PeriodKey) -> list[tuple[int, bytes]]:
+        """Return the time and the batch of each indexed part of a period. Raises Unavailable."""
+        index, since, batches = self.logs.index, self.indexed_since, list[tuple[int, bytes]]()
+        entries = range(period[1] + 1, index.last_entry(period) + 1)
+        locations = [index.locate(period, entry) for entry in entries]
+        for position, location in enumerate(locations):
+            if index.batch_at(location) is None:
+                following = locations[position : position + _SPAN_MAX]
+                near = [n for n, _ in following if n < location.message + _SPAN_MAX]
+                await self._refill_cache(index, location, near[-1])
+            if (batch := index.batch_at(location)) is None:
+                raise Unavailable("A message of the shared stream cannot be read.")
+            self._unreadable.pop(location.message, None)
+            batches.append((index.time_of(location.message), batch))
+        if since is None or since != self.indexed_since or self.is_unusable():
+            raise Unavailable("This node has not compared the shared stream with its leader.")
+        return batches
+
     def _start_fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
         if not self._closed:
             task = start_task(self._fetch(log, index, locations))

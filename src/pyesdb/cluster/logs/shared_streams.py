@@ -14,15 +14,21 @@ from typing import Any
 from pyesdb.cluster.logs.shared_check import TOPIC, Answer, SharedQuestion
 from pyesdb.cluster.logs.shared_stream import SharedStream, StreamContext
 from pyesdb.cluster.logs.stream_log import StreamLink
-from pyesdb.engine.log.contract import LogStatus, State
+from pyesdb.engine.log.contract import Batch, LogStatus, State
+from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.part_log import PartLog
 from pyesdb.engine.log.parts import PeriodKey
 from pyesdb.engine.log.periods import Period, Progress
 from pyesdb.engine.node.log_records import LogRecords
+from pyesdb.model.commands import Close, catalog_command
 from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.runtime.telemetry.clock import now_us
 
 _FILES_S = 0.15
 """The time budget for reading store files in one roll call. Retries cover the remaining files."""
+_READING_S = 30.0
+_CLOSING_US = 5_000_000
+"""How long `close_period` keeps sending. Its caller repeats it if necessary."""
 
 
 class SharedStreams:
@@ -55,13 +61,31 @@ class SharedStreams:
         self._records = None
         self._reconcile()
 
-    def log(self, store_id: str, incarnation: int, period: Period) -> PartLog:
+    def log(
+        self, store_id: str, incarnation: int, period: Period, codec: BatchCodec = PLAIN
+    ) -> PartLog:
         """Return a new, unstarted log for a period. Raises Unavailable."""
+        return PartLog(self._stream_of(period).logs, store_id, (incarnation, period.after), codec)
+
+    def read_period(self, incarnation: int, period: Period) -> list[tuple[int, bytes]]:
+        """See `SharedStream.read_period`. Unlike the other methods, this waits for the servers."""
+        reading = self._stream_of(period).read_period((incarnation, period.after))
+        return self._node.connection.call(reading, _READING_S)
+
+    def close_period(self, incarnation: int, period: Period) -> None:
+        """Send a `Close` for a store whose replicas cannot. Raises Unavailable."""
+        logs = self._stream_of(period).logs
+        sender = PartLog(logs, "", (incarnation, period.after))  # never started: it applies nothing
+        sender.is_held = False
+        close = catalog_command(Close, ("", 0), period.after, "")
+        logs.sender.propose(sender, Batch([close], now_us() + _CLOSING_US))
+
+    def _stream_of(self, period: Period) -> SharedStream:
         if period.stream not in self._streams:  # another listener may be called first
             self._reconcile()
         if (stream := self._streams.get(period.stream)) is None:
             raise Unavailable("The stream of the period is no longer recorded.")
-        return PartLog(stream.logs, store_id, (incarnation, period.after))
+        return stream
 
     def size(self, key: str) -> tuple[int, int]:
         """Return how many messages and bytes this node has read from a stream."""
