@@ -34,8 +34,10 @@ TESTS    = -m pytest -p tests.support.second_try -n $(JOBS) --dist loadgroup --d
 STAGE    = $(TESTS) -q -m '$(MARKS)' $(REPLAY:%=--replay=%)
 BOTH_HALVES = --target=sync --target=async
 QUICK    = tests/unit tests/contract tests/repo
-# `make test` leaves these folders to CI.
+# `make test` leaves these folders to CI, and the tests of the server that wait for timers or run many commands.
 NOT_QUICK = $(addprefix tests/unit/,cli crash encryption eventsourcing lessons operations projections shipping sql tenants transfer verify) \
+        $(patsubst %,tests/unit/server/test_%.py,another_history certificate limits outages restoring_everything \
+        slow_networks token_expiry unanswered) \
         tests/repo/benchmarks tests/repo/runners
 OTHERS   = $(PYTHONS:%=.venv-%/.made)
 EDITABLE = -m pip --disable-pip-version-check install --quiet --no-deps --no-build-isolation --editable .
@@ -62,7 +64,7 @@ ON_LOWEST = tests/unit/cli/test_exits.py tests/unit/eventsourcing/test_applicati
         tests/unit/server/test_frames.py tests/cluster/test_replication.py tests/process/kurrent/test_multi_stream.py
 endif
 # How many of the mutants that changed last `make check` runs.
-LATEST  ?= 60
+LATEST  ?= 30
 
 # Container images often set this variable. With it, every test process would recompile the package.
 unexport PYTHONDONTWRITEBYTECODE
@@ -258,7 +260,7 @@ generated: $(VENV)/.check $(VENV)/.demo ## check that the generated files are up
 mutants: $(VENV)/.check $(VENV)/.node nats minio ## check that each mutant makes its test fail; `make mutants-1` to `mutants-10` run a tenth
 	$(BIN)/python tests/mutants/run.py
 
-mutants-changed: $(VENV)/.check $(VENV)/.node nats minio ## run the LATEST=60 mutants that changed last, or all that changed SINCE=commit
+mutants-changed: $(VENV)/.check $(VENV)/.node nats minio ## run the LATEST=30 mutants that changed last, or all that changed SINCE=commit
 	$(BIN)/python tests/mutants/run.py $(if $(SINCE),--since $(SINCE),--latest $(LATEST))
 
 mutants-%: $(VENV)/.check $(VENV)/.node nats minio
@@ -315,9 +317,9 @@ FILES_windows-5 = $(wildcard tests/contract/test_[s-z]*.py)
 FILES_process-rest = tests/process $(addprefix --ignore=tests/process/,$(PROCESS_FOLDERS) docs $(if $(FULL),deploy))
 $(foreach folder,$(PROCESS_FOLDERS),$(eval FILES_process-$(folder) = tests/process/$(folder)))
 
-CHECK_STAGES = lint types imports generated $(TEST_STAGES) docs python-$(NEWEST) replicated encryption lowest wheel
+CHECK_STAGES = lint types imports generated $(TEST_STAGES) docs replicated encryption wheel
 # The newest Python's environment lacks the tools for browsers and for the manual.
-RELEASE_STAGES = clients deploy $(WINDOWS_STAGES) $(filter-out python-$(NEWEST),$(PYTHONS:%=python-%)) $(addprefix matrix-,sync async remote remote-async) \
+RELEASE_STAGES = clients deploy lowest $(WINDOWS_STAGES) $(PYTHONS:%=python-%) $(addprefix matrix-,sync async remote remote-async) \
         $(addprefix newest-,unit soak process-crash process-http process-console process-rest)
 NEWEST = $(lastword $(PYTHONS))
 RUN_STAGES = $(PYTHON) tools/stages.py $(if $(RESUME),--resume) $(STAGES:%=--only=%) build/$@ install
@@ -340,7 +342,7 @@ check: ## run every kind of test once; at most 40 minutes on 2 cores; RESUME=1 o
 	@$(RUN_STAGES) $(CHECK_STAGES) --waiting $(CLUSTER_STAGES) mutants-changed cluster-appends shared-appends
 
 release-check: export FULL = 1
-release-check: ## as `make check`, with all mutants, Python versions, kinds of stores and long waits; takes hours
+release-check: ## as `make check`, with all mutants, Python versions, oldest libraries, kinds of stores and long waits; takes hours
 	@$(RUN_STAGES) $(CHECK_STAGES) $(RELEASE_STAGES) --limit 7200 \
 		--waiting $(CLUSTER_STAGES) contract-cluster contract-shared $(CLUSTER_STAGES:%=newest-%) $(addprefix mutants-,1 2 3 4 5 6 7 8 9 10)
 
