@@ -101,6 +101,7 @@ def crash_and_cut(cluster: Cluster, nodes: dict[str, Node]) -> None:
             block.with_name("index.db").unlink(missing_ok=True)
 
 
+@pytest.mark.release
 @pytest.mark.timeout(400)
 def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
     cluster: Cluster, raft_group: str

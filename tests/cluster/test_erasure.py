@@ -184,6 +184,7 @@ def test_a_node_that_was_down_loses_the_bytes(db: pyesdb.Database, running: Runn
     assert run_here(*check, "--json").documents[0]["erased"] is True
 
 
+@pytest.mark.release
 def test_a_node_returns_after_its_streams_were_deleted(
     db: pyesdb.Database, running: Running
 ) -> None:

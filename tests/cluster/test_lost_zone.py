@@ -16,7 +16,7 @@ from tests.support.cluster.serving import Cluster, wait_until_healthy
 ZONES = dict(zip("abcde", "xxyyz", strict=True))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.usefixtures("raft_group")
 def test_all_stores_go_on_when_a_zone_is_lost(cluster: Cluster) -> None:

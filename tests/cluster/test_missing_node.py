@@ -175,7 +175,7 @@ def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Clu
     running.append("c", "shop", 1)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down(cluster: Cluster) -> None:
     """That node may come back without its directory: the other one has every event."""

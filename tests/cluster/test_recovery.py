@@ -315,7 +315,9 @@ def test_a_second_operator_does_not_end_the_new_logs_of_the_first(recovery: Any)
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-@pytest.mark.parametrize("how", ["two directories", "one log after the other"])
+@pytest.mark.parametrize(
+    "how", ["two directories", pytest.param("one log after the other", marks=pytest.mark.release)]
+)
 @pytest.mark.usefixtures("raft_group")
 def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> None:
     shop = Shop(cluster)
@@ -343,7 +345,7 @@ def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> 
         until(lambda: db.store("shop").info().stale_since is None)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
 def test_all_nodes_have_lost_their_logs_and_one_has_another_history(cluster: Cluster) -> None:

@@ -591,7 +591,7 @@ def follow_new_logs(shop: Shop) -> None:
     assert recover(shop.cluster.url("a"), "--yes")[0] == 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_copies_that_all_contradict_their_log_get_new_logs(cluster: Cluster) -> None:
     """The store sleeps, so no stream is left that the nodes could replace by themselves."""
@@ -613,7 +613,7 @@ def test_copies_that_all_contradict_their_log_get_new_logs(cluster: Cluster) -> 
     status_when(cluster.url("a"), "all is well")
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_nodes_whose_catalogs_are_all_newer_than_the_log_get_new_logs(cluster: Cluster) -> None:
     """The logs are on disks of their own, which are put back from snapshots."""
@@ -677,7 +677,7 @@ def test_two_copies_outvote_their_log_and_the_third(cluster: Cluster, tmp_path: 
     assert data_in(tmp_path / "saved", tmp_path / "restored") == [*range(5), *["only on c"] * 2]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_a_recovery_names_the_store_that_it_sets_back(cluster: Cluster, tmp_path: Path) -> None:
     """All nodes have an old file of a sleeping store."""

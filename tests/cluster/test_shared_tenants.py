@@ -110,7 +110,9 @@ def tenants(
         cluster.stop()
 
 
-@pytest.mark.parametrize("purges", [False, True], ids=["scavenge", "purge"])
+@pytest.mark.parametrize(
+    "purges", [False, pytest.param(True, marks=pytest.mark.release)], ids=["scavenge", "purge"]
+)
 def test_erased_data_is_in_no_file_while_the_neighbours_write(
     tenants: Tenants, purges: bool
 ) -> None:

@@ -539,6 +539,7 @@ def test_stores_wake_while_a_node_is_down_since_the_start(
     shop.check([*range(8)])
 
 
+@pytest.mark.release
 @pytest.mark.timeout(280)
 def test_sleeping_stores_lose_nothing_with_the_logs(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch

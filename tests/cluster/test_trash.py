@@ -27,6 +27,7 @@ def in_trash(cluster: Cluster, name: str) -> list[Path]:
     return sorted((cluster.folder / name / "trash").glob("shop.*/store.db"))
 
 
+@pytest.mark.release
 @pytest.mark.usefixtures("raft_group")
 def test_the_trash_survives_the_replacement_of_all_nodes(cluster: Cluster) -> None:
     shop = Shop(cluster)

@@ -298,7 +298,7 @@ def test_a_late_node_moves_its_file_from_the_oldest_former_id_instead_of_copying
         may_move.set()
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(240)
 @pytest.mark.usefixtures("raft_group")
 def test_real_nodes_give_the_store_a_new_stream(cluster: Cluster, tmp_path: Path) -> None:

@@ -374,7 +374,7 @@ def test_every_page_shows_markup_as_text(user: Tab, addresses: list[str]) -> Non
 @pytest.mark.parametrize(
     ("viewport", "scheme"),
     [
-        pytest.param(DESKTOP, "light", id="desktop-light"),
+        pytest.param(DESKTOP, "light", id="desktop-light", marks=pytest.mark.release),
         pytest.param(PHONE, "dark", id="phone-dark"),
         pytest.param(DESKTOP, "dark", id="desktop-dark", marks=pytest.mark.release),
         pytest.param(PHONE, "light", id="phone-light", marks=pytest.mark.release),

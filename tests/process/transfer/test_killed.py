@@ -12,7 +12,7 @@ from pyesdb.cli.demo import source
 from tests.support.transfer import flights
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(600)
 def test_january_killed_five_times_and_imported_twice(tmp_path: Path) -> None:
     data, file = tmp_path / "data", tmp_path / "january.jsonl"

@@ -76,10 +76,29 @@ def test_an_event_has_as_many_tags_everywhere(tagged: bool, tags: int) -> None:
     assert len(found) == tags
 
 
+LONG_ROWS = {
+    "server",
+    "console",
+    "cluster",
+    "tenants",
+    "continuous_backup",
+    "failover",
+    "tenants_cluster",
+    "sleeping_stores",
+}
+"""Each takes ten seconds or more, even with a tiny plan."""
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("row", results.ROWS)
+@pytest.mark.parametrize(
+    "row",
+    [
+        pytest.param(row, marks=pytest.mark.release) if row in LONG_ROWS else row
+        for row in results.ROWS
+    ],
+)
 def test_a_row_measures_us_and_says_why_others_are_missing(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -123,7 +123,7 @@ def check(cluster: SimulatedCluster, appends: list[Call]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "part", [0, 1, *(pytest.param(part, marks=pytest.mark.release) for part in range(2, 10))]
+    "part", [0, *(pytest.param(part, marks=pytest.mark.release) for part in range(1, 10))]
 )
 @pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
 @pytest.mark.timeout(600)
