@@ -3,6 +3,7 @@
 import os
 import re
 import ssl
+from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
@@ -44,7 +45,7 @@ class Address(NamedTuple):
 
     def __str__(self) -> str:
         """Return the address without its token."""
-        hosts = ",".join(f"[{h}]:{p}" if ":" in h else f"{h}:{p}" for h, p in self.hosts)
+        hosts = _format_hosts(self.hosts)
         store = f"/{self.default}" if self.default else ""
         return f"{SCHEME}://{hosts}{store}" + (f"?path={self.path}" if self.path else "")
 
@@ -102,6 +103,17 @@ def parse(target: str) -> Address:
         f"/{quote(prefix, errors='replace')}" if prefix else "",
         token_file,
     )
+
+
+def replace_hosts(target: str, hosts: Iterable[tuple[str, int]]) -> str:
+    """Return an address with the token and the options of `target`, and with other hosts."""
+    before, at, rest = target.partition("://")[2].rpartition("@")
+    host_list = re.split("[/?#]", rest)[0]
+    return f"{SCHEME}://{before}{at}{_format_hosts(hosts)}{rest.removeprefix(host_list)}"
+
+
+def _format_hosts(hosts: Iterable[tuple[str, int]]) -> str:
+    return ",".join(f"[{h}]:{p}" if ":" in h else f"{h}:{p}" for h, p in hosts)
 
 
 def _parse_tls(

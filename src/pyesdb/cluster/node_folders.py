@@ -3,7 +3,8 @@
     FOLDER/cluster.json, cluster.secret, ca.key, ca.pem
     FOLDER/NODE/pyesdb.toml, cluster.secret, ca.pem, node.key, node.pem
 
-A node's name has no dot, so its folder cannot collide with a file.
+A node's name has no dot, so its folder cannot collide with a file. `cluster add` and `cluster
+remove` keep the folder in step with the running cluster (`plan_members`).
 
 Invariants:
 - A run compares the folder with what it should contain, and writes only the difference. So the
@@ -16,7 +17,7 @@ import json
 import re
 import secrets
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
@@ -24,7 +25,7 @@ from typing import NamedTuple
 import msgspec
 
 from pyesdb.cluster import authority as ca
-from pyesdb.cluster.members import Member, cluster_of, parse_members, url_host
+from pyesdb.cluster.members import Member, cluster_of, even_size_warning, parse_members, url_host
 from pyesdb.cluster.private_files import DRAFT_PREFIX, write_private
 from pyesdb.config.serve_table import SERVE
 from pyesdb.config.text import decode_file
@@ -50,7 +51,7 @@ _SETTINGS_TEXT = f"""\
 # Add other settings here, above [{SERVE}]. `pyesdb config example` lists them.
 
 # Options of `pyesdb serve`. Relative paths start at the folder of this file.
-# `pyesdb cluster init` updates the line `nodes`, and keeps your other changes.
+# `pyesdb cluster init`, `add` and `remove` update the line `nodes`, and keep your other changes.
 [{SERVE}]
 cluster = "{{cluster}}"
 node = "{{node}}"
@@ -94,6 +95,16 @@ class ClusterFolder(NamedTuple):
     warnings: list[str]
 
 
+class PlannedChange(NamedTuple):
+    """What `plan_members` would do. Nothing is written before `write` is called."""
+
+    new: list[NodeFolder]
+    updated: list[str]
+    """The other nodes whose settings get the new list."""
+    warnings: list[str]
+    write: Callable[[], None]
+
+
 def write_folders(
     folder: Path,
     *,
@@ -120,7 +131,40 @@ def write_folders(
         for name in (previous.names if previous else ())
         if name.lower() not in kept
     )
+    result.warnings.extend(filter(None, [even_size_warning(len(result.nodes))]))
     return result
+
+
+def plan_members(
+    folder: Path,
+    cluster: str,
+    members: Sequence[Member],
+    new: Collection[str] = (),
+    valid_for: timedelta = timedelta(),
+) -> PlannedChange:
+    """Plan to give a cluster's folder this list of members. Raises RequestError, OSError.
+
+    The nodes in `new` get complete folders. Of the other nodes, only existing settings change.
+    """
+    previous = _read_record(folder) if (folder / RECORD).exists() else None
+    if previous is None:
+        raise RequestError(
+            f"{folder} has no {RECORD}. {_UNCHANGED} Specify the folder that `pyesdb cluster init` "
+            "wrote. If the nodes have certificates of your own, omit --folder."
+        )
+    staying = {member for member in members if member.name not in new}
+    if previous.cluster != cluster or (
+        staying and staying.isdisjoint(parse_members(previous.nodes))
+    ):
+        raise RequestError(
+            f"{folder} belongs to the cluster {previous.cluster} with {previous.nodes}, but the "
+            f"address names the cluster {cluster} with {_format_members(sorted(staying))}. "
+            f"{_UNCHANGED} Check --folder and --url. If the nodes have moved, first run `pyesdb "
+            "cluster init` with their new addresses."
+        )
+    record = _Record(cluster, _format_members(sorted(members)), previous.names)
+    run = _Run(folder, record, to_datetime(now_us()) + valid_for, renew=False)
+    return run.plan_change(new)
 
 
 def _merge_record(
@@ -188,23 +232,50 @@ class _Run:
 
     def plan(self) -> ClusterFolder:
         """Check the folder and decide what to write. Raises RequestError."""
+        record = self._record
+        self._plan_record()
+        nodes = self._plan_nodes(self._members)
+        self._add_warnings(nodes)
+        hosts = ",".join(f"{url_host(member.host)}:{member.port}" for member in self._members)
+        return ClusterFolder(record.cluster, f"pyesdb://{hosts}", nodes, self._warnings)
+
+    def plan_change(self, new: Collection[str]) -> PlannedChange:
+        """Like `plan`, but only the nodes in `new` get keys and certificates."""
+        self._plan_record()
+        joining = [member for member in self._members if member.name in new]
+        nodes = self._plan_nodes(joining) if joining else []
+        if joining and not all((self._folder / name).exists() for name in (SECRET, AUTHORITY)):
+            raise RequestError(
+                f"{self._folder} lacks {SECRET} or {AUTHORITY}, and the running nodes would refuse "
+                f"new ones. {_UNCHANGED} Restore the folder from your copy."
+            )
+        updated: list[str] = []
+        for member in self._members:
+            path = self._folder / member.name / SETTINGS
+            if member.name not in new and path.exists():
+                self._update(path, _settings_text(path, self._record, member))
+                if path in self._writes:
+                    updated.append(member.name)
+        return PlannedChange(nodes, updated, self._warnings, self.write)
+
+    def _plan_record(self) -> None:
+        text = json.dumps(msgspec.to_builtins(self._record), indent=2) + "\n"
+        self._update(self._folder / RECORD, text)
+
+    def _plan_nodes(self, members: Sequence[Member]) -> list[NodeFolder]:
         folder, record = self._folder, self._record
-        self._update(folder / RECORD, json.dumps(msgspec.to_builtins(record), indent=2) + "\n")
         if not (folder / ".gitignore").exists():
             self._update(folder / ".gitignore", "# This folder holds secrets.\n*\n")
         secret = self._plan_secret()
         cluster_of(record.cluster, self._members[0].name, self._members, secret)
         root = self._plan_authority()
-        reusable = {member: self._reusable_certificate(member, root) for member in self._members}
+        reusable = {member: self._reusable_certificate(member, root) for member in members}
         certificates = {member: signed for member, signed in reusable.items() if signed}
-        if unsigned := [member for member in self._members if member not in certificates]:
+        if unsigned := [member for member in members if member not in certificates]:
             authority = self._renew_authority(root)
             root = authority.certificate
             certificates |= {each: self._plan_certificate(each, authority) for each in unsigned}
-        nodes = [self._plan_node(each, secret, root, certificates[each]) for each in self._members]
-        self._add_warnings(nodes)
-        hosts = ",".join(f"{url_host(member.host)}:{member.port}" for member in self._members)
-        return ClusterFolder(record.cluster, f"pyesdb://{hosts}", nodes, self._warnings)
+        return [self._plan_node(each, secret, root, certificates[each]) for each in members]
 
     def write(self) -> None:
         """Write the planned files, each atomically."""
@@ -338,7 +409,7 @@ class _Run:
         ]
         self._warnings += [
             f"Node {file.parent.name} is not in the list of nodes. Its folder {file.parent} was "
-            "kept, and has the cluster's secret. Delete it when the node has been drained."
+            "kept, and has the cluster's secret. Delete it when the node has been removed."
             for file in sorted(self._folder.glob(f"*/{SECRET}"))
             if file.parent not in [node.path for node in nodes]
         ]

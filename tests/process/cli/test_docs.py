@@ -84,7 +84,9 @@ def test_every_command_is_shown(tmp_path: Path) -> None:
     missing = [name for name in names if not re.search(rf"pyesdb {name}\b", shown)]
     # each has a page of its own; one takes a minute, some have no end, the others need a cluster
     of_clusters = [
+        "cluster add",
         "cluster drain",
+        "cluster remove",
         "cluster recover",
         "cluster status",
         "cluster upgrade",

@@ -96,9 +96,11 @@ ENDLESS = {"serve", "console", "cluster dev"}
 """Tests in tests/process and tests/cluster start and end them."""
 
 OF_A_CLUSTER = {
+    "cluster add",
     "cluster drain",
     "cluster init",
     "cluster recover",
+    "cluster remove",
     "cluster status",
     "cluster upgrade",
     "cluster verify",

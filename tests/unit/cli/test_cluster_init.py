@@ -20,12 +20,12 @@ from pyesdb.cluster.members import parse_members
 from pyesdb.config.load import load
 from pyesdb.wire import certificates
 from tests.support.cli.command_tree import ANSWERS
-from tests.support.cli.fixtures import Answer, run_here
+from tests.support.cli.fixtures import run_here
 from tests.support.cluster.authority import Authority
+from tests.support.cluster.folders import NODE_FILES, check_node, init, read_files
 
 THREE = "a=A.example.com,b=192.0.2.2:3115:3116,c=[2001:db8::3]"
 FIVE = f"{THREE},d=d.example.com,e=e_1"
-NODE_FILES = ["ca.pem", "cluster.secret", "node.key", "node.pem", "pyesdb.toml"]
 
 
 @pytest.fixture(autouse=True)
@@ -38,17 +38,6 @@ def strict(monkeypatch: pytest.MonkeyPatch) -> None:
 def shop(tmp_path: Path) -> Path:
     init(tmp_path / "shop", "--nodes", THREE)
     return tmp_path / "shop"
-
-
-def init(folder: Path, *options: str, code: int = 0) -> Answer:
-    answer = run_here("cluster", "init", str(folder), *options, "--json")
-    assert answer.code == code, answer
-    return answer
-
-
-def read_files(folder: Path) -> dict[str, bytes]:
-    files = [path for path in folder.rglob("*") if path.is_file()]
-    return {path.relative_to(folder).as_posix(): path.read_bytes() for path in files}
 
 
 def changes(folder: Path, *options: str) -> set[str]:
@@ -68,16 +57,6 @@ def refusal(folder: Path, *options: str) -> str:
     message = init(folder, *options, code=2).error["message"]
     assert read_files(folder.parent) == before
     return message
-
-
-def check_node(folder: Path, *, host: str = "", ca: Path | None = None) -> datetime:
-    """Check a node's folder as the node would, and return when its certificate expires."""
-    table = load(folder / "pyesdb.toml", {}).serve
-    (own,) = [member for member in parse_members(table["nodes"]) if member.name == table["node"]]
-    tls = Tls(Path(table["tls_cert"]), Path(table["tls_key"]), ca or Path(table["tls_ca"]))
-    valid = check_tls(tls, host or own.host)
-    assert not valid.warnings
-    return valid.expires
 
 
 def test_a_node_needs_only_its_own_folder_wherever_that_is(shop: Path, tmp_path: Path) -> None:

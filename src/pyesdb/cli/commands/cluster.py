@@ -12,6 +12,7 @@ from pyesdb.cli import exits
 from pyesdb.cli.commands import (
     cluster_drain,
     cluster_init,
+    cluster_members,
     cluster_recovery,
     cluster_state,
     cluster_upgrade,
@@ -35,15 +36,17 @@ if TYPE_CHECKING:
 
 @click.group()
 def cluster() -> None:
-    """Set up or inspect a cluster, or try one on this machine.
+    """Set up, change or inspect a cluster, or try one on this machine.
 
     On several machines, each node is a `pyesdb serve` with a folder from `pyesdb cluster init`.
     """
 
 
+cluster.add_command(cluster_members.add)
 cluster.add_command(cluster_drain.drain)
 cluster.add_command(cluster_init.init)
 cluster.add_command(cluster_recovery.recover)
+cluster.add_command(cluster_members.remove)
 cluster.add_command(cluster_state.status)
 cluster.add_command(cluster_upgrade.upgrade)
 cluster.add_command(cluster_state.verify)

@@ -1,4 +1,4 @@
-"""`pyesdb cluster drain`: empties a node before it is switched off permanently."""
+"""`pyesdb cluster drain`: moves all stores off a node, which stays a member."""
 
 import time
 
@@ -15,21 +15,25 @@ _POLL_S = 1.0
 
 @click.command(cls=show.JsonCommand, prints=DrainedNode)
 @click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
-@click.option("--undo", is_flag=True, help="Let the nodes have stores again.")
+@click.option(
+    "--undo", is_flag=True, help="Let the nodes have stores again. This also cancels a removal."
+)
 @database_options
 def drain(nodes: tuple[str, ...], undo: bool) -> None:
-    """Move all stores off a node that is to leave.
+    """Move all stores off a node, which stays a member.
 
     The stores stay in use. The command waits until the node is empty; after Ctrl-C the nodes
-    continue. Then stop the node, and restart the others one at a time without it in --nodes.
+    continue. `pyesdb cluster remove` drains a node, too, and then takes it out of the cluster.
     """
     from pyesdb.model.errors import RequestError
+    from pyesdb.model.members import MEMBERS_SINCE
     from pyesdb.operations import cluster
 
     with database() as db:
         for node in nodes:
             cluster.drain(db, node, drained=not undo)
-        for warning in () if undo else cluster.describe(db, "").warnings:
+        state = None if undo else cluster.describe(db, "")
+        for warning in state.warnings if state else ():
             report_warning(warning, RuntimeWarning, as_json=current().json)
         remaining = dict.fromkeys(nodes, 0 if undo else -1)
         peak = 0
@@ -37,7 +41,7 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
             while any(remaining.values()):
                 counts = {node.name: node.left for node in cluster.describe(db, "").nodes}
                 for node in nodes:
-                    count = counts.get(node)
+                    count = counts.get(node, 0)  # a node that was removed meanwhile is empty
                     if count is None:
                         raise RequestError(f"Another command has undone the drain of node {node}.")
                     remaining[node] = count
@@ -47,9 +51,10 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
                 if any(remaining.values()):
                     time.sleep(_POLL_S)
     for node in nodes:
-        message = (
-            f"node {node} gets stores again"
-            if undo
-            else f"node {node} is empty: stop it, and start the others without it in --nodes"
-        )
+        if state is None:
+            message = f"node {node} gets stores again"
+        elif state.machine >= MEMBERS_SINCE:
+            message = f"node {node} is empty: `pyesdb cluster remove {node}` removes it"
+        else:
+            message = f"node {node} is empty: stop it, and start the others without it in --nodes"
         show.print_result(text.printable(message), DrainedNode(node=node, drained=not undo))

@@ -21,6 +21,14 @@ from pyesdb.platform.console import format_export
 if TYPE_CHECKING:
     from pyesdb.cluster.node_folders import NodeFolder
 
+valid_for_option = click.option(
+    "--valid-for",
+    type=LIFETIME,
+    default="365d",
+    show_default=True,
+    help="The lifetime of the node certificates that this run signs.",
+)
+
 
 @click.command(cls=show.JsonCommand, prints=InitializedCluster)
 @click.argument("folder", shell_complete=complete_directories)
@@ -38,13 +46,7 @@ if TYPE_CHECKING:
     help="A further name or address for all certificates, such as a load balancer's. Repeat the "
     "option for all names, old and new. Default: as before.",
 )
-@click.option(
-    "--valid-for",
-    type=LIFETIME,
-    default="365d",
-    show_default=True,
-    help="The lifetime of the node certificates that this run signs.",
-)
+@valid_for_option
 @click.option("--renew", is_flag=True, help="Sign a new certificate for every node.")
 @refuse_url(NO_DATABASE)
 @json_option
@@ -60,20 +62,16 @@ def init(
 
     Copy FOLDER/NODE to the node's machine, and start the node with `pyesdb serve --config
     pyesdb.toml`. Keep FOLDER itself, which has the authority's key, away from the nodes. Run the
-    command again to add nodes, change an address or renew the certificates. It writes only what is
-    missing or outdated, never replaces a key or the secret, and contacts no node.
+    command again to change an address or renew the certificates. It writes only what is missing or
+    outdated, never replaces a key or the secret, and contacts no node. `pyesdb cluster add` adds
+    nodes to a running cluster.
     """
-    if find_spec("cryptography") is None:
-        raise click.UsageError(
-            'pyesdb cluster init needs more packages: pip install "pyesdb[cluster-init]"'
-        )
-    if "" in (folder, cluster):  # probably an unset shell variable
-        raise click.UsageError("The name of the folder or of the cluster is empty. Specify it.")
-    check_not_an_address(folder)
+    path = check_folder(folder)
+    if cluster == "":  # probably an unset shell variable
+        raise click.UsageError("The name of the cluster is empty. Specify it.")
     from pyesdb.cluster import node_folders
     from pyesdb.cluster.members import parse_members
 
-    path = Path(expand_home(folder)).absolute()
     result = node_folders.write_folders(
         path,
         cluster=cluster,
@@ -88,25 +86,42 @@ def init(
         cluster=result.cluster,
         url=f"{result.url}?tls_ca={quote(bytes(path / node_folders.AUTHORITY))}",
         token_file=str(path / node_folders.SECRET),
-        nodes=[
-            InitializedNode(
-                name=node.name, folder=str(node.path), expires=node.expires, written=node.written
-            )
-            for node in result.nodes
-        ],
+        nodes=[to_document(node) for node in result.nodes],
     )
     if current().json:
         show.line(document)
         return
+    print_folders(folder, document.nodes)
+    for line in ["", *_next_steps(result.nodes), *_connection_lines(document)]:
+        click.echo(text.printable(line))
+
+
+def check_folder(folder: str) -> Path:
+    """Return the absolute path of a cluster's folder. Raises UsageError, RequestError."""
+    if find_spec("cryptography") is None:
+        raise click.UsageError(
+            'The folder of a cluster needs more packages: pip install "pyesdb[cluster-init]"'
+        )
+    if not folder:  # probably an unset shell variable
+        raise click.UsageError("The name of the folder is empty. Specify it.")
+    check_not_an_address(folder)
+    return Path(expand_home(folder)).absolute()
+
+
+def to_document(node: "NodeFolder") -> InitializedNode:
+    """Describe the folder of a node for --json."""
+    return InitializedNode.of(node, folder=str(node.path))
+
+
+def print_folders(folder: str, nodes: list[InitializedNode]) -> None:
+    """Print the nodes' folders, and the files that were written."""
     show.print_table(
         ("node", "folder", "valid until", "written"),
         [
             (node.name, str(Path(folder, node.name)), node.expires, " ".join(node.written) or "-")
-            for node in document.nodes
+            for node in nodes
         ],
     )
-    for line in ["", *_next_steps(result.nodes), *_connection_lines(document)]:
-        click.echo(text.printable(line))
 
 
 def _next_steps(nodes: "list[NodeFolder]") -> list[str]:

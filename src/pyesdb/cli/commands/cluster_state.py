@@ -82,6 +82,7 @@ def _to_document(state: ClusterState) -> ClusterStatus:
         machine=state.machine,
         awake=state.awake,
         sharing=state.sharing,
+        former_servers=state.former_servers,
         ok=nodes_ok and all(store.ok for store in stores),
         problem=state.problem,
         nodes=nodes,
@@ -126,8 +127,13 @@ def _print_status(report: ClusterStatus, limit: int) -> None:
 
 
 def _format_status(node: ClusterNode) -> str:
+    if node.state == "joining":
+        return "joining" if node.running else "joining, not running"
     if node.silent_since is not None:
-        return f"silent since {text.when(node.silent_since)}"
+        leaving = "leaving, " if node.state == "leaving" else ""
+        return f"{leaving}silent since {text.when(node.silent_since)}"
+    if node.state == "leaving":
+        return f"leaving, has {text.plural(node.left, 'store')}" if node.left else "leaving"
     if node.left is not None:
         return f"drained, has {text.plural(node.left, 'store')}" if node.left else "drained"
     return "running"
@@ -202,12 +208,15 @@ def _replica_notes(report: ClusterStatus) -> Iterable[str]:
 def _summarize_health(report: ClusterStatus) -> str:
     if report.ok:
         return "all is well"
-    silent = sum(not node.running for node in report.nodes)
-    broken = sum(not store.ok for store in report.stores)
-    parts = [
-        *([text.plural(silent, "node") + " silent"] if silent else []),
-        *([text.plural(broken, "store") + " with a problem"] if broken else []),
-    ]
+    nodes = report.nodes
+    counts = (
+        (sum(not node.running and node.state != "joining" for node in nodes), "node", " silent"),
+        (sum(node.state == "joining" for node in nodes), "node", " joining"),
+        (sum(node.state == "leaving" for node in nodes), "node", " leaving"),
+        (sum(not store.ok for store in report.stores), "store", " with a problem"),
+        (report.former_servers, "former log server", " still counted"),
+    )
+    parts = [text.plural(count, noun) + words for count, noun, words in counts if count]
     return f"NOT WELL: {', '.join(parts) or 'see above'}"
 
 
@@ -238,7 +247,8 @@ def verify(pattern: str | None) -> int:
                                       equal=copy.equal), copy.remedy)  # fmt: skip
                 all_ok = all_ok and ok
     listed = {copy.node for store in report.stores for copy in store.copies}
-    missing = [node for node in report.nodes if report.stores and node.node not in listed]
+    members = [node for node in report.nodes if node.state != "joining"]  # the others hold no store
+    missing = [node for node in members if report.stores and node.node not in listed]
     if not current().json:
         for node in missing:
             click.echo(text.printable(f"node {node.node} was not verified: {node.problem}"))

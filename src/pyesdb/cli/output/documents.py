@@ -11,6 +11,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 import pyesdb
+from pyesdb.model.results import MemberState
 
 T = TypeVar("T")
 Status = pyesdb.StoreStatus
@@ -151,7 +152,8 @@ class ClusterNode(Document):
     """A node of a cluster. `clock_offset`: by how many seconds its clock is ahead, at least.
 
     `left`: how many stores a drained node still has. `zone`: "" if it has none.
-    `machine`: the newest machine version that it knows.
+    `machine`: the newest machine version that it knows. `state`: whether it is being added or
+    removed.
     """
 
     node: str
@@ -164,6 +166,34 @@ class ClusterNode(Document):
     left: int | None
     zone: str
     machine: int | None
+    state: MemberState
+
+
+class AddedNodes(Document):
+    """Nodes that join a cluster. `joining`: which of them are not members yet.
+
+    `nodes`: the `--nodes` to start them with. `folders`: their folders, if `--folder` was given.
+    `updated`: the other nodes whose settings files got the new list.
+    """
+
+    cluster: str
+    added: list[str]
+    joining: list[str]
+    nodes: str
+    folders: list[InitializedNode]
+    updated: list[str]
+
+
+class RemovedNodes(Document):
+    """Nodes that have left a cluster. `nodes`: the remaining members, as a value for `--nodes`.
+
+    `updated`: the nodes whose settings files got the new list.
+    """
+
+    cluster: str
+    removed: list[str]
+    nodes: str
+    updated: list[str]
 
 
 class DrainedNode(Document):
@@ -221,6 +251,7 @@ class ClusterStatus(Document):
     `machine`: the machine version in use.
     `awake`: how many of all stores are awake, without the catalog; None from an earlier release.
     `sharing`: how many of these share their Raft group.
+    `former_servers`: how many log servers of former nodes still count toward the majority.
     """
 
     cluster: str
@@ -232,6 +263,7 @@ class ClusterStatus(Document):
     machine: int
     awake: int | None
     sharing: int
+    former_servers: int
 
 
 class StreamName(Document):

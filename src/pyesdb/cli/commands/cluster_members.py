@@ -1,0 +1,301 @@
+"""`pyesdb cluster add` and `remove`: change the members of a running cluster.
+
+The cluster carries out a change by itself. These commands request it, keep the operator's folder in
+step, and show the progress.
+
+Invariant: the folder is checked before the request, and written only after the cluster accepted it.
+"""
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from datetime import timedelta
+from itertools import cycle
+from pathlib import Path
+from time import sleep
+from typing import TYPE_CHECKING
+
+import click
+
+import pyesdb
+from pyesdb.cli.commands import cluster_init
+from pyesdb.cli.failures import report_warning
+from pyesdb.cli.options.completion import complete_directories
+from pyesdb.cli.options.settings import current, database, database_options
+from pyesdb.cli.output import show, text
+from pyesdb.cli.output.documents import AddedNodes, RemovedNodes
+from pyesdb.model.members import MemberList
+from pyesdb.model.results import ClusterState
+from pyesdb.opening import resolve_target
+
+if TYPE_CHECKING:
+    from pyesdb.cluster.members import Member
+    from pyesdb.cluster.node_folders import PlannedChange
+
+POLL_S = 1.0
+
+_Pending = Callable[[ClusterState, MemberList, MemberList, Collection[str]], list[str]]
+
+
+def _folder_option(text: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    return click.option(
+        "--folder",
+        metavar="FOLDER",
+        help=f"The folder of `pyesdb cluster init`. {text}",
+        shell_complete=complete_directories,
+    )
+
+
+@click.command(cls=show.JsonCommand, prints=AddedNodes)
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE=HOST[:PORT:LOGPORT]...")
+@_folder_option("Each new node gets its certificate and settings there.")
+@cluster_init.valid_for_option
+@click.option("--wait", is_flag=True, help="Wait until the nodes run and have their stores.")
+@database_options
+def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool) -> None:
+    """Add nodes to a running cluster.
+
+    The command records the nodes as joining, and says how to start them. Each becomes a member when
+    it runs, and gets its share of the stores. No other node needs a restart. The command can be
+    repeated; `pyesdb cluster remove` cancels it.
+    """
+    from pyesdb.cluster.members import parse_nodes
+    from pyesdb.operations import cluster
+    from pyesdb.operations.member_changes import pending_addition
+
+    new = parse_nodes(",".join(nodes))
+    names = [node.name for node in new]
+    path = None if folder is None else cluster_init.check_folder(folder)
+    lifetime = timedelta(seconds=valid_for)
+    with database() as db:
+        members = _fetch_members(db)
+        staying = [node for node in _addresses(members) if node.name not in names]
+        _plan_folder(path, members.cluster, [*staying, *new], names, lifetime)
+        members = cluster.add_nodes(db, _format_list(new))
+    change = _plan_folder(path, members.cluster, _addresses(members), names, lifetime)
+    _write_folder(change)
+    _warn_of_even_size(members)
+    document = AddedNodes(
+        cluster=members.cluster,
+        added=names,
+        joining=sorted(members.names("joining").intersection(names)),
+        nodes=_format_list(_addresses(members)),
+        folders=[cluster_init.to_document(node) for node in change.new] if change else [],
+        updated=change.updated if change else [],
+    )
+    if not current().json:
+        _print_addition(document, folder, will_wait=wait)
+    if wait:
+        _wait_for(pending_addition, members, names)
+        document.joining = []
+        _print_lines([f"node {name} is a member, and has its stores" for name in names])
+    if current().json:
+        show.line(document)
+
+
+def _print_addition(added: AddedNodes, folder: str | None, *, will_wait: bool) -> None:
+    if folder is not None:
+        cluster_init.print_folders(folder, added.folders)
+        click.echo()
+    lines = [
+        f"node {name} is {'joining' if name in added.joining else 'a member already'}"
+        for name in added.added
+    ]
+    if added.joining and folder is not None:
+        lines.append(
+            "Copy each new folder to its machine, and start the node there: "
+            "pyesdb serve --config pyesdb.toml"
+        )
+    elif added.joining:
+        lines.append(
+            "Start each node with an empty directory, the cluster's secret, and the other options "
+            "of the existing nodes:"
+        )
+        lines += [
+            f"  pyesdb serve --cluster {added.cluster} --node {name} --nodes {added.nodes} ..."
+            for name in added.joining
+        ]
+    if added.joining or added.updated:
+        lines.append(_describe_other_nodes(added.updated))
+    if added.joining and not will_wait:
+        lines.append('`pyesdb cluster status` says "all is well" when the new nodes have joined.')
+    _print_lines(lines)
+
+
+@click.command(cls=show.JsonCommand, prints=RemovedNodes)
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
+@_folder_option("The settings of the remaining nodes get the new list.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@database_options
+def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
+    """Remove nodes from a cluster, whether they run or not.
+
+    The stores stay in use while they move to the other nodes. A removed node then stops, and never
+    starts again with its directory. No other node needs a restart. The command waits until the
+    nodes are out of the cluster. After Ctrl-C the cluster continues, and the command can be
+    repeated; `pyesdb cluster drain --undo` cancels a removal.
+    """
+    from pyesdb.cluster.members import check_node_name
+    from pyesdb.operations import cluster
+    from pyesdb.operations.member_changes import pending_removal
+
+    names = sorted({check_node_name(name) for word in nodes for name in word.split(",")})
+    path = None if folder is None else cluster_init.check_folder(folder)
+    with database() as db:
+        members = _fetch_members(db)
+        _plan_folder(path, members.cluster, _addresses(members))
+        if active := sorted(members.names("active").intersection(names)):
+            show.confirm(f"Remove {_name_nodes(active)} from cluster {members.cluster}?", yes=yes)
+        members = cluster.remove_nodes(db, *names)
+    members = _wait_for(pending_removal, members, names)
+    change = _plan_folder(path, members.cluster, _addresses(members))
+    _write_folder(change)
+    _warn_of_even_size(members)
+    document = RemovedNodes(
+        cluster=members.cluster,
+        removed=names,
+        nodes=_format_list(_addresses(members)),
+        updated=change.updated if change else [],
+    )
+    if current().json:
+        show.line(document)
+    else:
+        _print_removal(document, folder)
+
+
+def _print_removal(removal: RemovedNodes, folder: str | None) -> None:
+    names = removal.removed
+    paths = f": {' '.join(str(Path(folder, name)) for name in names)}" if folder else "."
+    lines = [
+        *[f"node {name} was removed" for name in names],
+        "Disable each removed node's service, and delete its directory, which no erasure reaches.",
+        f"Delete all copies of its settings folder, which has the cluster's secret{paths}",
+        _describe_other_nodes(removal.updated),
+    ]
+    _print_lines(lines)
+
+
+def _describe_other_nodes(updated: Sequence[str]) -> str:
+    words = "The other nodes need no restart and no new settings"
+    return words + (". Their folders have the new list, for a reinstall." if updated else ".")
+
+
+# -- the cluster
+
+
+def _fetch_members(db: pyesdb.Database) -> MemberList:
+    """Return the members. Raises ConflictError if the node is too old to change them."""
+    from pyesdb.operations import cluster
+
+    try:
+        return cluster.members(db)
+    except pyesdb.NewerFormat:
+        cluster.describe(db, "")  # raises RequestError if the old server is not a node
+        raise pyesdb.ConflictError(
+            "This node runs a release before 0.3.0, which cannot add or remove nodes. Nothing was "
+            "changed. Install the new release on all nodes, and run `pyesdb cluster upgrade`."
+        ) from None
+
+
+def _wait_for(pending: _Pending, requested: MemberList, names: Collection[str]) -> MemberList:
+    """Print what a change waits for, until it is complete. Returns the members at that time."""
+    shown: list[str] = []
+    for answer in _poll(requested, names):
+        if isinstance(answer, pyesdb.PyesdbError):
+            reasons = [f"no answer, so the command connects again ({answer})"]
+        elif not (reasons := pending(*answer, requested, names)):
+            return answer[1]
+        if not current().json:
+            for reason in reasons:
+                if reason not in shown:
+                    click.echo(text.printable(f"waiting: {reason}"), err=True)
+        shown = reasons
+        sleep(POLL_S)
+    raise AssertionError("The polling never ends.")
+
+
+def _poll(
+    requested: MemberList, changing: Collection[str]
+) -> Iterator[tuple[ClusterState, MemberList] | pyesdb.PyesdbError]:
+    """Yield the cluster's state or a temporary error, without end.
+
+    The operator's address may name only a node that leaves. The members' own addresses may be
+    unreachable from here. So each is tried when the other has failed.
+    """
+    from pyesdb.client.address import replace_hosts
+    from pyesdb.operations import cluster
+
+    url = resolve_target(current().url or current().data)
+    hosts = [(node.host, node.port) for node in requested.nodes if node.name not in changing]
+    for address in cycle([url, replace_hosts(url, hosts)] if hosts else [url]):
+        try:
+            with pyesdb.open(address, read_only=True) as db:
+                while True:
+                    members = cluster.members(db)
+                    yield cluster.describe(db), members
+        except pyesdb.Unavailable as error:
+            yield error
+        except pyesdb.PyesdbError as error:
+            if address == url and not isinstance(error, pyesdb.Ended):  # Ended: the node stops
+                raise
+            yield error
+
+
+def _warn_of_even_size(members: MemberList) -> None:
+    from pyesdb.cluster.members import even_size_warning
+
+    if warning := even_size_warning(len(members.nodes)):
+        report_warning(warning, RuntimeWarning, as_json=current().json)
+
+
+def _addresses(members: MemberList) -> "list[Member]":
+    from pyesdb.cluster.membership.changes import to_member
+
+    return [to_member(node) for node in members.nodes]
+
+
+# -- the folder
+
+
+def _plan_folder(
+    path: Path | None,
+    cluster: str,
+    members: "Sequence[Member]",
+    new: Collection[str] = (),
+    valid_for: timedelta = timedelta(),
+) -> "PlannedChange | None":
+    if path is None:
+        return None
+    from pyesdb.cluster.node_folders import plan_members
+
+    return plan_members(path, cluster, members, new, valid_for)
+
+
+def _write_folder(change: "PlannedChange | None") -> None:
+    if change is None:
+        return
+    try:
+        change.write()
+    except OSError as error:
+        raise click.ClickException(
+            f"The cluster has recorded the change, but the folder is incomplete: {error}. Correct "
+            "that, and repeat the command."
+        ) from None
+    for warning in change.warnings:
+        report_warning(warning, RuntimeWarning, as_json=current().json)
+
+
+# -- text
+
+
+def _format_list(members: "Sequence[Member]") -> str:
+    return ",".join(map(str, members))
+
+
+def _name_nodes(names: Sequence[str]) -> str:
+    return f"node{'s' * (len(names) > 1)} {' and '.join(names)}"
+
+
+def _print_lines(lines: Sequence[str]) -> None:
+    """Print lines for people; under --json, print nothing."""
+    if not current().json:
+        for line in lines:
+            click.echo(text.printable(line))

@@ -1,0 +1,107 @@
+"""Says what an addition or a removal of nodes still waits for. No I/O.
+
+`requested` is the cluster's answer to the request. `members` must be fetched before `state`, so
+that the state is at least as new as the list.
+
+Invariant: a result is empty only if the change is complete. A removal is complete when the nodes
+are not listed, and no log server of theirs counts toward the majority.
+"""
+
+from collections.abc import Collection, Sequence
+
+from pyesdb.cluster.remedies import Remedy
+from pyesdb.model.errors import ConflictError
+from pyesdb.model.members import MemberList
+from pyesdb.model.results import ClusterState, ReplicatedStore
+
+_BEHIND = "the node that answers does not have the new list of members yet"
+
+
+def pending_addition(
+    state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
+) -> list[str]:
+    """Return why the nodes are not yet members that have their stores.
+
+    Raises ConflictError if the addition was cancelled.
+    """
+    if members.number < requested.number:
+        return [_BEHIND]
+    if cancelled := sorted(set(names) - members.names("joining", "active")):
+        raise ConflictError(
+            f"Another command has removed node {cancelled[0]}, so it does not join. `pyesdb "
+            "cluster add` adds it again."
+        )
+    nodes = {node.name: node for node in state.nodes}
+    if not nodes.keys() >= set(names):
+        return [_BEHIND]
+    reasons = [
+        f"node {name}: {nodes[name].problem or 'it is joining'}"
+        for name in names
+        if nodes[name].problem or name in members.names("joining")
+    ]
+    stores = [store for store in state.stores if not set(store.hosts).isdisjoint(names)]
+    return [*reasons, *filter(None, [state.problem]), *_describe_problems(stores)]
+
+
+def pending_removal(
+    state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
+) -> list[str]:
+    """Return why the nodes are not yet out of the cluster.
+
+    Raises ConflictError if the removal was cancelled.
+    """
+    if members.number < requested.number:
+        return [_BEHIND]
+    if cancelled := sorted(members.names("joining", "active").intersection(names)):
+        raise ConflictError(
+            f"Another command has cancelled the removal of node {cancelled[0]}, so it stays in the "
+            "cluster. `pyesdb cluster remove` begins again."
+        )
+    left = {node.name: node.left for node in state.nodes}
+    reasons = [
+        f"node {name} has {_count_stores(count)} left"
+        if (count := left.get(name))
+        else f"node {name} is leaving"
+        for name in names
+        if name in left or members.find(name)
+    ]
+    has_stores_to_wait_for = bool(reasons)
+    reasons += [
+        f"the log server of node {name} is still connected"
+        for name in names
+        if name not in left and _is_guest(state, name)
+    ]
+    if state.former_servers:
+        reasons.append("a former log server still counts toward the majority")
+    reasons += filter(None, [state.problem])
+    if reasons:  # a node that is down holds up every step
+        reasons += [
+            f"node {node.name} is down"
+            for node in state.nodes
+            if node.silent_since and node.state == "active" and node.name not in names
+        ]
+    return [*reasons, *_describe_problems(state.stores if has_stores_to_wait_for else ())]
+
+
+def _is_guest(state: ClusterState, name: str) -> bool:
+    """Whether an unlisted node is connected. `former_servers` does not count its log server."""
+    remedy = Remedy.ADD_OR_REMOVE.format(node=name)
+    return any(warning.endswith(remedy) for warning in state.warnings)
+
+
+def _describe_problems(stores: Sequence[ReplicatedStore]) -> list[str]:
+    """Return one line about the stores that have a problem, or none."""
+    problems = {
+        store.store_id: store.problem or f"on node {copies[0].node}, {copies[0].problem}"
+        for store in stores
+        if (copies := [copy for copy in store.copies if copy.problem]) or store.problem
+    }
+    if not problems:
+        return []
+    first = min(problems)
+    others = f" (and {len(problems) - 1:,} more)" if len(problems) > 1 else ""
+    return [f"store {first}{others}: {problems[first]}"]
+
+
+def _count_stores(count: int) -> str:
+    return f"{count:,} store{'s' * (count != 1)}"

@@ -1,0 +1,348 @@
+"""`pyesdb cluster add`, `remove` and `status`, against a cluster that follows a script."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import NoReturn
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb.cli.commands import cluster_members
+from pyesdb.cluster import node_folders
+from pyesdb.cluster.admin.member_status import Surroundings, with_members
+from pyesdb.cluster.members import parse_members, parse_nodes
+from pyesdb.cluster.membership import changes
+from pyesdb.cluster.membership.saved import SavedMembers
+from pyesdb.cluster.membership.view import MemberView
+from pyesdb.config.load import load
+from pyesdb.model.members import MemberList
+from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore
+from pyesdb.operations import cluster as operations
+from tests.support.cli.command_tree import ANSWERS
+from tests.support.cli.fixtures import Answer, run_here
+from tests.support.cluster.folders import NODE_FILES, check_node, init, read_files
+
+THREE = "a=a.example.com:2115:2116,b=b.example.com:2115:2116,c=[2001:db8::3]:2115:2116"
+D, E = "d=d.example.com:2115:2116", "e=e.example.com:2115:2116"
+URL = "pyesdb://token@d.example.com?tls=on"
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+class ScriptEnded(BaseException):
+    """The command still waits, although nothing changes any more."""
+
+
+class ScriptedCluster:
+    """Answers as node a would. Each time the command pauses, the next of `steps` runs."""
+
+    def __init__(self) -> None:
+        self.list = changes.first_list("shop", "database", parse_members(THREE))
+        self.steps: list[Callable[[], object]] = []
+        self.left: dict[str, int] = {}
+        self.down: set[str] = set()
+        self.guests: set[str] = set()
+        self.former_servers, self.problem, self.copy_problem = 0, "", ""
+        self.errors: dict[str, pyesdb.PyesdbError] = {}
+        """The error that each address answers with."""
+        self.opened: list[str] = []
+
+    def open(self, url: str, **_: object) -> AbstractContextManager[str]:
+        self.opened.append(url)
+        return nullcontext(url)
+
+    def members(self, url: str) -> MemberList:
+        if url in self.errors:
+            raise self.errors[url]
+        return self.list
+
+    def add_nodes(self, _: str, nodes: str) -> MemberList:
+        self.list = changes.with_joining(self.list, parse_nodes(nodes))
+        return self.list
+
+    def remove_nodes(self, _: str, *names: str) -> MemberList:
+        self.list = changes.with_leaving(self.list, names)
+        return self.list
+
+    def describe(self, _: str, __: str = "*") -> ClusterState:
+        names = sorted(self.list.names("active", "leaving"))
+        nodes = [
+            NodeState(
+                name, name, NOW if name in self.down else None, "", 0, "", self.left.get(name)
+            )
+            for name in names
+        ]
+        copy = NodeCopy(names[-1], 1, 0, None, self.copy_problem)
+        store = ReplicatedStore("orders", 1, "a", 1, 1, 0, (copy,), "", tuple(names[-3:]))
+        view = MemberView("a", SavedMembers(parse_members(THREE), members=self.list, added=0))
+        connected = {*names, *self.guests} - {"a", *self.down}
+        size = len(names) + len(self.guests) + self.former_servers
+        seen = Surroundings(connected, size, self.former_servers, (), "", NOW)
+        return with_members(ClusterState("shop", tuple(nodes), (store,), self.problem), view, seen)
+
+    def pause(self, _: float) -> None:
+        if not self.steps:
+            raise ScriptEnded
+        self.steps.pop(0)()
+
+    def activate(self) -> None:
+        self.list = changes.with_active(self.list, self.list.names(), "joining")
+
+    def drop(self) -> None:
+        self.list = changes.without_leaving(self.list, self.list.names())
+
+    def grow(self, nodes: str) -> None:
+        self.add_nodes("", nodes)
+        self.activate()
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedCluster]:
+    scripted = ScriptedCluster()
+    for name in ("members", "add_nodes", "remove_nodes", "describe"):
+        monkeypatch.setattr(operations, name, getattr(scripted, name))
+    monkeypatch.setattr(pyesdb, "open", scripted.open)
+    monkeypatch.setattr(cluster_members, "sleep", scripted.pause)
+    yield scripted
+    assert not scripted.steps, "the command returned before the change was complete"
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> Path:
+    init(tmp_path / "shop", "--nodes", THREE)
+    return tmp_path / "shop"
+
+
+def run(*words: str | Path, code: int = 0) -> Answer:
+    answer = run_here("cluster", *map(str, words), "--url", URL)
+    assert answer.code == code, answer
+    if code == 0 and "--json" in words:
+        msgspec.convert(answer.documents[0], ANSWERS[f"cluster {words[0]}"])
+    return answer
+
+
+def listed_in(folder: Path) -> str:
+    return load(folder / "pyesdb.toml", {}).serve["nodes"]
+
+
+# -- add
+
+
+def test_new_nodes_get_folders_and_the_others_only_the_list(
+    cluster: ScriptedCluster, shop: Path
+) -> None:
+    shutil.rmtree(shop / "c")  # the operator has moved it to its machine
+    before = read_files(shop)
+    answer = run("add", "d=d.example.com", E, "--folder", shop)
+    assert ("need no restart" in answer.out, answer.err) == (True, "")
+    after = read_files(shop)
+    assert {name for name in after if after[name] != before.get(name)} == {
+        "cluster.json",
+        *[f"{node}/pyesdb.toml" for node in "ab"],
+        *[f"{node}/{name}" for node in "de" for name in NODE_FILES],
+    }
+    check_node(shop / "e", ca=shop / "a" / "ca.pem")
+    assert {listed_in(shop / node) for node in "abde"} == {f"{THREE},{D},{E}"}
+    assert cluster.list.names("joining") == {"d", "e"}
+
+    (again,) = run("add", f"{D},{E}", "--folder", shop, "--json").documents
+    assert (again["joining"], again["updated"], read_files(shop)) == (["d", "e"], [], after)
+
+
+def test_the_list_comes_from_the_cluster(cluster: ScriptedCluster, shop: Path) -> None:
+    cluster.grow(D)
+    run("add", E, "--folder", shop)
+    assert listed_in(shop / "e") == f"{THREE},{D},{E}"
+    assert not (shop / "d").exists()
+
+
+def test_without_a_folder_the_options_are_printed(cluster: ScriptedCluster) -> None:
+    answer = run("add", D)
+    assert f"--cluster shop --node d --nodes {THREE},{D}" in answer.out
+    assert "a cluster of 4 nodes survives no more failures" in answer.err
+    cluster.activate()
+    assert run("add", D).lines == ["node d is a member already"]
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("nodes", ["a=elsewhere.example.com", f"{D},{E},f=f.example.com"])
+def test_a_refused_addition_writes_nothing(shop: Path, nodes: str) -> None:
+    before = read_files(shop)
+    run("add", nodes, "--folder", shop, code=2)
+    assert read_files(shop) == before
+
+
+@pytest.mark.parametrize(
+    ("pattern", "reason"),
+    [
+        ("ca.key", "no certificate can be signed"),
+        ("cluster.json", "omit --folder"),
+        ("**/cluster.secret", "would refuse new ones"),
+        ("**/ca.*", "would refuse new ones"),
+    ],
+)
+def test_an_incomplete_folder_changes_no_member(
+    cluster: ScriptedCluster, shop: Path, pattern: str, reason: str
+) -> None:
+    for path in list(shop.glob(pattern)):
+        path.unlink()
+    assert reason in run("add", D, "--folder", shop, code=2).err
+    assert cluster.list.number == 1
+
+
+@pytest.mark.parametrize("words", [("add", D), ("remove", "c")])
+@pytest.mark.parametrize(("name", "nodes"), [("other", THREE), ("shop", "a=x,b=y,c=z")])
+def test_the_folder_of_another_cluster_is_refused(
+    cluster: ScriptedCluster, tmp_path: Path, words: tuple[str, str], name: str, nodes: str
+) -> None:
+    init(tmp_path / name, "--nodes", nodes)
+    assert "Check --folder and --url" in run(*words, "--folder", tmp_path / name, code=2).err
+    assert cluster.list.number == 1
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_failed_write_is_completed_by_the_next_run(
+    shop: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object, **__: object) -> NoReturn:
+        raise OSError("the disk is full")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(node_folders, "write_private", fail)
+        assert "has recorded the change" in run("add", D, "--folder", shop, code=1).err
+    run("add", D, "--folder", shop)
+    check_node(shop / "d")
+
+
+def test_waiting_ends_when_the_node_has_its_stores(cluster: ScriptedCluster) -> None:
+    cluster.copy_problem, cluster.down = "there is no copy yet", {"b"}
+    cluster.steps = [cluster.activate, lambda: setattr(cluster, "copy_problem", "")]
+    answer = run("add", D, "--wait")
+    assert "node d: it is joining, and does not run" in answer.err
+    assert "store orders: on node d, there is no copy yet" in answer.err
+    assert answer.lines[-1] == "node d is a member, and has its stores"
+
+
+def test_a_cancelled_addition_fails(cluster: ScriptedCluster) -> None:
+    cluster.steps = [lambda: cluster.remove_nodes("", "d")]
+    assert "has removed node d" in run("add", D, "--wait", code=4).err
+
+
+# -- remove
+
+
+def test_a_removal_is_complete_when_the_log_server_is_out(
+    cluster: ScriptedCluster, shop: Path
+) -> None:
+    run("add", D, E, "--folder", shop)
+    cluster.activate()
+    cluster.left, cluster.down, cluster.guests = {"d": 2}, {"b"}, {"d"}
+    cluster.copy_problem = "it is damaged"
+    cluster.steps = [
+        cluster.left.clear,
+        cluster.drop,
+        lambda: (cluster.guests.clear(), setattr(cluster, "former_servers", 1)),
+        lambda: vars(cluster).update(former_servers=0, problem="the logs do not answer"),
+        lambda: setattr(cluster, "problem", ""),
+    ]
+    (shop / "ca.key").unlink()
+    answer = run("remove", "d", "--folder", shop)
+    reasons = [line.removeprefix("waiting: ") for line in answer.err.splitlines()]
+    assert reasons[:6] == [
+        "node d has 2 stores left",
+        "node b is down",
+        "store orders: on node e, it is damaged",
+        "node d is leaving",
+        "the log server of node d is still connected",
+        "a former log server still counts toward the majority",
+    ]
+    assert "a cluster of 4 nodes" in reasons[-1]
+    assert answer.lines[0] == "node d was removed"
+    assert str(shop / "d") in answer.out
+    assert {listed_in(shop / node) for node in "abce"} == {f"{THREE},{E}"}
+    (again,) = run("remove", "d", "--json").documents
+    assert again == {"cluster": "shop", "removed": ["d"], "nodes": f"{THREE},{E}", "updated": []}
+
+
+def test_an_undone_drain_cancels_the_removal(cluster: ScriptedCluster, shop: Path) -> None:
+    run("add", D, "--folder", shop)
+    cluster.activate()
+    cluster.steps = [
+        lambda: setattr(cluster, "list", changes.with_active(cluster.list, "d", "leaving"))
+    ]
+    assert "cancelled the removal of node d" in run("remove", "d", "--folder", shop, code=4).err
+    assert listed_in(shop / "a") == f"{THREE},{D}"
+
+
+def test_an_older_list_decides_nothing(cluster: ScriptedCluster) -> None:
+    without = cluster.list
+    cluster.grow(D)
+    active = cluster.list
+    lists = active, without, replace(without, number=active.number + 2)
+    cluster.steps = [lambda each=each: setattr(cluster, "list", each) for each in lists]
+    run("remove", "d")
+
+
+@pytest.mark.parametrize("error", [pyesdb.ConnectionLost("gone"), pyesdb.DatabaseClosed("stops")])
+def test_the_remaining_nodes_are_asked_when_the_connected_one_has_left(
+    cluster: ScriptedCluster, error: pyesdb.PyesdbError
+) -> None:
+    cluster.grow(D)
+    cluster.steps = [lambda: cluster.errors.update({URL: error}), cluster.drop]
+    run("remove", "d")
+    others = "a.example.com:2115,b.example.com:2115,[2001:db8::3]:2115"
+    assert cluster.opened[-1] == f"pyesdb://token@{others}?tls=on"
+
+
+def test_a_refused_token_ends_the_waiting(cluster: ScriptedCluster) -> None:
+    cluster.grow(D)
+    cluster.steps = [lambda: cluster.errors.update({URL: pyesdb.AccessDenied("no")})]
+    run("remove", "d", code=5)
+
+
+@pytest.mark.parametrize("words", [("add", D), ("remove", "c")])
+def test_an_old_node_is_named_as_the_reason(
+    cluster: ScriptedCluster, words: tuple[str, str]
+) -> None:
+    cluster.errors[URL] = pyesdb.NewerFormat("unknown call")
+    assert "pyesdb cluster upgrade" in run(*words, code=4).err
+
+
+@pytest.mark.parametrize("words", [("add", D), ("remove", "c")])
+def test_a_plain_database_is_refused(tmp_path: Path, words: tuple[str, str]) -> None:
+    pyesdb.open(tmp_path).close()
+    answer = run_here("cluster", *words, "--data", str(tmp_path))
+    assert (answer.code, "does not belong to a cluster" in answer.err) == (2, True)
+
+
+# -- status
+
+
+def test_the_status_shows_a_change_of_members(cluster: ScriptedCluster) -> None:
+    run("add", D)
+    joining = run("status", code=1)
+    assert ("joining, not running" in joining.out, "silent" in joining.out) == (True, False)
+    assert joining.lines[-1] == "NOT WELL: 1 node joining"
+
+    cluster.activate()
+    cluster.remove_nodes("", "d")
+    cluster.left = {"d": 1}
+    assert "leaving, has 1 store" in run("status", code=1).out
+    (document,) = run("status", "--json", code=1).documents
+    assert [node["state"] for node in document["nodes"]] == [*["active"] * 3, "leaving"]
+
+    cluster.drop()
+    cluster.former_servers = 1
+    assert run("status", code=1).lines[-1] == "NOT WELL: 1 former log server still counted"
+    cluster.former_servers = 0
+    assert run("status").lines[-1] == "all is well"
+
+
+def test_init_warns_of_an_even_number(tmp_path: Path) -> None:
+    assert "a cluster of 4 nodes" in init(tmp_path / "shop", "--nodes", f"{THREE},{D}").err
