@@ -18,6 +18,8 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     """True if a sync hangs, and the other nodes can continue without this node."""
     lacks_replicas: bool = False
     """True after startup, until the node has copied the replicas that other nodes can provide."""
+    is_comparing: bool = False
+    """True after a start or an absence, until the node has compared its replicas with the logs."""
     is_clock_wrong: bool = False
     is_log_disabled: bool = False
     """True while a full disk has disabled the log server, and while the server catches up."""
@@ -33,7 +35,8 @@ class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
     def problem(self) -> str:
         """Why the node should get no new clients, or ""."""
         copying = "this node is still copying its stores" if self.lacks_replicas else ""
-        return self.outage or copying
+        comparing = "this node is still comparing its stores with their logs"
+        return self.outage or copying or (comparing if self.is_comparing else "")
 
     @property
     def is_impaired(self) -> bool:

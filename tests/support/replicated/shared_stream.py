@@ -8,6 +8,8 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
+
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.cluster.placement import Placement
@@ -15,10 +17,10 @@ from pyesdb.engine.log.contract import Batch, State
 from pyesdb.engine.log.periods import LogRecord, Period, Progress
 from pyesdb.engine.log.sharing import shared_key
 from pyesdb.model.commands import Barrier, Entry, with_digest
-from pyesdb.model.errors import LeaderUnavailable
+from pyesdb.model.errors import Corrupt, LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from tests.support.replicated import short_logs
-from tests.support.replicated.short_logs import Stream, now_us, timestamp
+from tests.support.replicated.short_logs import Disk, Stream, now_us, timestamp
 
 KEY = shared_key("1x1", 3)
 NAME = f"pyesdb-{KEY}"
@@ -56,6 +58,11 @@ class Connection(short_logs.Connection):
         self._cluster.questions += ".periods." in subject
         if subject in self._cluster.unanswered:
             await asyncio.sleep(timeout_s)
+            raise Unavailable("no answer")
+        if ".periods." in subject:
+            await asyncio.sleep(self._cluster.delays.get(subject, 0.0))
+            if subject in self._cluster.of_old_nodes:
+                body = msgspec.json.encode(msgspec.json.decode(body) | {"roll": ""})
         if ".log." in subject and self._cluster.stream is None:
             raise LeaderUnavailable("no responders")
         if ".log." in subject and self._cluster.refusal:
@@ -101,14 +108,23 @@ class Node:
     def __init__(self, cluster: Cluster, placement: Placement) -> None:
         self.cluster, self.placement = cluster, placement
         self.replicas = {n: Replica(self, n) for n in cluster.stores if placement.keeps(n)}
+        self.disk = Disk()
+        self.unreadable: set[int] = set()
         self.start()
+
+    @property
+    def subjects(self) -> set[str]:
+        return set(self.connection.subscriptions)
 
     def start(self, *, with_stores: bool = True) -> None:
         cluster: Any = self.cluster
         self.connection: Any = Connection(cluster)
         self.logs: Any = Replication(self.connection, self.placement, cluster)
         self.logs.shared._node = self.logs.shared._node._replace(apply=self._apply)
+        self.logs._disk._pool = self.disk
+        self.logs.wait_for_nodes(lambda name: name in [n.placement.own for n in cluster.running()])
         self.connection.call(self.logs.shared.listen(), 0)
+        self.connection.call(self.logs._roll_call.listen(self.logs._on_returned), 0)
         self.logs.follow_records(cluster.records)
         self.logs.report_progress(self._read_file)
         for replica in self.replicas.values() if with_stores else ():
@@ -119,6 +135,8 @@ class Node:
             self.connection.call_soon(job)
 
     def _read_file(self, _: str, store: int) -> Progress:
+        if store in self.unreadable:
+            raise Corrupt("The file is damaged.")
         return self.replicas[store].progress() if store in self.replicas else Progress()
 
     def kill(self) -> None:
@@ -139,6 +157,10 @@ class Cluster:
         self.refusal = b""
         self.unanswered: set[str] = set()
         """The subjects whose requests time out, instead of failing at once."""
+        self.delays: dict[str, float] = {}
+        """How long the questions of roll calls travel, by subject."""
+        self.of_old_nodes: set[str] = set()
+        """The subjects on which questions arrive without the field that 0.2.0 lacks."""
         self.on_follower: dict[int, StreamMessage] = {}
         self.questions = self.leader_reads = self.skew_us = 0
         self.named = {KEY}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import Future
 from datetime import UTC, datetime, timedelta
 from random import Random
 from types import SimpleNamespace
@@ -19,6 +20,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, StreamError, StreamMessage
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
+from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
@@ -54,6 +56,23 @@ def now_us() -> int:
 
 def timestamp(us: int) -> str:
     return (datetime.fromtimestamp(0, UTC) + timedelta(microseconds=us)).isoformat()
+
+
+class Disk:
+    """The threads that read files for roll calls. The file of a store takes `delays[store_id]`."""
+
+    def __init__(self) -> None:
+        self.delays: dict[str, float] = {}
+
+    def submit(self, function: Callable[..., Any], read: Any, store_id: str, job: Any) -> Any:
+        future: Future[Any] = Future()
+        future.set_running_or_notify_cancel()
+        delay_s, result = self.delays.get(store_id, 0.0), function(read, store_id, job)
+        asyncio.get_running_loop().call_later(delay_s, future.set_result, result)
+        return future
+
+    def shutdown(self, **_: bool) -> None:
+        pass
 
 
 class Stream:
@@ -161,20 +180,27 @@ class Node:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster, self.name = cluster, name
         self.file: list[Entry] = []
+        self.disk = Disk()
         self.system = SimpleNamespace(catch_up=lambda _: None)
         self.start()
 
-    def start(self) -> None:
+    def progress(self) -> Progress:
+        return Progress(len(self.file), max([entry.time for entry in self.file], default=0))
+
+    def start(self, *, with_store: bool = True) -> None:
         self.calls: dict[bytes, Batch] = {}
         self.connection = Connection(self.cluster)
         this: Any = self
         logs: Any = Replication(this.connection, Placement(NAMES, self.name, 3), this.cluster)
-        logs._pool = Pool()
-        self.connection.call(logs._roll_call.listen(), 0)
+        logs._pool, logs._disk._pool = Pool(), self.disk
+        logs.wait_for_nodes(lambda name: name in [node.name for node in self.cluster.running()])
+        logs.report_progress(lambda *_: self.progress())
+        self.connection.call(logs._roll_call.listen(logs._on_returned), 0)
+        self.logs = logs
         self.short_logs = ShortLogRepair(this, logs)
         self.log = logs.log("shop", STORE)
-        clock = max([entry.time for entry in self.file], default=0)
-        self.log.start(len(self.file), clock, self._apply)
+        if with_store:
+            self.log.start(*self.progress()[:2], self._apply)
 
     def kill(self) -> None:
         self.connection.is_up = False
@@ -217,6 +243,7 @@ class Cluster:
         message = StreamMessage(self.stream.last + 1, now_us() + self.skew_us, body)
         self.stream.messages.append(message)
         for node in self.running():
+            node.logs._receiver.last_entries[STORE] = message.number
             if self.random.random() > 0.1:
                 node.connection.call_soon(node.log.on_message, message)
         return message.number

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.logs import (
+    disk_progress,
     receiver,
     replication,
     shared_check,
     shared_stream,
-    shared_streams,
     stream_log,
 )
 from pyesdb.cluster.nats.connection import LOG_FULL, StreamMessage
@@ -37,7 +37,7 @@ def simulated(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., N
     def run(**arguments: Any) -> None:
         with pytest.MonkeyPatch.context() as patch, asyncio.Runner(loop_factory=SimulatedLoop) as r:
             patch.setattr(replication, "now_us", now_us)
-            for module in receiver, shared_check, shared_stream, shared_streams, stream_log:
+            for module in disk_progress, receiver, shared_check, shared_stream, stream_log:
                 patch.setattr(module, "time", SimpleNamespace(monotonic=r.get_loop().time))
                 patch.setattr(module, "now_us", now_us, raising=False)
             patch.setattr(parts, "CACHED_BYTES", 0)
@@ -127,6 +127,145 @@ async def test_the_files_of_stores_that_have_not_started_count(seed: int) -> Non
     late.replicas[2].append()
     await cluster.until(lambda: not late.replicas[2].calls and cluster.is_unusable())
     assert late.replicas[1].calls
+
+
+async def elect_while_only_files_have_entries(cluster: Cluster, ahead: Node) -> None:
+    """The stream loses an entry of store 1. Only `ahead` has it, and runs none of its stores."""
+    cluster.loses_requests = False
+    await lose_entries(cluster, [ahead], 1)
+    ahead.kill()
+    ahead.start(with_stores=False)
+    cluster.elect()
+
+
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+@pytest.mark.parametrize("cause", ["slow file", "very slow file", "slow node", "0.2.0"])
+@simulated
+async def test_a_roll_call_waits_for_the_running_node_with_the_entry(
+    cause: str, names: str
+) -> None:
+    cluster = Cluster(0, names)
+    ahead, writer, _ = cluster.replicas(1)
+    node = ahead.node
+    await elect_while_only_files_have_entries(cluster, node)
+    if cause == "slow node":
+        cluster.delays = dict.fromkeys(node.subjects, 1.5)
+    else:
+        node.disk.delays["store-1"] = 60.0 if cause == "very slow file" else 1.0
+    if cause == "0.2.0":
+        cluster.of_old_nodes = node.subjects
+    last = len(writer.file)
+    writer.append()
+    await cluster.until(lambda: cluster.is_unusable() or not writer.calls)
+    assert len(writer.file) == last
+
+
+@simulated
+async def test_a_node_of_an_earlier_release_is_asked_until_it_has_read_all_files() -> None:
+    cluster = Cluster(0)
+    ahead, writer, _ = cluster.nodes
+    await elect_while_only_files_have_entries(cluster, ahead)
+    cluster.of_old_nodes, ahead.disk.delays["store-1"] = ahead.subjects, 1.0
+    writer.replicas[1].append()
+    await cluster.until(lambda: cluster.is_unusable() or not writer.replicas[1].calls)
+    assert writer.replicas[1].calls
+
+
+@seeded
+@simulated
+async def test_a_roll_call_that_missed_a_node_is_repeated_if_no_entry_has_followed(
+    seed: int,
+) -> None:
+    cluster = Cluster(seed)
+    ahead, writer, _ = cluster.nodes
+    await lose_entries(cluster, [ahead], 1)
+    await cluster.pass_time(10)
+    await cluster.write(2)
+    ahead.kill()
+    ahead.start(with_stores=False)
+    ahead.disk.delays = {"store-1": 5.0, "store-2": 1000.0}
+    await ahead.logs._roll_call.announce_return()
+    writer.replicas[1].append()
+    writer.replicas[2].append()
+    await cluster.until(lambda: not writer.replicas[2].calls)
+    await cluster.until(lambda: cluster.is_unusable() or not writer.replicas[1].calls)
+    assert cluster.has_one_history(1)
+
+
+@simulated
+async def test_a_node_that_has_reported_a_loss_is_awaited_for_a_while_without_heartbeats() -> None:
+    cluster = Cluster(0)
+    ahead, writer, _ = cluster.nodes
+    await lose_entries(cluster, [ahead], 1, 2)
+    for node in cluster.nodes:
+        node.kill()
+        node.start(with_stores=False)
+    ahead.replicas[1].start()
+    await cluster.until(cluster.is_unusable)
+    await cluster.pass_time(2)
+    ahead.kill()
+    writer.replicas[2].start()
+    writer.replicas[2].append()
+    await cluster.pass_time(30)
+    assert writer.replicas[2].calls
+    await cluster.until(lambda: not writer.replicas[2].calls)
+
+
+@simulated
+async def test_a_slow_file_holds_only_its_own_store() -> None:
+    cluster = Cluster(0)
+    ahead, writer, _ = cluster.nodes
+    await elect_while_only_files_have_entries(cluster, ahead)
+    ahead.disk.delays["store-1"] = 60.0
+    writer.replicas[2].append()
+    await asyncio.sleep(0.5)
+    assert not writer.replicas[2].calls
+
+
+@simulated
+async def test_answers_of_slow_nodes_need_not_arrive_in_the_same_round() -> None:
+    cluster = Cluster(0, "abcde", stores=8)
+    await cluster.write()
+    writer = cluster.replicas(1)[0]
+    for number, node in enumerate(n for n in cluster.nodes if n is not writer.node):
+        node.kill()
+        node.start(with_stores=False)
+        node.disk.delays["store-1"] = 1.0 + 1.7 * number
+    cluster.loses_requests = False
+    cluster.elect()
+    writer.append()
+    await cluster.pass_time(8)
+    assert not writer.calls
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("cause", ["damaged", "starting"])
+@simulated
+async def test_no_store_waits_for_a_replica_that_cannot_be_read(cause: str, is_old: bool) -> None:
+    cluster = Cluster(0)
+    cluster.loses_requests = False
+    await cluster.write()
+    failed, writer, _ = cluster.nodes
+    failed.kill()
+    failed.start(with_stores=False)
+    failed.unreadable.add(1)
+    if cause == "starting":
+        failed.logs._disk.read = None
+    cluster.of_old_nodes = failed.subjects if is_old else set()
+    cluster.elect()
+    writer.replicas[1].append()
+    await asyncio.sleep(0.5)
+    assert not writer.replicas[1].calls
+
+
+@simulated
+async def test_a_node_that_sends_heartbeats_and_never_answers_is_left_out() -> None:
+    cluster = Cluster(0)
+    await cluster.write()
+    cluster.unanswered = cluster.nodes[2].subjects
+    cluster.elect()
+    cluster.nodes[0].replicas[1].append()
+    await cluster.until(lambda: not cluster.nodes[0].replicas[1].calls)
 
 
 @seeded

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.cluster.logs import stream_log
+from pyesdb.cluster.logs import disk_progress, stream_log
 from pyesdb.engine.log.contract import State
 from tests.support.cluster.fake_stream import stored
 from tests.support.replicated.short_logs import Cluster, Node, SimulatedLoop, now_us
@@ -21,7 +21,8 @@ SEEDS = range(20)
 @pytest.fixture
 def run(monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     with asyncio.Runner(loop_factory=SimulatedLoop) as runner:
-        monkeypatch.setattr(stream_log, "time", SimpleNamespace(monotonic=runner.get_loop().time))
+        for module in disk_progress, stream_log:
+            monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=runner.get_loop().time))
         yield runner.run
 
 
@@ -78,6 +79,37 @@ def test_the_files_win_over_a_log_that_has_lost_its_end(run: Run, seed: int) -> 
             await write(cluster)
             assert late.file == second.file == third.file
             assert cluster.replaced == count + 1
+
+    run(test())
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["running", "returning"])
+@pytest.mark.parametrize("delay_s", [0.5, 5.0, 60.0])
+def test_a_roll_call_waits_for_the_slow_file_that_has_the_entry(
+    run: Run, delay_s: float, is_late: bool
+) -> None:
+    async def test() -> None:
+        cluster = Cluster(0)
+        await write(cluster)
+        *others, ahead = cluster.nodes
+        for node in others:
+            node.kill()
+        await write(cluster)
+        ahead.kill()
+        assert cluster.stream is not None
+        del cluster.stream.messages[len(others[0].file) :]
+        ahead.disk.delays["shop"] = delay_s
+        for node in others:
+            node.start()
+        cluster.elect()
+        if is_late:
+            await cluster.pass_time(10)
+        ahead.start(with_store=False)
+        if is_late:
+            await ahead.logs._roll_call.announce_return()
+        others[0].append()
+        await cluster.pass_time(70)
+        assert others[0].calls
 
     run(test())
 

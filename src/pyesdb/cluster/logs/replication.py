@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
@@ -10,9 +9,10 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Protocol
 
+from pyesdb.cluster.logs.disk_progress import DiskProgress
 from pyesdb.cluster.logs.new_streams import StreamCreator
 from pyesdb.cluster.logs.receiver import STALE_S, EntryReceiver
-from pyesdb.cluster.logs.roll_call import Question, RollCall
+from pyesdb.cluster.logs.roll_call import Question, Returned, RollCall
 from pyesdb.cluster.logs.shared_stream import StreamContext
 from pyesdb.cluster.logs.shared_streams import SharedStreams
 from pyesdb.cluster.logs.stream_check import StreamCheck
@@ -77,24 +77,25 @@ class Replication:
         self._new_streams = StreamCreator(connection, placement, self.streams)
         self._receiver = EntryReceiver(connection, self.streams, self.last_entry)
         self._roll_call = RollCall(connection, placement, prefix, self._answer_roll_call)
-        self._read_progress: Callable[[str, int], Progress] | None = None
+        self._disk = DiskProgress()
         self._pool = Relay("pyesdb-apply")
         self._catalog_pool = Relay("pyesdb-apply-catalog")
         """A separate pool, so the catalog never queues behind stores that need the catalog."""
         node = StreamContext(
             connection, self._roll_call, prefix, self._pool.submit_all, self._receiver.report_entry
         )
-        self.shared = SharedStreams(node, self._receiver.logs)
+        self.shared = SharedStreams(node, self._receiver.logs, self._disk)
 
     def start(self) -> None:
         """Start receiving entries and answering roll calls."""
         self._receiver.start()
-        self._connection.call(self._roll_call.listen(), API_S)
+        self._connection.call(self._roll_call.listen(self._on_returned), API_S)
         self._connection.call(self.shared.listen(), API_S)
 
     def close(self) -> None:
         """Shut down the thread pools. The logs must already be closed."""
         self.shared.close()
+        self._disk.close()
         self._pool.shutdown()
         self._catalog_pool.shutdown()
 
@@ -170,7 +171,15 @@ class Replication:
 
     def report_progress(self, read: Callable[[str, int], Progress]) -> None:
         """See `node.replication.Replication`."""
-        self._read_progress = self.shared.read_progress = read
+        self._disk.read = read
+
+    def wait_for_nodes(self, is_running: Callable[[str], bool]) -> None:
+        """Make roll calls wait for the nodes whose heartbeats arrive."""
+        self._roll_call.is_running = is_running
+
+    def announce_return(self) -> None:
+        """Make the other nodes repeat the roll calls that missed this node. Raises Unavailable."""
+        self._connection.call(self._roll_call.announce_return(), 3 * API_S)
 
     def short_logs(self) -> list[StreamCheck]:
         """Return the checks of the streams that lack entries which this node has applied."""
@@ -305,13 +314,20 @@ class Replication:
             if not is_shared(period.stream):
                 self.streams.delete_stream(period.stream or str(incarnation))
 
-    async def _answer_roll_call(self, question: Question) -> Progress:
-        """Answer another node's roll call. Raises PyesdbError."""
+    async def _on_returned(self, returned: Returned) -> None:
+        self.shared.repeat_roll_calls(returned.node)
+        for log in list(self._receiver.logs.values()):
+            if isinstance(log, StreamLog):
+                last_entry = self.last_entry(log.check.question.incarnation)
+                if log.check.has_missed(returned.node, last_entry):
+                    log.resend()
+
+    async def _answer_roll_call(self, question: Question) -> Progress | None:
+        """Answer a peer's roll call; None while the file is being read. Raises Unavailable."""
         log = self._receiver.logs.get(question.stream)
         if isinstance(log, StreamLog) and (progress := log.answer(question)):
             return progress
-        if (read := self._read_progress) is not None:
-            with suppress(RuntimeError):  # the pool is shut down
-                future = self._pool.call(read, question.store_id, question.incarnation)
-                return await asyncio.wrap_future(future)
-        raise Unavailable("This node is starting or stopping.")
+        files = await self._disk.collect(question.roll, {question.incarnation: question.store_id})
+        if question.incarnation not in files:
+            raise Unavailable("This node is starting or stopping, or cannot read its replica.")
+        return files[question.incarnation]

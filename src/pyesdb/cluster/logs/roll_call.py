@@ -2,16 +2,24 @@
 
 The questions travel through the log servers, because the catalog must be confirmed before a node
 accepts connections.
+
+Invariant: a roll call is complete only when every running node has reported its replica, or has
+said that it cannot. A majority is not enough, because one replica may have the only copy of an
+entry. A node cannot report a replica while it starts, or if the file is unreadable or hangs.
+When it has started, it sends `Returned`, and the roll calls that have missed it are repeated.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+import secrets
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.confirmation import is_majority
@@ -19,14 +27,21 @@ from pyesdb.cluster.logs.presence import ask_presence
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
 _TOPIC = "progress"
+_RETURNED = "returned"
 _ANSWER_S = 2.0
 _STRAGGLER_S = 0.25
-"""How long to wait for the remaining nodes after a majority has answered."""
+"""How long to wait for nodes without heartbeats, after a majority has answered."""
+_TIMEOUTS_MAX = 5
+"""A running node is left out after this many timeouts in a row.
+
+A node answers on the thread that sends its heartbeats, without waiting for its disk. But a node of
+0.2.0 does not answer at all while a read hangs.
+"""
 UNKNOWN = Progress(-1)
 """The progress assumed for a node of an earlier release, which cannot answer.
 
@@ -42,6 +57,24 @@ class Question(msgspec.Struct, frozen=True):
     incarnation: int
     missing: dict[str, Progress] = {}
     """The sender's progress, keyed by node name, if the stream lacks the sender's last entry."""
+    roll: str = ""
+    """`Roll.id`. If it is set, the answer is null while the replica's file is being read."""
+
+
+class Returned(msgspec.Struct, frozen=True):
+    """Says that a node can report its replicas again. Nodes of 0.2.0 do not listen for it."""
+
+    node: str
+
+
+class Roll:
+    """The state of a roll call that may take several rounds of questions."""
+
+    def __init__(self) -> None:
+        self.id = secrets.token_hex(8)
+        self.silent: set[str] = set()
+        """The running nodes that did not answer in the last round, and must be asked again."""
+        self.timeouts = Counter[str]()
 
 
 class RollCall:
@@ -52,53 +85,106 @@ class RollCall:
         connection: NatsConnection,
         placement: Placement,
         prefix: str,
-        describe: Callable[[Question], Awaitable[Progress]],
+        describe: Callable[[Question], Awaitable[Progress | None]],
     ) -> None:
         self._connection = connection
         self._placement = placement
         self._prefix = prefix
         self._describe = describe
         self._answering: set[asyncio.Task[None]] = set()
+        self.is_running: Callable[[str], bool] = lambda _: False
+        """Whether a node's heartbeats arrive."""
 
     @property
     def own_name(self) -> str:
         """The name of this node."""
         return self._placement.own
 
+    @property
+    def others(self) -> list[str]:
+        """The names of the other nodes. Non-voters are asked too, as they may have a replica."""
+        return [node for node in self._placement.nodes if node != self.own_name]
+
     def voters(self, incarnation: int) -> Sequence[str]:
         """Return a log's voters; a majority must confirm it. Drained nodes may be switched off."""
         return self._placement.hosts(incarnation) if incarnation else self._placement.active_nodes
 
-    async def listen(self) -> None:
+    async def listen(self, on_returned: Callable[[Returned], Awaitable[None]]) -> None:
         """Start answering roll calls from other nodes."""
         await self.serve(_TOPIC, Question, self._describe)
+        await self.serve(_RETURNED, Returned, on_returned)
+
+    async def announce_return(self) -> None:
+        """Send `Returned` until each running node has acted on it."""
+        roll, nodes = Roll(), self.others
+        while nodes:
+            notices = dict.fromkeys(nodes, Returned(self.own_name))
+            await self.gather(roll, _RETURNED, notices, None, self.voters(0))
+            nodes = sorted(roll.silent)
 
     async def ask(self, question: Question) -> dict[str, Progress]:
-        """Return each peer's progress. Non-voters are asked too, as they may have a replica."""
-        nodes, voters = self._placement.nodes, self.voters(question.incarnation)
-        answers = await self.gather(_TOPIC, question, Progress, () if question.missing else voters)
+        """Return the progress of each peer that can report it."""
+        roll, answers = Roll(), dict[str, Progress]()
+        question, voters = replace(question, roll=roll.id), self.voters(question.incarnation)
+        while True:
+            questions = {node: question for node in self.others if node not in answers}
+            replies = await self.gather(
+                roll, _TOPIC, questions, Progress | None, () if question.missing else voters
+            )
+            answers |= {node: reply for node, reply in replies.items() if reply is not None}
+            if not roll.silent and None not in replies.values():
+                break
         if not is_majority([self.own_name, *answers], voters):
-            for presence in await ask_presence(self._connection, len(nodes), _STRAGGLER_S):
+            count = len(self._placement.nodes)
+            for presence in await ask_presence(self._connection, count, _STRAGGLER_S):
                 if not presence.reports_progress:
                     answers.setdefault(presence.node, UNKNOWN)
         return answers
 
     async def gather(
-        self, topic: str, question: msgspec.Struct, kind: type[T], voters: Sequence[str]
-    ) -> dict[str, T]:
-        """Ask all other nodes. Once a majority of `voters` has answered, wait only briefly."""
-        nodes, body, answers = self._placement.nodes, msgspec.json.encode(question), dict[str, T]()
+        self,
+        roll: Roll,
+        topic: str,
+        questions: Mapping[str, msgspec.Struct],
+        kind: Any,
+        voters: Sequence[str],
+    ) -> dict[str, Any]:
+        """Run one round: ask each node its question, and decode the answers as the type `kind`.
 
-        async def ask_node(node: str, deadline: asyncio.Timeout) -> None:
-            with suppress(Unavailable, msgspec.DecodeError):
-                answer = await self._connection.request(self._subject(topic, node), body, _ANSWER_S)
+        Once a majority of `voters` has answered, only running nodes are awaited for long.
+        """
+        answers, unanswered = dict[str, Any](), set(questions)
+
+        async def ask_node(node: str) -> None:
+            subject, body = self._subject(topic, node), msgspec.json.encode(questions[node])
+            try:
+                answer = await self._connection.request(subject, body, _ANSWER_S)
                 answers[node] = msgspec.json.decode(answer, type=kind)
-            if is_majority([self.own_name, *answers], voters) and deadline.when() is None:
-                deadline.reschedule(asyncio.get_running_loop().time() + _STRAGGLER_S)
+            except (LeaderUnavailable, msgspec.DecodeError):  # it is down, or cannot report
+                pass
+            except Unavailable:
+                roll.timeouts[node] += 1
+                return
+            unanswered.remove(node)
+            del roll.timeouts[node]
 
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None) as deadline:
-                await asyncio.gather(*[ask_node(n, deadline) for n in nodes if n != self.own_name])
+        def is_expected(node: str) -> bool:
+            return self.is_running(node) and roll.timeouts[node] < _TIMEOUTS_MAX
+
+        asked_before = [node for node in self._placement.nodes if node not in questions]
+        tasks = {asyncio.create_task(ask_node(node)): node for node in questions}
+        try:
+            while waiting := [task for task in tasks if not task.done()]:
+                if not is_majority([*asked_before, *answers], voters):
+                    await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+                    continue
+                _, late = await asyncio.wait(waiting, timeout=_STRAGGLER_S)
+                if not any(is_expected(tasks[task]) for task in late):
+                    break
+        finally:
+            for task in tasks:
+                task.cancel()
+        roll.silent = set(filter(is_expected, unanswered))
         return answers
 
     async def serve(

@@ -10,12 +10,13 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
+from weakref import WeakKeyDictionary
 
 import msgspec
 
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing
-from pyesdb.cluster.logs.roll_call import RollCall
+from pyesdb.cluster.logs.roll_call import Roll, RollCall
 from pyesdb.cluster.logs.stream_check import PeriodCheck
 from pyesdb.cluster.logs.stream_info import has_first_leader, has_majority
 from pyesdb.engine.log.contract import State
@@ -25,9 +26,23 @@ from pyesdb.engine.log.periods import Progress
 from pyesdb.runtime.telemetry.clock import now_us
 
 TOPIC = "periods"
+_WITNESS_S = 60.0
+"""How long a node is awaited without heartbeats, after it has kept reporting lost entries.
+
+Its other replicas probably have lost entries too, and the stream's retirement would overwrite them
+with a `Close`. The limit keeps the other stores available if that node does not return.
+"""
 Info = Mapping[str, Any]
 Answer = list[tuple[PeriodKey, Progress]]
-"""A node's progress in each period. Replicas whose progress is not known yet are omitted."""
+"""A node's progress in some periods. A node of 0.2.0 sends only this list."""
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The answer to a question that has a `roll`. Unreadable replicas are in neither list."""
+
+    known: Answer
+    reading: list[PeriodKey]
+    """The periods whose files are still being read."""
 
 
 class SharedQuestion(msgspec.Struct, frozen=True):
@@ -36,12 +51,16 @@ class SharedQuestion(msgspec.Struct, frozen=True):
     key: str
     periods: list[tuple[PeriodKey, str, dict[str, Progress]]]
     """One tuple per period: its key, its store's id, and a value like `Question.missing`."""
+    roll: str = ""
+    """`Roll.id`. A node of 0.2.0 neither sends nor reads it."""
 
 
 class _UnconfirmedPeriod:
     def __init__(self, check: PeriodCheck) -> None:
         self.check = check
         self.since = now_us()
+        self.answers: dict[str, Progress] = {}
+        """The answers that have arrived for the next verdict, by node."""
         self.has_verdict = False
         """Whether the period has been judged under the current leader."""
         self.short_since: float | None = None
@@ -68,6 +87,13 @@ class SharedStreamCheck:
         self._roll_call = roll_call
         self._recorded_end = recorded_end
         self._doubts: dict[PeriodKey, _UnconfirmedPeriod] = {}
+        self._roll = Roll()
+        self._incomplete = WeakKeyDictionary[PartLog, PeriodCheck]()
+        """The logs that were confirmed without an answer of every node."""
+        self._warnings: dict[str, tuple[float, float]] = {}
+        """The first and the last time of each node's latest series of warnings (monotonic)."""
+        self._awaited_until: dict[str, float] = {}
+        """See `_WITNESS_S`."""
 
     def has_lost_entries(self) -> bool:
         """Whether the stream lacks entries of a replica that must be kept. Thread-safe."""
@@ -83,13 +109,38 @@ class SharedStreamCheck:
         for doubt in self._doubts.values():
             doubt.has_verdict, doubt.short_since, doubt.is_lost = False, None, False
 
+    def begin_roll(self) -> None:
+        """Forget the answers so far, because the stream must be confirmed again."""
+        self._roll = Roll()
+        for doubt in self._doubts.values():
+            doubt.answers = {}
+
+    def hold_logs_that_missed(self, node: str) -> None:
+        """Hold the logs whose roll calls must be repeated, because a node has returned."""
+        last_entry = self._logs.index.last_entry
+        checks = list(self._incomplete.items())
+        self._logs.hold(
+            [log for log, check in checks if check.has_missed(node, last_entry(log.period))]
+        )
+
     def record_warnings(self, question: SharedQuestion) -> bool:
         """Record a peer's reports of lost entries in confirmed periods. Return True if any."""
         is_warned = False
         for period, _, missing in question.periods:
+            for node in missing:
+                self._record_witness(node)
             if missing and (log := self._logs.started.get(period)) and not log.is_held:
                 self._unconfirmed_period(period).check.missing, is_warned = missing, True
         return is_warned
+
+    def _record_witness(self, node: str) -> None:
+        """Await a node once it has warned for longer than a deposed leader can explain."""
+        now = time.monotonic()
+        first, last = self._warnings.get(node, (now, now))
+        first = now if stream_log.is_lasting(last) else first
+        self._warnings[node] = first, now
+        if stream_log.is_lasting(first):
+            self._awaited_until[node] = now + _WITNESS_S
 
     def _unconfirmed_period(self, period: PeriodKey) -> _UnconfirmedPeriod:
         if period not in self._doubts:
@@ -98,7 +149,7 @@ class SharedStreamCheck:
         return self._doubts[period]
 
     async def run(self, info: Info, catch_up: Callable[[], Awaitable[Info]]) -> None:
-        """Judge each held log once. Raises Unavailable.
+        """Ask once, and judge the held logs for which no answer is outstanding. Raises Unavailable.
 
         `catch_up` indexes all messages of the leader that `info` is from, and returns newer info.
         """
@@ -111,13 +162,12 @@ class SharedStreamCheck:
                     log.decide(held.pop(log), State.OPEN)
         if not held:
             return
-        answers, is_outdated = await self._collect_progress(list(held)), False
+        complete, is_outdated = await self._collect_progress(list(held)), False
+        held = {log: held[log] for log in complete}
         for log, progress in held.items():
-            period, check = log.period, self._doubts[log.period].check
-            replicas = {
-                node: answer[period] for node, answer in answers.items() if period in answer
-            }
-            needed = check.record_answers(replicas, progress)
+            period, doubt = log.period, self._doubts[log.period]
+            check, answers, doubt.answers = doubt.check, doubt.answers, {}
+            needed = check.record_answers(answers, progress)
             is_outdated |= bool(check.missing) or needed > self._logs.index.last_entry(period)
         if is_outdated:
             info = await catch_up()
@@ -125,17 +175,33 @@ class SharedStreamCheck:
             verdict = await self._doubts[log.period].check.judge(self._extent(log.period), info)
             self._apply_verdict(log, progress, verdict, info)
 
-    async def _collect_progress(self, logs: list[PartLog]) -> dict[str, dict[PeriodKey, Progress]]:
-        """Collect the peers' progress. Only a retry waits for slow nodes that a store may need."""
+    async def _collect_progress(self, logs: list[PartLog]) -> list[PartLog]:
+        """Ask each peer for the answers that it still owes. Return the logs that have all answers.
+
+        Only a retry waits for nodes without heartbeats, which a store may need for its majority.
+        """
         is_repeated = all(self._unconfirmed_period(log.period).has_verdict for log in logs)
-        question = SharedQuestion(self._key, [])
+        roll, questions = self._roll, dict[str, SharedQuestion]()
         for log in logs:
             doubt = self._unconfirmed_period(log.period)
             doubt.check.is_suspect = doubt.short_since is not None
-            question.periods.append((log.period, log.store_id, doubt.check.warning()))
+            for node in self._roll_call.others:
+                if node not in doubt.answers:
+                    question = questions.setdefault(node, SharedQuestion(self._key, [], roll.id))
+                    question.periods.append((log.period, log.store_id, doubt.check.warning()))
         voters = () if is_repeated else self._roll_call.voters(0)
-        answers = await self._roll_call.gather(TOPIC, question, Answer, voters)
-        return {node: dict(answer) for node, answer in answers.items()}
+        replies = await self._roll_call.gather(roll, TOPIC, questions, Report | Answer, voters)
+        witnesses = [
+            node for node, until in self._awaited_until.items() if time.monotonic() < until
+        ]
+        silent = roll.silent | (questions.keys() - replies.keys()).intersection(witnesses)
+        outstanding = {period for node in silent for period, *_ in questions[node].periods}
+        for node, reply in replies.items():
+            report = reply if isinstance(reply, Report) else _to_report(questions[node], reply)
+            outstanding.update(report.reading)
+            for period, progress in report.known:
+                self._doubts[period].answers[node] = progress
+        return [log for log in logs if log.period not in outstanding]
 
     def _extent(self, period: PeriodKey) -> Extent:
         index = self._logs.index
@@ -148,8 +214,11 @@ class SharedStreamCheck:
     def _apply_verdict(self, log: PartLog, own: Progress, verdict: Verdict, info: Info) -> None:
         doubt, state, error = self._doubts[log.period], State.UNCONFIRMED, None
         short_since, is_lost = None, False
+        self._incomplete.pop(log, None)
         if verdict is Verdict.CONFIRMED:
             state = State.OPEN
+            if not doubt.check.replicas.keys() >= set(self._roll_call.others):
+                self._incomplete[log] = doubt.check
         elif verdict is Verdict.DIVERGED:
             state, error = State.DIVERGED, stream_log.diverged_error(self._key, own.entry)
         elif verdict is Verdict.SHORT and has_majority(info):
@@ -163,3 +232,14 @@ class SharedStreamCheck:
         if state not in (State.UNCONFIRMED, State.SHORT):
             del self._doubts[log.period]
         log.decide(own, state, error)
+
+
+def _to_report(question: SharedQuestion, answer: Answer) -> Report:
+    """Interpret the answer of a node of 0.2.0.
+
+    That node omits both unreadable replicas and the files that it had no time for. It reads at
+    least one file for each question, so an empty answer means that the others are unreadable.
+    """
+    known = dict(answer)
+    omitted = [period for period, *_ in question.periods if period not in known]
+    return Report(answer, omitted if answer else [])

@@ -85,6 +85,10 @@ class SharedStream(StreamLink[Flight]):
         is_unreadable = any(map(is_lasting, list(self._unreadable.values())))
         return self._is_stuck() or is_unreadable or self.check.has_lost_entries()
 
+    def is_indexed_under(self, info: Info) -> bool:
+        """Whether the index has caught up with the leader that `info` is from."""
+        return self._leadership == leadership_of(info) and self.indexed_since is not None
+
     def _is_stuck(self) -> bool:
         return self._is_malformed or self._gap == self._next
 
@@ -245,6 +249,7 @@ class SharedStream(StreamLink[Flight]):
         """Keep checking whether held logs may resume, until the leader changes."""
         await self._wait_for_index(info)
         self.indexed_since = time.monotonic()
+        self.check.begin_roll()
         pause = _RETRY_S
         while True:
             self._has_new_log.clear()

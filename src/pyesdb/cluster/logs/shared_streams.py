@@ -2,30 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
-import random
 import threading
-import time
-from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from pyesdb.cluster.logs.shared_check import TOPIC, Answer, SharedQuestion
+from pyesdb.cluster.logs.disk_progress import DiskProgress
+from pyesdb.cluster.logs.shared_check import TOPIC, Answer, Info, Report, SharedQuestion
 from pyesdb.cluster.logs.shared_stream import SharedStream, StreamContext
 from pyesdb.cluster.logs.stream_log import StreamLink
 from pyesdb.engine.log.contract import Batch, LogStatus, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.part_log import PartLog
 from pyesdb.engine.log.parts import PeriodKey
-from pyesdb.engine.log.periods import Period, Progress
+from pyesdb.engine.log.periods import Period
 from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.model.commands import Close, catalog_command
-from pyesdb.model.errors import PyesdbError, Unavailable
+from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
 
-_FILES_S = 0.15
-"""The time budget for reading store files in one roll call. Retries cover the remaining files."""
 _READING_S = 30.0
 _CLOSING_US = 5_000_000
 """How long `close_period` keeps sending. Its caller repeats it if necessary."""
@@ -37,14 +31,15 @@ class SharedStreams:
     The streams are registered in `links`, by name, on the connection's thread.
     """
 
-    def __init__(self, node: StreamContext, links: dict[str, StreamLink[Any]]) -> None:
+    def __init__(
+        self, node: StreamContext, links: dict[str, StreamLink[Any]], disk: DiskProgress
+    ) -> None:
+        self._disk = disk
         self._node = node
         self._links = links
         self._mutex = threading.Lock()
         self._records: LogRecords | None = None
         self._streams: dict[str, SharedStream] = {}
-        self.read_progress: Callable[[str, int], Progress] | None = None
-        """Reads a replica's progress from disk, by store id and incarnation. Raises PyesdbError."""
 
     async def listen(self) -> None:
         """Start answering roll calls."""
@@ -115,6 +110,11 @@ class SharedStreams:
         stream = self._streams.get(key)
         return stream.indexed_since if stream else None
 
+    def is_indexed_under(self, key: str, info: Info) -> bool:
+        """See `SharedStream.is_indexed_under`."""
+        stream = self._streams.get(key)
+        return stream is not None and stream.is_indexed_under(info)
+
     def unconfirmed_since(self, incarnation: int, period: Period) -> int | None:
         """Return when a period began to wait for the other replicas of its store (us)."""
         stream = self._streams.get(period.stream)
@@ -132,6 +132,12 @@ class SharedStreams:
 
     # -- on the connection's thread
 
+    def repeat_roll_calls(self, node: str) -> None:
+        """Repeat the roll calls that have missed a node."""
+        for stream in list(self._streams.values()):
+            stream.check.hold_logs_that_missed(node)
+            stream.confirm()
+
     def _open(self, stream: SharedStream) -> None:
         self._links[stream.stream] = stream
         stream.open()
@@ -145,34 +151,21 @@ class SharedStreams:
         ends = records.of(incarnation).ended_periods() if records else {}
         return next((end for p, end in ends.items() if (p.stream, p.after) == (key, after)), None)
 
-    async def _answer_roll_call(self, question: SharedQuestion) -> Answer:
+    async def _answer_roll_call(self, question: SharedQuestion) -> Report | Answer:
         stream = self._streams.get(question.key)
         if stream is not None and stream.check.record_warnings(question):
             stream.resend()
-        answer: Answer = []
-        on_disk: list[tuple[PeriodKey, str]] = []
+        report, on_disk = Report([], []), dict[PeriodKey, str]()
         for period, store_id, _ in question.periods:
             if stream is not None and (log := stream.logs.started.get(period)):
-                answer.append((period, log.progress()))
+                report.known.append((period, log.progress()))
             else:
-                on_disk.append((period, store_id))
-        if on_disk:
-            is_read = asyncio.Event()
-            with suppress(RuntimeError):  # the node is closing
-                self._node.apply([partial(self._add_progress_from_disk, on_disk, answer, is_read)])
-                await is_read.wait()
-        return answer
-
-    def _add_progress_from_disk(
-        self, periods: list[tuple[PeriodKey, str]], answer: Answer, is_read: asyncio.Event
-    ) -> None:
-        """Add on-disk progress to `answer`, in random order so that retries cover every store."""
-        read, deadline = self.read_progress, time.monotonic() + _FILES_S
-        try:
-            for period, store_id in random.sample(periods, len(periods)):
-                if read is None or time.monotonic() > deadline:
-                    return
-                with suppress(PyesdbError):
-                    answer.append((period, read(store_id, period[0])))
-        finally:
-            self._node.connection.call_soon(is_read.set)
+                on_disk[period] = store_id
+        stores = {period[0]: store_id for period, store_id in on_disk.items()}
+        files = await self._disk.collect(question.roll, stores)
+        for period in on_disk:
+            if (progress := files.get(period[0])) is not None:
+                report.known.append((period, progress))
+            elif period[0] in files:
+                report.reading.append(period)
+        return report if question.roll else report.known

@@ -41,6 +41,8 @@ class PeriodCheck:
         """The replicas whose last entry the stream lacked, if the last verdict was SHORT."""
         self.is_suspect = False
         """Whether a leader with a majority lacked entries. If so, the other nodes are warned."""
+        self._confirmed_entry = -1
+        """The log's last entry when a roll call last confirmed it."""
         self._times: dict[int, int | None] = {}
         """The times of the entries that the last verdict depended on."""
 
@@ -48,6 +50,13 @@ class PeriodCheck:
     def lacks_own_entries(self) -> bool:
         """Whether this node's replica is among `missing`."""
         return self._roll_call.own_name in self.missing
+
+    def has_missed(self, node: str, last_entry: int) -> bool:
+        """Whether the log was confirmed without a node, and has taken no entry since.
+
+        The node may have the entry that comes next, and no other entry has taken its number yet.
+        """
+        return node not in self.replicas and last_entry <= self._confirmed_entry
 
     def warning(self) -> dict[str, Progress]:
         """Return `Question.missing`: this node's progress, if the stream seems to have lost it."""
@@ -90,6 +99,7 @@ class PeriodCheck:
             verdict = Verdict.SHORT
         if verdict is Verdict.CONFIRMED and self._needs_leaders_node(info):
             verdict = Verdict.TOO_FEW
+        self._confirmed_entry = extent.last if verdict is Verdict.CONFIRMED else -1
         self.missing = missing if verdict is Verdict.SHORT else {}
         return verdict
 

@@ -84,10 +84,10 @@ class PartLogs:
             self.status = status
             self.schedule(live_values(self.started), notify=True)
 
-    def hold(self) -> None:
-        """Hold all logs, because the stream may have lost messages."""
+    def hold(self, logs: Iterable[PartLog] | None = None) -> None:
+        """Hold these logs, or all logs, because the stream may have lost messages."""
         with self.mutex:
-            for log in live_values(self.started):
+            for log in live_values(self.started) if logs is None else logs:
                 if not log.is_held:
                     log.is_held, self.unconfirmed[log] = True, None
 

@@ -1,0 +1,130 @@
+"""Tells whether a node that was absent has compared its replicas with their logs.
+
+The other nodes may have confirmed a log without this node, although the log lacks an entry that
+only this node has. So this node announces its return, and they ask it before their next entry.
+
+Nodes of 0.2.0 ignore that, and keep writing until this node's own roll call warns them. So the node
+is ready only when each log is known to reach the replica's last entry, or the replica has stopped.
+A replica that is ahead of its log stops only after it has warned the others (`logs.stream_log`).
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
+from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.replicas.files import idle_state
+from pyesdb.model.errors import PyesdbError, Unavailable
+
+LEADER_S = 15.0
+"""How long to wait for a log's leader. An election takes less time.
+
+After that, the log does not keep the node unready. It takes no writes without a leader, and the
+roll call after its election waits for this node.
+"""
+_BARRIER_S = 2.0
+
+
+class _Comparison:
+    def __init__(self, *, is_first: bool) -> None:
+        self.is_first = is_first
+        self.began = time.monotonic()
+        self.entries: dict[int, int] | None = None
+        """The last entry of each replica that remains to be compared, by incarnation."""
+
+
+class ReplicaComparison:
+    """Compares after the node's start, and after each `restart`."""
+
+    def __init__(self, node: Node, replication: Replication) -> None:
+        self._node = node
+        self._replication = replication
+        self._current = _Comparison(is_first=True)
+
+    @property
+    def is_finished(self) -> bool:
+        """Whether no replica remains to be compared."""
+        return self._current.entries == {}
+
+    def restart(self) -> None:
+        """Compare all replicas again. Any thread may call this."""
+        self._current = _Comparison(is_first=False)
+
+    def check(self) -> None:
+        """Forget the replicas that have been compared. Raises PyesdbError."""
+        comparison = self._current
+        is_patient = time.monotonic() - comparison.began < LEADER_S
+        if comparison.entries is None:
+            self._compare_catalog(comparison, is_patient=is_patient)
+            self._replication.announce_return()
+            comparison.entries = self._list_entries()
+        if not comparison.entries:
+            return
+        try:  # after the entries were read, so that the log of a busy store has reached them
+            infos = self._replication.streams.infos()
+        except Unavailable:
+            infos = []
+        led = {
+            info["config"]["name"]: info
+            for info in infos
+            if has_majority(info) and leadership_of(info) is not None
+        }
+        comparison.entries = {
+            incarnation: entry
+            for incarnation, entry in comparison.entries.items()
+            if not self._is_compared(incarnation, entry, led, is_patient=is_patient)
+        }
+
+    def _compare_catalog(self, comparison: _Comparison, *, is_patient: bool) -> None:
+        """Take a barrier, which also shows the periods that began without this node."""
+        periods = self._node.periods
+        assert periods is not None
+        catch_up = periods.catch_up_once if comparison.is_first else self._node.system.catch_up
+        try:
+            catch_up(_BARRIER_S)
+        except PyesdbError:
+            if is_patient:
+                raise
+
+    def _list_entries(self) -> dict[int, int]:
+        """Return the last entry of each replica that may have a stream, except the catalog."""
+        assert self._node.periods is not None
+        stores = self._node.periods.with_streams()
+        return {number: self._last_entry(number) for number in stores if number}
+
+    def _last_entry(self, incarnation: int) -> int:
+        """The last entry of a replica; 0 if it is missing, unreadable or stopped."""
+        node = self._node
+        record = node.catalog.get(node.catalog.id_of(incarnation))
+        if record is None or record.incarnation != incarnation or not record.ready:
+            return 0
+        runtime = node.running(record.store_id)
+        if runtime is not None and (runtime.is_halted or runtime.problem):
+            return 0
+        if runtime is not None and runtime.applier.newest:
+            return runtime.applier.newest
+        state = idle_state(node, record)
+        return state.entry if state is not None else 0
+
+    def _is_compared(
+        self, incarnation: int, entry: int, led: Mapping[str, Any], *, is_patient: bool
+    ) -> bool:
+        """`led` has the info of each stream that has a leader and a majority, by name."""
+        streams, shared = self._replication.streams, self._replication.shared
+        period = streams.record_of(incarnation).current
+        entry = min(entry, self._last_entry(incarnation))  # it may have stopped, or been replaced
+        if period is None or entry <= period.after:
+            return True
+        info = led.get(streams.stream_of(incarnation, period))
+        if info is None:
+            return not is_patient
+        if not is_shared(period.stream):
+            return entry <= period.after + info["state"]["last_seq"]
+        if not shared.is_indexed_under(period.stream, info):
+            return shared.is_unusable(period.stream)
+        return entry <= shared.last_entry(incarnation, period)

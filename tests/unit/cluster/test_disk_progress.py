@@ -1,0 +1,99 @@
+"""How a node answers roll calls from files whose reads the test blocks."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from queue import SimpleQueue
+from types import SimpleNamespace
+
+import pytest
+
+from pyesdb import Corrupt
+from pyesdb.cluster.logs import disk_progress
+from pyesdb.cluster.logs.disk_progress import STALLED_S, THREADS, DiskProgress
+from pyesdb.engine.log.periods import Progress
+
+
+class Files:
+    """A file's entry is the number of its reads. Reads of the store "blocked" wait for `gate`."""
+
+    def __init__(self, runner: asyncio.Runner) -> None:
+        self.now, self.gate, self.reads = 0.0, threading.Event(), Counter[int]()
+        self.blocked = SimpleQueue[int]()
+        self.disk, self._runner = DiskProgress(), runner
+        self.disk.read = self._read
+
+    def _read(self, store_id: str, incarnation: int) -> Progress:
+        self.reads[incarnation] += 1
+        entry = self.reads[incarnation]
+        if store_id == "damaged":
+            raise Corrupt("The file is damaged.")
+        if store_id == "blocked":
+            self.blocked.put(incarnation)
+            self.gate.wait()
+        return Progress(entry)
+
+    def ask(self, roll: str, stores: dict[int, str]) -> dict[int, Progress | None]:
+        return self._runner.run(self.disk.collect(roll, stores))
+
+    def result(self, roll: str, incarnation: int, store_id: str) -> Progress | None:
+        """Ask until the read has ended. None if the replica is unreadable."""
+        while (answer := self.ask(roll, {incarnation: store_id})) == {incarnation: None}:
+            pass
+        return answer.get(incarnation)
+
+
+@pytest.fixture
+def files(monkeypatch: pytest.MonkeyPatch) -> Iterator[Files]:
+    with asyncio.Runner() as runner:
+        files = Files(runner)
+        monkeypatch.setattr(disk_progress, "time", SimpleNamespace(monotonic=lambda: files.now))
+        monkeypatch.setattr(disk_progress, "_ANSWER_S", 0.001)
+        yield files
+        files.gate.set()
+        files.disk.close()
+
+
+def test_only_the_roll_call_that_began_a_read_gets_its_result(files: Files) -> None:
+    assert files.ask("first", {7: "blocked"}) == {7: None}
+    files.blocked.get()
+    files.gate.set()
+    assert files.result("second", 7, "blocked") == Progress(2)
+    assert files.result("first", 7, "blocked") == Progress(1)
+    assert files.result("first", 7, "blocked") == Progress(3)
+
+
+def test_a_damaged_file_and_a_starting_node_are_not_awaited(files: Files) -> None:
+    assert files.result("roll", 7, "damaged") is None
+    files.disk.read = None
+    assert files.ask("roll", {8: "shop"}) == {}
+
+
+def test_a_file_that_hangs_is_left_out_until_its_read_ends(files: Files) -> None:
+    assert files.ask("first", {7: "blocked"}) == {7: None}
+    files.blocked.get()
+    files.now = STALLED_S - 1
+    assert files.ask("first", {7: "blocked"}) == {7: None}
+    files.now = STALLED_S
+    assert files.ask("first", {7: "blocked"}) == files.ask("second", {7: "blocked"}) == {}
+    assert files.result("second", 8, "shop") == Progress(1)
+    files.gate.set()
+    while (progress := files.result("third", 7, "blocked")) is None:
+        pass
+    assert progress == Progress(2)
+
+
+def test_a_disk_that_hangs_is_left_out_for_all_stores(files: Files) -> None:
+    files.ask("roll", dict.fromkeys(range(THREADS), "blocked"))
+    for _ in range(THREADS):
+        files.blocked.get()
+    assert files.ask("roll", {100: "shop"}) == {100: None}
+    files.now = STALLED_S
+    assert files.ask("roll", {100: "shop", 101: "bank"}) == {}
+
+
+def test_an_earlier_release_gets_only_results_and_at_least_one(files: Files) -> None:
+    assert files.ask("", {7: "blocked", 8: "shop"}) == {8: Progress(1)}

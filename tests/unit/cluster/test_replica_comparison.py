@@ -1,0 +1,100 @@
+"""When a node has compared its replicas with their logs. Its store "shop" has entry 5."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from pyesdb import LeaderUnavailable
+from pyesdb.cluster.upkeep import replica_comparison
+from pyesdb.cluster.upkeep.replica_comparison import LEADER_S, ReplicaComparison
+from pyesdb.engine.log.periods import LogRecord, Period
+from pyesdb.engine.log.sharing import shared_key
+
+
+class Setting:
+    def __init__(self, period: Period) -> None:
+        self.now, self.entry, self.last = 0.0, 5, 4
+        self.has_leader = self.is_indexed = True
+        self.runtime: Any = None
+        self.record = LogRecord(1, (period,), None)
+        self.node = Mock(running=lambda _: self.runtime)
+        self.node.catalog.get.return_value = Mock(incarnation=7)
+        self.node.periods.with_streams.return_value = {0: None, 7: None}
+        self.logs = Mock()
+        self.logs.streams = Mock(
+            infos=self._infos, record_of=lambda _: self.record, stream_of=lambda *_: "stream"
+        )
+        self.logs.shared = Mock(
+            is_indexed_under=lambda *_: self.is_indexed,
+            is_unusable=lambda _: False,
+            last_entry=lambda *_: self.last,
+        )
+
+    def _infos(self) -> list[dict[str, Any]]:
+        info = {"config": {"name": "stream"}, "state": {"last_seq": self.last - 2}}
+        return [info | {"cluster": {"leader": "a" if self.has_leader else ""}}]
+
+    def start(self) -> None:
+        self.comparison = ReplicaComparison(self.node, self.logs)
+
+    def is_finished(self) -> bool:
+        self.comparison.check()
+        return self.comparison.is_finished
+
+
+@pytest.fixture(params=["own", shared_key("1x1", 3)])
+def setting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Setting:
+    setting = Setting(Period(request.param, 2))
+    monkeypatch.setattr(replica_comparison, "time", SimpleNamespace(monotonic=lambda: setting.now))
+    monkeypatch.setattr(
+        replica_comparison,
+        "idle_state",
+        lambda *_: Mock(entry=setting.entry) if setting.entry else None,
+    )
+    setting.start()
+    assert not setting.comparison.is_finished
+    return setting
+
+
+def test_a_replica_that_is_ahead_is_awaited_until_it_has_stopped(setting: Setting) -> None:
+    assert not setting.is_finished()
+    setting.now = 100 * LEADER_S
+    setting.runtime = Mock(is_halted=False, problem=None, applier=Mock(newest=5))
+    assert not setting.is_finished()
+    setting.runtime.is_halted = True
+    assert setting.is_finished()
+
+
+def test_a_busy_replica_is_compared_by_the_entry_that_it_had_at_first(setting: Setting) -> None:
+    assert not setting.is_finished()
+    setting.entry, setting.last = 9, 5
+    assert setting.is_finished()
+    setting.comparison.restart()
+    assert not setting.is_finished()
+    assert setting.node.system.catch_up.call_count == 1
+    assert setting.logs.announce_return.call_count == 2
+
+
+def test_the_index_of_a_former_leader_does_not_count(setting: Setting) -> None:
+    setting.last, setting.is_indexed = 5, False
+    assert setting.is_finished() is (setting.record.periods[0].stream == "own")
+
+
+def test_an_unreadable_replica_is_not_awaited(setting: Setting) -> None:
+    setting.entry = 0
+    assert setting.is_finished()
+
+
+def test_logs_without_a_leader_are_awaited_only_as_long_as_an_election(setting: Setting) -> None:
+    setting.has_leader, setting.last = False, 5
+    assert not setting.is_finished()
+    setting.node.system.catch_up.side_effect = LeaderUnavailable("no leader")
+    setting.comparison.restart()
+    with pytest.raises(LeaderUnavailable):
+        setting.is_finished()
+    setting.now = LEADER_S
+    assert setting.is_finished()
