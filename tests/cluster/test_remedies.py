@@ -89,6 +89,7 @@ FOLLOWED = {
     Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_copy_needs_no_backup_if_another_is_whole",
     Remedy.RESTORE_BACKUP: "test_remedies::test_a_backup_is_restored_beside_damaged_copies",
     Remedy.SAME_NODES: "test_membership::test_one_changed_settings_file_changes_no_member",
+    Remedy.USE_COMMANDS: "test_membership::test_a_node_is_added_and_removed",
     Remedy.ADD_OR_REMOVE: "test_membership::test_an_unknown_node_holds_nothing",
     Remedy.REMOVE_STOPPED: "test_membership::test_an_unknown_node_holds_nothing",
     Remedy.START_OR_CANCEL: "test_membership::test_a_node_is_added_and_removed",

@@ -25,7 +25,7 @@ from pyesdb.api.sync.database import Database
 from pyesdb.cluster.admin.erasure import Erasure
 from pyesdb.cluster.admin.growth import Growth
 from pyesdb.cluster.admin.lost_logs import REPORT_EVERY_S, LostLogRecovery
-from pyesdb.cluster.admin.members import MemberAdmin
+from pyesdb.cluster.admin.member_changes import MemberAdmin
 from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.cluster.admin.take_over import (
     TakeOver,
@@ -202,7 +202,7 @@ def _running(
     leadership = LeadershipTransfer(server, connection, health.heartbeats)
     node.erasure = erasure = Erasure(node, server, replication, peers)
     erasure.check_members = membership.check_agreement
-    server.has_all_leaders = moving.has_all_leaders
+    server.knowledge.has_all_leaders = moving.has_all_leaders
     growth = Growth(membership, server, node, overview, recovery)
     members = MemberAdmin(membership, server, placement, node, overview, growth)
     for name, task, every_s in (

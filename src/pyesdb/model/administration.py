@@ -489,6 +489,8 @@ class DescribeMembers(Request[MemberList], frozen=True):
 
     node: str = ""
     """The sender's name, if the sender is a node."""
+    members: MemberList | None = None
+    """The newest list that the sender knows."""
 
 
 class AddNodes(Request[MemberList], frozen=True):

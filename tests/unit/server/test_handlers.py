@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cluster.admin.lost_logs import LostLogRecovery
-from pyesdb.cluster.admin.members import MemberAdmin
+from pyesdb.cluster.admin.member_changes import MemberAdmin
 from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.embedded.handlers import HANDLERS
 from pyesdb.engine.node.statistics import StoreSampler

@@ -30,7 +30,7 @@ from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.members import MemberList
 from pyesdb.runtime.telemetry.log import logger
 
-RUNNING_S = 5.0
+RUNNING_S = 15.0
 """A joining node counts as running for this long after it has asked for the list."""
 
 
@@ -73,8 +73,10 @@ class Growth:
             self._server.begin_generation(generation, lambda: self._commit(grown, generation))
         if self._membership.saved.new_generation:
             self._server.wait_until_formed(FORMING_S)
+            if self._recovery.plan().all_anew:  # only an operator may give up the new logs
+                raise Unavailable("The new log servers have no majority at the moment.")
             self._recovery.recover()
-            with self._membership.viewed() as view:
+            with self._membership.locked_view() as view:
                 view.saved = replace(view.saved, new_generation=0)
             logger.info("The cluster has grown to %d nodes.", len(self._server.cluster.members))
 
@@ -114,4 +116,9 @@ class Growth:
         # entries that arrived before the stop may still be applied
         while (copies := list_copies(self._node, request)) != before:
             before = copies
+        if failed := [copy for copy in copies if copy.problem]:
+            raise Unavailable(
+                f"The cluster cannot grow yet, because of store {failed[0].store_id}: "
+                f"{failed[0].problem}"
+            )
         self._membership.grow(grown, generation)

@@ -15,7 +15,7 @@ from pyesdb.model.members import ListedNode
 from pyesdb.model.results import ClusterState, NodeState
 
 
-class Surroundings(NamedTuple):
+class Observations(NamedTuple):
     """What a node observes besides the announcements."""
 
     connected: Collection[str]
@@ -30,9 +30,9 @@ class Surroundings(NamedTuple):
     now: datetime
 
 
-def with_members(state: ClusterState, view: MemberView, seen: Surroundings) -> ClusterState:
+def with_members(state: ClusterState, view: MemberView, seen: Observations) -> ClusterState:
     """Return the status with joining and leaving nodes, and with warnings about the members."""
-    members, wish = view.saved.members, view.saved.wish
+    members, request = view.saved.members, view.saved.request
     nodes = {node.name: node for node in state.nodes}
     warnings = view.differences(seen.connected, with_joining=False)
     for listed in members.nodes if members else ():
@@ -43,13 +43,18 @@ def with_members(state: ClusterState, view: MemberView, seen: Surroundings) -> C
         elif node is not None and listed.state == "leaving":
             problem = "it is being removed, and leaves when the other nodes have all its stores"
             nodes[listed.name] = replace(node, state="leaving", problem=problem)
-        elif node is not None and node.name in wish.remove and node.silent_since and node.left == 0:
+        elif (
+            node is not None
+            and node.name in request.remove
+            and node.silent_since
+            and node.left == 0
+        ):
             del nodes[node.name]  # drained, stopped and taken out of this node's --nodes
-    if members and (wish.add or wish.remove) and not wish.is_consent:
-        asked = ",".join(sorted((members.names() | wish.add) - wish.remove))
+    if members and (request.add or request.remove) and not request.is_passive:
+        asked = ",".join(sorted((members.names() | request.add) - request.remove))
         warnings.append(
             f"node {view.node} asks for the members {asked}, and the other nodes do not all ask "
-            f"for them: {Remedy.SAME_NODES}"
+            f"for them: {Remedy.SAME_NODES}. {Remedy.USE_COMMANDS}"
         )
     if not (members and members.names("joining", "leaving")):
         warnings += filter(None, [even_size_warning(len(view.listed))])
@@ -73,7 +78,7 @@ def with_members(state: ClusterState, view: MemberView, seen: Surroundings) -> C
 
 
 def _joining_node(
-    listed: ListedNode, node: NodeState | None, seen: Surroundings, *, is_running: bool
+    listed: ListedNode, node: NodeState | None, seen: Observations, *, is_running: bool
 ) -> NodeState:
     if not is_running:
         problem = (

@@ -90,7 +90,9 @@ async def ask_presence(
 ) -> list[Presence]:
     """Collect the reports of up to `count` nodes, including this one, and only of `names`."""
     decode = msgspec.json.Decoder(Presence).decode
-    answers = await connection.ask_all(
-        _SUBJECT, count, timeout_s, lambda answer: names is None or decode(answer).node in names
-    )
+
+    def is_wanted(answer: bytes) -> bool:
+        return bool(answer) and (names is None or decode(answer).node in names)
+
+    answers = await connection.ask_all(_SUBJECT, count, timeout_s, is_wanted)
     return [decode(answer) for answer in answers]

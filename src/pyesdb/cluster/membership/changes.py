@@ -5,7 +5,7 @@
 
 Invariants:
 - Nodes are never joining and leaving at the same time.
-- The nodes that join together are too few to elect a leader among themselves.
+- The nodes that join a group together are too few to elect a leader among themselves.
 """
 
 from __future__ import annotations
@@ -123,12 +123,14 @@ def without_leaving(members: MemberList, names: Collection[str]) -> MemberList:
 
 
 def with_address(members: MemberList, member: Member) -> MemberList:
-    """Give a listed node another address."""
+    """Give a listed node another address. Raises RequestError if another node has it."""
     listed = members.find(member.name)
     if listed is None or to_member(listed) == member:
         return members
     moved = ListedNode(*member, state=listed.state, added=listed.added, moved=members.number + 1)
-    return _next_list(members, [moved if node is listed else node for node in members.nodes])
+    result = _next_list(members, [moved if node is listed else node for node in members.nodes])
+    check_members(map(to_member, result.nodes))
+    return result
 
 
 def check_majority(members: MemberList, names: Collection[str], running: Collection[str]) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
@@ -14,12 +15,12 @@ from pyesdb.model.errors import Corrupt
 from pyesdb.model.members import MemberList
 
 
-class Wish(msgspec.Struct, frozen=True):
+class RequestedChange(msgspec.Struct, frozen=True):
     """The change of members that a node asks for, because its `--nodes` has changed."""
 
     add: frozenset[str] = frozenset()
     remove: frozenset[str] = frozenset()
-    is_consent: bool = False
+    is_passive: bool = False
     """True if a new directory began with this `--nodes`. It agrees, but does not ask by itself."""
 
 
@@ -28,19 +29,24 @@ class SavedMembers(msgspec.Struct, frozen=True):
 
     option: tuple[Member, ...]
     """The value of `--nodes` at the last start."""
-    option_number: int = 0
-    """The number of the newest list when `--nodes` last changed. Later addresses override it."""
-    wish: Wish = Wish()
+    edited_at: Mapping[str, int] = {}
+    """By node: the newest list's number when its entry in `--nodes` last changed."""
+    request: RequestedChange = RequestedChange()
+    entered: frozenset[str] = frozenset()
+    left: frozenset[str] = frozenset()
+    """The nodes that have entered and left the list since the last start."""
     members: MemberList | None = None
     """The newest recorded list that this node has seen."""
     added: int | None = None
-    """`ListedNode.added` of the member that this directory is; None until a list names it."""
+    """`ListedNode.added` of the member that this directory is; None until that is certain."""
     is_admitted: bool = False
     """Without a recorded list: whether the other nodes have been seen to list this node."""
     omitted_by: frozenset[str] = frozenset()
     """Until then: the nodes whose last announcement did not list this node."""
     new_generation: int = 0
     """While a single node grows: the generation of the new logs, until they all exist."""
+    is_foreign: bool = False
+    """True if this single node has created a database, although it is a member of another."""
 
 
 def read_saved(base: Path) -> SavedMembers | None:

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.members import REPLICAS, Member
 from pyesdb.cluster.membership import changes
-from pyesdb.cluster.membership.saved import SavedMembers, Wish
+from pyesdb.cluster.membership.saved import RequestedChange, SavedMembers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.members import MemberList
 
@@ -36,9 +36,12 @@ class Announcement(msgspec.Struct, frozen=True):
     listed: frozenset[str]
     """The names of the members in its list in effect."""
     members: MemberList | None = None
-    wish: Wish = Wish()
+    request: RequestedChange = RequestedChange()
     is_guest: bool = False
     has_catalog: bool = False
+    added: int | None = None
+    server: str = ""
+    """The name of its nats-server."""
 
 
 def at_start(
@@ -46,13 +49,30 @@ def at_start(
 ) -> SavedMembers:
     """Combine what a node has saved with its `--nodes`. `is_new` means an empty directory."""
     if is_new or saved is None:  # an earlier release has saved nothing
-        return SavedMembers(option, wish=Wish(is_consent=is_new), is_admitted=not is_new)
-    if saved.option == option:
-        return saved
+        return SavedMembers(
+            option, request=RequestedChange(is_passive=is_new), is_admitted=not is_new
+        )
     before, now = _names(saved.option), _names(option)
-    wish = Wish((saved.wish.add | (now - before)) & now, (saved.wish.remove | before) - now)
+    request = saved.request
+    if before != now:
+        add, remove = (
+            (request.add, request.remove) if not request.is_passive else (frozenset[str](),) * 2
+        )
+        # The file may only follow a change that was made, and reverted, since the last start.
+        add = (add | (now - before - saved.entered)) & now
+        request = _unmet(
+            RequestedChange(add, (remove | (before - saved.left)) - now), saved.members
+        )
     number = saved.members.number if saved.members else 0
-    return replace(saved, option=option, option_number=number, wish=_unmet(wish, saved.members))
+    edited = {member.name: number for member in set(option).difference(saved.option)}
+    return replace(
+        saved,
+        option=option,
+        edited_at={**saved.edited_at, **edited},
+        request=request,
+        entered=frozenset(),
+        left=frozenset(),
+    )
 
 
 class MemberView:
@@ -69,6 +89,8 @@ class MemberView:
         """The nodes that have announced that they are no guests."""
         self._agreeing: set[str] = set()
         """The nodes of earlier releases."""
+        self.seen: set[str] = set()
+        """The nodes that have announced anything since this node started."""
         self._beat = 0
         self._try_admit()
 
@@ -87,22 +109,37 @@ class MemberView:
             return
         if self.database not in ("", members.database):
             return
-        wish, added = saved.wish, saved.added
-        if wish.is_consent and saved.members is None:
+        request, own = saved.request, members.find(self.node)
+        if saved.members is not None:
+            before, now = _additions(saved.members), _additions(members)
+            left = {name for name, _ in before - now}
+            entered = {name for name, _ in now - before}
+            saved = replace(saved, entered=saved.entered | entered, left=saved.left | left)
+            for name in left - entered:
+                self._heard.pop(name, None)  # a removed node stops
+        elif self.database and saved.is_admitted and (own is None or own.added == 0):
+            saved = replace(saved, added=0)  # this node was a member before there was a list
+        if request.is_passive and saved.members is None:
             option = _names(saved.option)
-            wish = replace(wish, add=option, remove=members.names() - option)
-        if added is None and (own := members.find(self.node)):
-            added = own.added
-        for name in saved.members.names() - members.names() if saved.members else ():
-            self._heard.pop(name, None)  # a removed node stops
-        self.saved = replace(saved, members=members, added=added, wish=_unmet(wish, members))
+            request = replace(request, add=option, remove=members.names() - option)
+        self.saved = replace(saved, members=members, request=_unmet(request, members))
 
-    def hear(self, announcement: Announcement) -> bool:
+    def bind(self) -> None:
+        """Make this directory the member that has its name. The list must be the newest one.
+
+        An older list may name an earlier member with this name, which was removed.
+        """
+        own = self.saved.members and self.saved.members.find(self.node)
+        if own and self.saved.added is None:
+            self.saved = replace(self.saved, added=own.added)
+
+    def on_announcement(self, announcement: Announcement) -> bool:
         """Record an announcement. Return True if its sender did not count as running."""
         name = announcement.node.name
         if name == self.node:
             return False
         is_new = name not in self._heard
+        self.seen.add(name)
         self._heard[name] = announcement, self._beat
         if not announcement.is_guest:
             self._admitted.add(name)
@@ -115,9 +152,10 @@ class MemberView:
             self._try_admit()
         return is_new
 
-    def hear_older_release(self, name: str) -> None:
+    def on_older_release(self, name: str) -> None:
         """Record that a node runs a release that announces nothing."""
         self._agreeing.add(name)
+        self.saved = replace(self.saved, omitted_by=self.saved.omitted_by - {name})
         self._try_admit()
 
     def beat(self) -> None:
@@ -179,12 +217,12 @@ class MemberView:
         by_name = {member.name: member for member in saved.option}
         for node in saved.members.nodes if saved.members else ():
             if node.name != self.node and (
-                node.name not in by_name or node.moved > saved.option_number
+                node.name not in by_name or node.moved > saved.edited_at.get(node.name, 0)
             ):
                 by_name[node.name] = changes.to_member(node)
         return tuple([by_name[name] for name in sorted(self.listed | {self.node})])
 
-    def held_back(self) -> frozenset[str]:
+    def guests(self) -> frozenset[str]:
         """Return the nodes of `in_effect` that count as drained, because they are guests."""
         guests = {self.node} if self.is_guest else set[str]()
         if self.saved.members is None:
@@ -194,12 +232,23 @@ class MemberView:
                 guests |= new
         return frozenset(guests)
 
-    def announcement(self) -> Announcement:
-        """Return what this node tells the others."""
-        saved = self.saved
+    def announcement(self, server: str = "") -> Announcement:
+        """Return what this node tells the others. `server` is the name of its nats-server."""
+        saved, has_catalog = self.saved, bool(self.database)
         return Announcement(
-            self.own, self.listed, saved.members, saved.wish, self.is_guest, bool(self.database)
-        )
+            self.own, self.listed, saved.members, saved.request, self.is_guest, has_catalog,
+            saved.added, server,
+        )  # fmt: skip
+
+    def current_servers(self) -> frozenset[str] | None:
+        """Return the nats-servers that running members vouch for; None without a recorded list."""
+        if (members := self.saved.members) is None:
+            return None
+        return frozenset([
+            other.server
+            for other in self.heard()
+            if (listed := members.find(other.node.name)) and other.added in (None, listed.added)
+        ])  # fmt: skip
 
     def heard(self) -> list[Announcement]:
         """Return the last announcement of each other node that is running."""
@@ -249,23 +298,28 @@ class MemberView:
             if other.node.name in self.listed
         )
 
-    def agreed_wish(self) -> Wish:
-        """Return the part of this node's wish that all remaining members share."""
-        wish = self.saved.wish
-        remaining = self.listed - wish.remove
-        if wish.is_consent or self.is_guest or not remaining <= self.running():
-            return Wish()
-        others = [other.wish for other in self.heard() if other.node.name in remaining]
-        add = wish.add.intersection(*[other.add for other in others])
-        is_shared = all(other.remove >= wish.remove for other in others)
-        return Wish(add, wish.remove if is_shared else frozenset())
+    def agreed_request(self) -> RequestedChange:
+        """Return the part of this node's request that all remaining members share."""
+        request = self.saved.request
+        remaining = self.listed - request.remove
+        if request.is_passive or self.is_guest or not remaining <= self.running():
+            return RequestedChange()
+        others = [other.request for other in self.heard() if other.node.name in remaining]
+        add = request.add.intersection(*[other.add for other in others])
+        is_shared = all(other.remove >= request.remove for other in others)
+        return RequestedChange(add, request.remove if is_shared else frozenset())
 
 
-def _unmet(wish: Wish, members: MemberList | None) -> Wish:
-    """Drop the parts of a wish that the recorded list fulfils."""
+def _unmet(request: RequestedChange, members: MemberList | None) -> RequestedChange:
+    """Drop the parts of a request that the recorded list fulfils."""
     if members is None:
-        return wish
-    return replace(wish, add=wish.add - members.names(), remove=wish.remove & members.names())
+        return request
+    staying = members.names("active", "joining")
+    return replace(request, add=request.add - members.names(), remove=request.remove & staying)
+
+
+def _additions(members: MemberList) -> set[tuple[str, int]]:
+    return {(node.name, node.added) for node in members.nodes}
 
 
 def _names(members: Sequence[Member]) -> frozenset[str]:

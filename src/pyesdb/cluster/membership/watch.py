@@ -69,19 +69,19 @@ class Membership:
         self._placed: tuple[tuple[str, ...], frozenset[str]] | None = None
         self._reconciler: Reconciler | None = None
         self._is_stopping = False
-        with self.viewed():
+        with self.locked_view():
             pass
         placement.on_members = self.learn
 
     @contextmanager
-    def viewed(self) -> Generator[MemberView]:
+    def locked_view(self) -> Generator[MemberView]:
         """Lock the view for a block that must not wait for anything, and apply its changes."""
         with self._lock:
             view, cluster = self._view, self._cluster
             yield view
             cluster.members = view.in_effect()
             names = [member.name for member in cluster.members]
-            self._placement.set_nodes(names, cluster.replicas, view.held_back())
+            self._placement.set_nodes(names, cluster.replicas, view.guests())
 
     @property
     def saved(self) -> SavedMembers:
@@ -92,29 +92,31 @@ class Membership:
         """Adopt a recorded list, if it is newer."""
         known = self.saved.members
         if members is not None and (known is None or members.number > known.number):
-            with self.viewed() as view:
+            with self.locked_view() as view:
                 view.learn(members)
 
     def is_decided(self) -> bool:
         """Whether this node knows if it is a guest, and has configured its log server for that."""
-        with self.viewed() as view:
+        with self.locked_view() as view:
             return view.is_decided and self._routed == (view.in_effect(), view.is_guest)
 
     def is_cluster_formed(self) -> bool:
         """Whether a running node has a catalog, so that this node joins an existing cluster."""
-        with self.viewed() as view:
+        with self.locked_view() as view:
             return any(other.has_catalog for other in view.heard())
 
     def differences(self) -> list[str]:
         """See `MemberView.differences`."""
         connected = set(map(node_of, self._server.group.connected_names()))
-        with self.viewed() as view:
+        with self.locked_view() as view:
             return view.differences(connected)
 
     def check_agreement(self) -> None:
         """Raise Unavailable if a node that is not a member may have data of the cluster."""
         if differences := self.differences():
             raise Unavailable(f"The members are not settled: {differences[0]}")
+        if self._cluster.others and not self._server.group.leader():
+            raise Unavailable("The log servers have no leader, so their members are not known.")
         if self._server.group.count_former_servers():
             raise Unavailable("The log servers still count a server that is not a member's.")
 
@@ -123,37 +125,54 @@ class Membership:
     def prepare_start(self) -> None:
         """Ask the members for the newest list. Raises InvalidConfig if this node was removed."""
         self.ask_members()
-        if self._view.is_removed:
+        if self._must_stop():
             self.save()
             stop_orphaned_server(self._server.folder)
-            raise self._removed_error()
-        with self.viewed() as view:
+            self._check_may_run()
+        with self.locked_view() as view:
             saved, is_alone = view.saved, len(view.listed) == 1 and not view.is_guest
             if saved.members and is_alone and not self._server.folder.exists():
-                self._adopt_wish(view, saved.members)
+                self._adopt_request(view, saved.members)
             self._server.data.is_guest = view.is_guest
         self._server.begin_generation(saved.new_generation)
-        self._server.lists_agree = lambda: not self.differences()
+        self._server.knowledge.lists_agree = lambda: not self.differences()
+        self._server.knowledge.current_servers = self._current_servers
 
-    def _adopt_wish(self, view: MemberView, members: MemberList) -> None:
+    def _current_servers(self) -> frozenset[str] | None:
+        with self.locked_view() as view:
+            return view.current_servers()
+
+    def _adopt_request(self, view: MemberView, members: MemberList) -> None:
         """Let a single node whose logs were deleted grow, although its catalog cannot change."""
-        wanted = [node for node in view.saved.option if node.name in view.saved.wish.add]
-        if wanted:
-            nodes = sorted([*map(changes.to_member, members.nodes), *wanted])
-            grown = changes.first_list(members.cluster, members.database, nodes)
-            view.learn(msgspec.structs.replace(grown, number=members.number + 1))
+        wanted = [node for node in view.saved.option if node.name in view.saved.request.add]
+        members = changes.with_joining(members, wanted) if wanted else members
+        view.learn(changes.with_active(members, members.names("joining"), "joining"))
 
     def ask_members(self) -> None:
-        """Ask the other nodes for their lists, without the log servers."""
-        request = DescribeMembers(self._cluster.node)
-        for members in gather_answers(self._peers, self._peers.others(), request, _ASK_S).values():
+        """Exchange lists with the members whose announcements do not arrive.
+
+        A single node has no routes, so this is how it finds joining nodes, or its former cluster.
+        """
+        with self.locked_view() as view:
+            request, running = DescribeMembers(view.node, view.saved.members), view.running()
+        silent = [member for member in self._cluster.others if member.name not in running]
+        for members in gather_answers(self._peers, silent, request, _ASK_S).values():
             self.learn(members)
+
+    def on_request(self, members: MemberList | None) -> None:
+        """Take the list that another node has sent with its request."""
+        self.learn(members)
+        with self.locked_view() as view:
+            is_member = members is not None and view.node in members.names("active", "leaving")
+            is_foreign = members is not None and members.database != view.database
+            if is_member and is_foreign and not self._cluster.others:
+                view.saved = msgspec.structs.replace(view.saved, is_foreign=True)
 
     # -- while the node runs
 
     def follow_catalog(self, node: Node) -> None:
         """From now on, take lists from the node's catalog, and move its replicas after a change."""
-        with self.viewed() as view:
+        with self.locked_view() as view:
             view.set_database(node.database)
         self.learn(node.catalog.members().members)
         self._reconciler, self._placed = node.reconciler, None
@@ -166,27 +185,27 @@ class Membership:
         """
 
         async def announce() -> None:
-            with self.viewed() as view:
+            with self.locked_view() as view:
                 if view.is_removed:
                     return
-                body = msgspec.json.encode(view.announcement())
+                body = msgspec.json.encode(view.announcement(self._server.server_name))
             with suppress(Unavailable):
                 await connection.publish(_SUBJECT, body, BEAT_S / 10)
 
         async def on_announcement(message: Msg) -> None:
             announcement = msgspec.json.decode(message.data, type=Announcement)
-            with self.viewed() as view:
-                is_new = view.hear(announcement)
+            with self.locked_view() as view:
+                is_new = view.on_announcement(announcement)
             if is_new:
                 await announce()
 
         async def beat() -> None:
             while True:
                 await announce()
-                if not self._view.is_decided:
+                if not (self.saved.members or self.saved.is_admitted):
                     await self._find_older_releases(connection)
                 await asyncio.sleep(BEAT_S)
-                with self.viewed() as view:
+                with self.locked_view() as view:
                     view.beat()
 
         connection.call(connection.subscribe(_SUBJECT, on_announcement), API_S)
@@ -197,23 +216,22 @@ class Membership:
                 yield
         finally:
             if self._is_stopping:
-                raise self._removed_error()
+                self._check_may_run()
 
     async def _find_older_releases(self, connection: NatsConnection) -> None:
-        with suppress(Unavailable):
+        with suppress(Unavailable, msgspec.DecodeError):
             for presence in await ask_presence(connection, len(self._cluster.members), EVERY_S):
                 if not presence.announces_members:
-                    with self.viewed() as view:
-                        view.hear_older_release(presence.node)
+                    with self.locked_view() as view:
+                        view.on_older_release(presence.node)
 
     def apply(self) -> None:
         """Bring the log server, the connections, the replicas and the saved list up to date."""
-        with self.viewed() as view:
+        with self.locked_view() as view:
             routed = view.in_effect(), view.is_guest
-            placed = self._placement.nodes, view.held_back()
-            is_cut_off = view.is_guest and view.running().isdisjoint(view.listed - {view.node})
-            is_removed, is_recorded = view.is_removed, view.saved.members is not None
-        if routed != self._routed and not is_removed:
+            placed = self._placement.nodes, view.guests()
+        must_stop = self._must_stop()
+        if routed != self._routed and not must_stop:
             self._server.reconfigure(is_guest=routed[1])
             self._routed = routed
             self._peers.close_unlisted()
@@ -222,12 +240,10 @@ class Membership:
                 self._reconciler.recheck_all()
             self._placed = placed
         self.save()
-        if is_removed and not self._is_stopping:
+        if must_stop and not self._is_stopping:
             self._is_stopping = True
-            logger.warning("This node was removed from the cluster, so it stops.")
+            logger.warning("This directory is not a member of the cluster, so the node stops.")
             terminate(os.getpid())
-        elif is_cut_off and is_recorded:  # a single node has no routes, and waits for this request
-            self.ask_members()
 
     def grow(self, members: MemberList, generation: int) -> None:
         """Durably adopt the list with which a single node begins a generation of logs."""
@@ -235,7 +251,7 @@ class Membership:
             saved = msgspec.structs.replace(self.saved, members=members, new_generation=generation)
             write_saved(self._base, saved)
             self._written = saved
-            with self.viewed() as view:
+            with self.locked_view() as view:
                 view.learn(members)
                 view.saved = msgspec.structs.replace(view.saved, new_generation=generation)
 
@@ -246,10 +262,23 @@ class Membership:
                 write_saved(self._base, saved)
                 self._written = saved
 
-    def _removed_error(self) -> InvalidConfig:
-        return InvalidConfig(
-            f"Node {self._cluster.node} was removed from the cluster {self._cluster.name}, so it "
-            f"no longer runs. Disable its service, and delete {self._base}, which no erasure "
-            "reaches. To use this machine again, run `pyesdb cluster add`, and start the node "
-            "with an empty directory."
-        )
+    def _must_stop(self) -> bool:
+        return self._view.is_removed or self.saved.is_foreign
+
+    def _check_may_run(self) -> None:
+        """Raise InvalidConfig if this directory must not be used any more."""
+        node, name = self._cluster.node, self._cluster.name
+        if self.saved.is_foreign:
+            raise InvalidConfig(
+                f"Node {node} has started alone with a new database, but other nodes run the "
+                f"cluster {name}, and list this node. Save any events that it has taken: `pyesdb "
+                f"store backup --all --dir BACKUPS --data {self._base}`. Then start it with an "
+                "empty directory, and with all members in --nodes."
+            )
+        if self._view.is_removed:
+            raise InvalidConfig(
+                f"Node {node} was removed from the cluster {name}, so it no longer runs. Disable "
+                f"its service, and delete {self._base}, which no erasure reaches. To use this "
+                "machine again, run `pyesdb cluster add`, and start the node with an empty "
+                "directory."
+            )

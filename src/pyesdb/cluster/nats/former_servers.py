@@ -10,6 +10,7 @@ node is drained, and has no logs.
 
 import re
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from pyesdb.cluster.nats.configuration import node_of
@@ -42,24 +43,39 @@ class GroupState(NamedTuple):
     """The drained nodes whose servers hold no logs."""
 
 
+@dataclass
+class NodeKnowledge:
+    """Questions that only the rest of the node can answer."""
+
+    lists_agree: Callable[[], bool] = lambda: True
+    has_all_leaders: Callable[[], bool] = lambda: False
+    """Whether every log is known to have a leader."""
+    current_servers: Callable[[], frozenset[str] | None] = lambda: None
+    """The servers that the running members name as theirs; None if the nodes need not name them."""
+
+
 def removable_servers(
-    servers: Sequence[Server],
-    state: GroupState,
-    lists_agree: Callable[[], bool],
-    has_all_leaders: Callable[[], bool],
+    servers: Sequence[Server], state: GroupState, knowledge: NodeKnowledge
 ) -> list[Server]:
     """Return the servers that are not connected, and that no node needs any more."""
-    running = {server.node for server in servers if server.is_connected and not server.is_offline}
+    current = knowledge.current_servers()
+    running = {
+        server.node
+        for server in servers
+        if server.is_connected and not server.is_offline
+        # a removed directory may run a server with a member's name
+        if current is None or server.name in current
+    }
     running.add(state.own)
     is_complete = state.listed - state.emptied <= running
 
     def is_removable(server: Server) -> bool:
         if not server.node:  # if every node has a running server, this one must be a former one
-            return server.is_offline and is_complete and lists_agree()
+            return server.is_offline and is_complete and knowledge.lists_agree()
         if server.node in state.emptied:
             return server.is_offline or server.node not in state.listed
         # A missing node may be the last one with a log's newest entries.
         is_replaced = server.node in running and server.node in state.listed
-        return is_replaced and (is_complete or has_all_leaders())
+        return is_replaced and (is_complete or knowledge.has_all_leaders())
 
     return [server for server in servers if not server.is_connected and is_removable(server)]

@@ -2,7 +2,6 @@
 
 import re
 import socket
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -10,7 +9,7 @@ from pyesdb.cluster.members import Cluster, Member, url_host
 from pyesdb.cluster.nats.administration import measure_clock_offsets, remove_server, step_down
 from pyesdb.cluster.nats.configuration import NatsSettings, node_of
 from pyesdb.cluster.nats.data import ServerData
-from pyesdb.cluster.nats.former_servers import GroupState, Server, removable_servers
+from pyesdb.cluster.nats.former_servers import GroupState, NodeKnowledge, Server, removable_servers
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import logger
@@ -72,17 +71,21 @@ class ServerGroup:
         nodes = {member.name for member in self._cluster.members}
         return max(0, self.size() - len(nodes.union(map(node_of, self.connected_names()))))
 
-    def remove_former_servers(
-        self, lists_agree: Callable[[], bool], has_all_leaders: Callable[[], bool]
-    ) -> bool:
-        """Remove a former server, if this server leads. Returns True if nothing is left to do."""
+    def nodes(self) -> set[str]:
+        """Return the nodes of the group's other servers, as far as their names are known."""
+        replicas: list[dict[str, Any]] = self._fetch_group_state().get("replicas") or []
+        return {node_of(str(peer["name"])) for peer in replicas}
+
+    def remove_former_servers(self, own_name: str, knowledge: NodeKnowledge) -> bool:
+        """Remove former servers, if this server leads. Returns True if nothing is left to do."""
         if not self._cluster.others:
             return True
         group = self._fetch_group_state()
         if not group.get("leader"):
             return False
-        replicas: list[dict[str, Any]] = group.get("replicas") or []  # only the leader has them
-        if not replicas or (self.size() == len(self._cluster.members) and not self.emptied):
+        replicas: list[dict[str, Any]] = group.get("replicas") or []
+        is_complete = self.size() == len(self._cluster.members) and not self.emptied
+        if is_complete or group["leader"] != own_name:
             return True
         connected = self.connected_names()
         servers = [
@@ -92,7 +95,7 @@ class ServerGroup:
         ]
         listed = frozenset([member.name for member in self._cluster.members])
         state = GroupState(self._cluster.node, listed, self.emptied)
-        removable = removable_servers(servers, state, lists_agree, has_all_leaders)
+        removable = removable_servers(servers, state, knowledge)
         for server in removable:
             error = remove_server(self._settings, server.peer)
             logger.info("Removing the server %s: %s", server.name, error or "done")

@@ -20,6 +20,7 @@ from typing import Any
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import USER, NatsSettings
 from pyesdb.cluster.nats.data import ServerData
+from pyesdb.cluster.nats.former_servers import NodeKnowledge
 from pyesdb.cluster.nats.group import ServerGroup, describe_missing
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.port_holder import in_use_message, wait_for_log_port
@@ -103,10 +104,7 @@ class LogServer:
         """True if the running server process was connected to another server at the last check."""
         self.check_replaceable: Callable[[], None] | None = None
         """Raises PyesdbError unless other nodes have all logs. If None, damaged data is kept."""
-        self.lists_agree: Callable[[], bool] = lambda: True
-        """Whether all nodes agree on the members."""
-        self.has_all_leaders: Callable[[], bool] = lambda: False
-        """Whether every log is known to have a leader."""
+        self.knowledge = NodeKnowledge()
         self._launch_offset = 0
         """The size of the server's log file when its process was started."""
         self._damage = ""
@@ -353,7 +351,7 @@ class LogServer:
                         continue
                 self._renew_certificate()
                 if time.monotonic() > tidied_at + TIDY_S and self.group.remove_former_servers(
-                    self.lists_agree, self.has_all_leaders
+                    self.server_name, self.knowledge
                 ):
                     tidied_at = time.monotonic()
             except (PyesdbError, OSError) as error:

@@ -46,5 +46,10 @@ class GenerationWatch:
         return self._server.begin_generation(newest)
 
     def running(self) -> AbstractContextManager[None]:
-        """Call `follow` periodically, for the duration of a block."""
-        return run_periodic(self.follow, "pyesdb-log-generation", EVERY_S, level=logging.ERROR)
+        """Poll the other nodes periodically, for the duration of a block."""
+
+        def poll() -> None:
+            self._ask_members()
+            self.follow()
+
+        return run_periodic(poll, "pyesdb-log-generation", EVERY_S, level=logging.ERROR)

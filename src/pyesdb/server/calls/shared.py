@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
     from pyesdb.client.address import Address
     from pyesdb.cluster.admin.lost_logs import LostLogRecovery
-    from pyesdb.cluster.admin.members import MemberAdmin
+    from pyesdb.cluster.admin.member_changes import MemberAdmin
     from pyesdb.cluster.admin.status import ClusterAdmin
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.embedded.store import EmbeddedStore

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.admin.drain import check_enough_nodes
 from pyesdb.cluster.admin.growth import Growth
-from pyesdb.cluster.admin.member_status import Surroundings, with_members
+from pyesdb.cluster.admin.member_status import Observations, with_members
 from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.cluster.logs.confirmation import is_majority
 from pyesdb.cluster.members import Member, check_node_name, parse_nodes
@@ -78,16 +78,20 @@ class MemberAdmin:
     def handlers(self) -> tuple[Handler[Any], ...]:
         """Return the handlers for requests about the members."""
         return (
-            Handler(DescribeMembers, lambda _, request: self.describe(request.node)),
+            Handler(DescribeMembers, lambda _, request: self._answer(request)),
             Handler(AddNodes, lambda _, request: self.add(parse_nodes(request.nodes))),
             Handler(RemoveNodes, lambda _, request: self.remove(request.names)),
         )
 
     # -- requests
 
-    def describe(self, sender: str = "") -> MemberList:
+    def _answer(self, request: DescribeMembers) -> MemberList:
+        self._membership.on_request(request.members)
+        self._growth.note_request(request.node)
+        return self.describe()
+
+    def describe(self) -> MemberList:
         """Return the newest list that this node knows."""
-        self._growth.note_request(sender)
         if members := self._membership.saved.members:
             return members
         cluster = self._cluster
@@ -95,15 +99,15 @@ class MemberAdmin:
 
     def _add_to_status(self, state: ClusterState) -> ClusterState:
         group = self._server.group
-        seen = Surroundings(
-            set(map(node_of, group.connected_names())),
+        seen = Observations(
+            self._connected_nodes(),
             group.size(),
             group.count_former_servers(),
             self._growth.running_nodes(),
             self._growth.obstacle,
             to_datetime(now_us()),
         )
-        with self._membership.viewed() as view:
+        with self._membership.locked_view() as view:
             return with_members(state, view, seen)
 
     def add(self, nodes: Sequence[Member]) -> MemberList:
@@ -116,34 +120,41 @@ class MemberAdmin:
         if not names:
             raise RequestError("No node is named. Name the nodes to remove.")
         self._node.system.catch_up(_TIMEOUT_S)
-        strangers = sorted(set(names) - self.describe().names())
-        for name in strangers:
-            self._check_stranger(name)
-        if len(strangers) < len(set(names)):
+        unlisted = sorted(set(names) - self.describe().names())
+        for name in unlisted:
+            self._check_unlisted(name)
+        if len(unlisted) < len(set(names)):
             self._require_list()
-            self._check_removal(names)
-            self._change(lambda members: changes.with_leaving(members, names))
-        for name in strangers:  # the server of a drained node is removed
+            while self.describe().names("active", "joining").intersection(names):
+                drains = self._node.catalog.nodes()
+                self._check_removal(names)
+                self._change(lambda members: changes.with_leaving(members, names), drains)
+        for name in unlisted:  # the server of a drained node is removed
             set_drained(self._node, name, drained=True)
         return self.describe()
 
-    def _check_stranger(self, name: str) -> None:
+    def _check_unlisted(self, name: str) -> None:
         """Raise an error unless an unlisted node was removed, or has run here and is stopped."""
         record = self._node.catalog.nodes().get(check_node_name(name))
         if record is not None and record.drained:
             return
-        if name in map(node_of, self._server.group.connected_names()):
+        if name in self._connected_nodes():
             raise ConflictError(
                 f"Node {name} is not a member, but it is running. Nothing was changed. Stop the "
                 "node and its nats-server, and try again."
             )
-        if not self._server.group.count_former_servers():
+        with self._membership.locked_view() as view:
+            has_run = name in view.seen
+        if not (has_run or name in self._server.group.nodes()):
             choices = ", ".join(sorted(self.describe().names()))
             raise RequestError(f"{name!r:.80} is not one of the nodes of this cluster: {choices}")
 
     def _check_removal(self, names: Collection[str]) -> None:
         members = self.describe()
         changes.with_leaving(members, names)
+        connected = self._connected_nodes()
+        if connected & members.names("joining").intersection(names):
+            self._check_group(members.names().difference(names))
         if not (active := members.names("active").intersection(names)):
             return
         check_enough_nodes(self._node, self._cluster, self._placement, active)
@@ -151,6 +162,21 @@ class MemberAdmin:
         running = {node.name for node in state.nodes if node.silent_since is None}
         changes.check_majority(members, active, running)
         check_replicas_remain(state.stores, active - running)
+
+    def _connected_nodes(self) -> set[str]:
+        return set(map(node_of, self._server.group.connected_names()))
+
+    def _check_group(self, remaining: Collection[str]) -> None:
+        """Raise ConflictError unless the servers of `remaining` can remove the other servers.
+
+        A removed node stops first, and its server counts toward the majority until it is removed.
+        """
+        running = {self._cluster.node, *self._connected_nodes()}.intersection(remaining)
+        if 2 * len(running) <= (size := self._server.group.size()):
+            raise ConflictError(
+                f"Only {len(running)} of the {size} log servers would run, which is no majority. "
+                "Nothing was changed. Start the nodes that are down, or remove one node at a time."
+            )
 
     def _require_list(self) -> None:
         """Record the first list if necessary. Raises ConflictError or Unavailable if that fails."""
@@ -187,29 +213,49 @@ class MemberAdmin:
         recorded = self._node.catalog.members().members
         if recorded is None or recorded.number < members.number:  # new logs began at an older list
             self._change(lambda members: members)
-        with self._membership.viewed() as view:
-            own, may_become_active, wish = view.own, view.may_become_active(), view.agreed_wish()
-            is_first = min(view.running() & members.names("active"), default="") == own.name
-            wanted = [member for member in view.saved.option if member.name in wish.add]
+        if self._membership.saved.added is None and members.find(self._cluster.node):
+            self._bind()
+        with self._membership.locked_view() as view:
+            own, may_become_active, request = (
+                view.own,
+                view.may_become_active(),
+                view.agreed_request(),
+            )
+            able = {own.name, *[other.node.name for other in view.heard() if other.has_catalog]}
+            is_first = min(able & members.names("active"), default="") == own.name
+            wanted = [member for member in view.saved.option if member.name in request.add]
             if view.is_removed:
                 return
         if may_become_active:
             self._change(lambda members: changes.with_active(members, [own.name], "joining"))
         elif not self._has_recorded_address and own.name in members.names("active"):
-            if changes.with_address(members, own) != members:
-                self._change(lambda members: changes.with_address(members, own))
-            self._has_recorded_address = True  # once, or a clone and its original would alternate
+            self._record_address(members, own)
         if members.names("leaving"):
             if is_first:
                 self._advance_removal(members)
         elif not members.names("joining"):
-            self._follow_wish(wanted[: changes.joining_max(members)], wish.remove)
+            self._follow_request(wanted[: changes.joining_max(members)], request.remove)
+
+    def _bind(self) -> None:
+        self._node.system.catch_up(_TIMEOUT_S)
+        self._membership.learn(self._node.catalog.members().members)
+        with self._membership.locked_view() as view:
+            view.bind()
+
+    def _record_address(self, members: MemberList, own: Member) -> None:
+        """Record this node's address, once per start, or a node and its clone would alternate."""
+        try:
+            if changes.with_address(members, own) != members:
+                self._change(lambda members: changes.with_address(members, own))
+        except RequestError as error:
+            logger.warning("The other nodes keep the former address of this node: %s", error)
+        self._has_recorded_address = True
 
     def record_first_list(self) -> None:
         """Record the members in a catalog that has no list yet, if all nodes agree on them."""
         if self._membership.saved.members or self._node.machine() < MEMBERS_SINCE:
             return
-        with self._membership.viewed() as view:
+        with self._membership.locked_view() as view:
             members = view.first_list(self._cluster.name)
         record = self._node.catalog.members()
         if members is not None and self._membership.saved.members is None:
@@ -217,7 +263,7 @@ class MemberAdmin:
                 record_members(self._node, record, members, {}, {})
             self._membership.learn(self._node.catalog.members().members)
 
-    def _follow_wish(self, add: Sequence[Member], remove: Collection[str]) -> None:
+    def _follow_request(self, add: Sequence[Member], remove: Collection[str]) -> None:
         try:
             if add:
                 self.add(add)
@@ -237,7 +283,10 @@ class MemberAdmin:
             state = self._overview.describe_replicas("*")
             self._check_at = time.monotonic() + _CHECK_FACTOR * (time.monotonic() - began)
             if may_leave(state, leaving):
-                self._change(lambda members: changes.without_leaving(members, leaving), drains)
+                name = min(leaving, key=lambda name: (name in self._connected_nodes(), name))
+                with suppress(ConflictError):  # the previous node's server has yet to be removed
+                    self._check_group(members.names() - {name})
+                    self._change(lambda members: changes.without_leaving(members, [name]), drains)
 
     def _change(
         self,
@@ -259,13 +308,19 @@ class MemberAdmin:
                 if after == record.members:
                     return after
                 with suppress(WrongExpectedVersion):
-                    record_members(self._node, record, after, _drains_for(before, after), current)
+                    record_members(
+                        self._node,
+                        record,
+                        after,
+                        _drains_for(record.members or before, after),
+                        current,
+                    )
                     self._membership.learn(after)
                     logger.info("The members of the cluster are now %s.", _describe(after))
                     return after
 
     def _log_guest(self) -> None:
-        with self._membership.viewed() as view:
+        with self._membership.locked_view() as view:
             members = view.saved.members
             is_unknown = view.is_guest and not (members and members.find(view.node))
         if is_unknown:
@@ -314,10 +369,14 @@ def may_leave(state: ClusterState, leaving: Collection[str]) -> bool:
 
 def _drains_for(before: MemberList, after: MemberList) -> dict[str, bool]:
     """Return whether each node that a change affects is drained afterwards."""
-    departing = (after.names("leaving") - before.names("leaving")) | (
-        before.names() - after.names()
-    )
-    return dict.fromkeys(after.names() - before.names(), False) | dict.fromkeys(departing, True)
+    drained = dict.fromkeys(before.names() - after.names(), True)
+    for node in after.nodes:
+        previous = before.find(node.name)
+        if node.state == "leaving" and previous != node:
+            drained[node.name] = True
+        elif previous is None or previous.added != node.added:
+            drained[node.name] = False
+    return drained
 
 
 def _describe(members: MemberList) -> str:
