@@ -9,13 +9,14 @@ import secrets
 import selectors
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from pyesdb.cluster.members import Cluster, Member, check_members, cluster_of, url_host
+from pyesdb.cluster.membership.saved import read_saved
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
 from pyesdb.cluster.nats.process import PID, find_server_pid
 from pyesdb.cluster.nats.program import find_program
@@ -196,6 +197,14 @@ class LocalCluster:
                 yield node
 
 
+def find_removed(folder: Path, names: Collection[str]) -> set[str]:
+    """Return those of a local cluster's nodes that `cluster remove` has removed."""
+    saved = [read_saved(folder / name) for name in names]
+    lists = [each.members for each in saved if each and each.members]
+    newest = max(lists, key=lambda members: members.number, default=None)
+    return set(names) - newest.names() if newest else set()
+
+
 def _prepare_members(folder: Path, count: int | None) -> tuple[Member, ...]:
     """Load or create the node list in `folder`, assign free ports, and return the members."""
     file = folder / "cluster.json"
@@ -209,6 +218,8 @@ def _prepare_members(folder: Path, count: int | None) -> tuple[Member, ...]:
         plan = Plan({_LETTERS[number]: (0, 0) for number in range(count or NODES)})
     except (NotADirectoryError, msgspec.MsgspecError) as error:
         raise InvalidTarget(f"{file} cannot be read ({error}): use another directory.") from None
+    for name in find_removed(folder, plan.ports):
+        del plan.ports[name]
     if count not in (None, len(plan.ports)):
         raise RequestError(
             f"{folder} has a cluster of {len(plan.ports)} nodes: omit --nodes, or specify another "

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import MemberState
 
 MEMBERS_SINCE = 5
@@ -38,3 +39,24 @@ class MemberList(msgspec.Struct, frozen=True):
     def names(self, *states: MemberState) -> frozenset[str]:
         """Return the names of the nodes in any of these states; by default, of all nodes."""
         return frozenset([node.name for node in self.nodes if not states or node.state in states])
+
+    def to_option(self) -> str:
+        """Return all nodes as a value for `--nodes`."""
+        hosts = {node: f"[{node.host}]" if ":" in node.host else node.host for node in self.nodes}
+        return ",".join([f"{n.name}={host}:{n.port}:{n.log_port}" for n, host in hosts.items()])
+
+    def summary(self) -> str:
+        """Return the nodes for people, such as "a, b, c, d (joining)"."""
+        return ", ".join(
+            [
+                node.name if node.state == "active" else f"{node.name} ({node.state})"
+                for node in self.nodes
+            ]
+        )
+
+
+def members_in(event: RecordedEvent) -> MemberList | None:
+    """Return the list that an event of the audit records; None for any other event."""
+    if event.stream != "$members":
+        return None
+    return msgspec.json.decode(event.data, type=MemberList)

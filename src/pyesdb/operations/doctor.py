@@ -11,7 +11,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 import pyesdb
+from pyesdb.engine.node.directory import CLUSTER_FILES
+from pyesdb.engine.sqlite.advice import NODE_FILE
 from pyesdb.model.error_text import Message, message_of
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
@@ -73,6 +77,7 @@ def _run_checks(
         yield from check_permissions(base)
         yield from _check_foreign_files(base)
         yield from _check_litestream(base)
+        yield from _check_members(base)
     try:
         with pyesdb.open(target, create=False, read_only=True, config=config) as db:
             yield from _check_database(db, base, on_progress)
@@ -93,14 +98,45 @@ def _to_finding(area: str, message: str) -> Finding:
 
 
 def _check_foreign_files(base: Path) -> Iterator[Finding]:
-    names = [
-        name for name in _names(base) if name not in _OWN_NAMES and not name.startswith(".pyesdb")
-    ]
+    own = _OWN_NAMES.union(CLUSTER_FILES if os.path.exists(base / NODE_FILE) else ())
+    names = [name for name in _names(base) if name not in own and not name.startswith(".pyesdb")]
     if names:
         yield Finding(
             "database", "hint", f"these files do not belong to pyesdb: {name_list(names)}",
             "keep other files elsewhere: a database's directory may be moved or erased as a whole",
         )  # fmt: skip
+
+
+class _Owner(msgspec.Struct):
+    node: str
+
+
+def _check_members(base: Path) -> Iterator[Finding]:
+    """Report the members that a node has saved, and whether the node is still one of them."""
+    if not os.path.exists(base / NODE_FILE):
+        return
+    from pyesdb.cluster.membership.saved import read_saved
+    from pyesdb.cluster.membership.view import MemberView
+
+    try:
+        saved = read_saved(base)
+        node = msgspec.json.decode((base / NODE_FILE).read_bytes(), type=_Owner).node
+    except pyesdb.PyesdbError as error:
+        yield _to_finding("database", message_of(error))
+        return
+    except (OSError, ValueError) as error:
+        yield _to_finding("database", f"{NODE_FILE} cannot be read ({error})")
+        return
+    if saved is None or saved.members is None:
+        return
+    cluster = saved.members.cluster
+    if MemberView(node, saved).is_removed:
+        yield Finding(
+            "database", "problem", f"node {node} was removed from the cluster {cluster}",
+            "delete this directory, which no erasure reaches",
+        )  # fmt: skip
+    else:
+        yield Finding("database", "ok", f"node {node} of {cluster}: {saved.members.summary()}")
 
 
 def _check_litestream(base: Path) -> Iterator[Finding]:

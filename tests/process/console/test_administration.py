@@ -97,7 +97,7 @@ def test_only_administrators_administer(server: HttpServer, db: pyesdb.Database)
         for path in (
             *("/access/new-token", "/access/rotate?name=admin", "/access/remove?name=admin"),
             *("/access/template", "/access/template/remove?name=kept"),
-            *("/server/drain?node=a", "/server/upgrade"),
+            *("/server/add", "/server/drain?node=a", "/server/remove?node=a", "/server/upgrade"),
         ):
             assert (manager.get(path).status, manager.post(path, form).status) == (403, 403), path
     assert (operations.tokens(db), db.templates()) == before

@@ -312,7 +312,7 @@ PARAMETERS: dict[str, dict[str, Any]] = {
 }
 """What the routes need whose path begins like this."""
 DOWNLOADS = ("/data", "/download", "/backup", "/progress")
-ONLY_IN_A_CLUSTER = ("/server/drain", "/server/upgrade")
+ONLY_IN_A_CLUSTER = ("/server/add", "/server/drain", "/server/remove", "/server/upgrade")
 MORE_VIEWS = (
     f"/stores/{MARKED}?event=1",
     f"/stores/{MARKED}?q=blink",

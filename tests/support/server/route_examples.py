@@ -87,6 +87,9 @@ class Tour:
             "get_cluster": {},
             "drain_node": {"params": {"node": self._node, "drained": "false"}},
             "upgrade_cluster": {},
+            "add_nodes": {"params": {"nodes": "never-started=127.0.0.1:1:2"}},
+            "get_members": {},
+            "remove_nodes": {"params": {"nodes": "never-started"}},
         }
 
     def routes(self, before: str = "") -> Iterator[Route]:

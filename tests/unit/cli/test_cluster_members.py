@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext
-from datetime import UTC, datetime
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NoReturn
 
@@ -16,90 +14,15 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.cli.commands import cluster_members
 from pyesdb.cluster import node_folders
-from pyesdb.cluster.admin.member_status import Surroundings, with_members
-from pyesdb.cluster.members import parse_members, parse_nodes
-from pyesdb.cluster.membership import changes
-from pyesdb.cluster.membership.saved import SavedMembers
-from pyesdb.cluster.membership.view import MemberView
 from pyesdb.config.load import load
-from pyesdb.model.members import MemberList
-from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore
 from pyesdb.operations import cluster as operations
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.cluster.folders import NODE_FILES, check_node, init, read_files
+from tests.support.cluster.scripted import THREE, ScriptedCluster
 
-THREE = "a=a.example.com:2115:2116,b=b.example.com:2115:2116,c=[2001:db8::3]:2115:2116"
 D, E = "d=d.example.com:2115:2116", "e=e.example.com:2115:2116"
 URL = "pyesdb://token@d.example.com?tls=on"
-NOW = datetime(2026, 1, 1, tzinfo=UTC)
-
-
-class ScriptEnded(BaseException):
-    """The command still waits, although nothing changes any more."""
-
-
-class ScriptedCluster:
-    """Answers as node a would. Each time the command pauses, the next of `steps` runs."""
-
-    def __init__(self) -> None:
-        self.list = changes.first_list("shop", "database", parse_members(THREE))
-        self.steps: list[Callable[[], object]] = []
-        self.left: dict[str, int] = {}
-        self.down: set[str] = set()
-        self.guests: set[str] = set()
-        self.former_servers, self.problem, self.copy_problem = 0, "", ""
-        self.errors: dict[str, pyesdb.PyesdbError] = {}
-        """The error that each address answers with."""
-        self.opened: list[str] = []
-
-    def open(self, url: str, **_: object) -> AbstractContextManager[str]:
-        self.opened.append(url)
-        return nullcontext(url)
-
-    def members(self, url: str) -> MemberList:
-        if url in self.errors:
-            raise self.errors[url]
-        return self.list
-
-    def add_nodes(self, _: str, nodes: str) -> MemberList:
-        self.list = changes.with_joining(self.list, parse_nodes(nodes))
-        return self.list
-
-    def remove_nodes(self, _: str, *names: str) -> MemberList:
-        self.list = changes.with_leaving(self.list, names)
-        return self.list
-
-    def describe(self, _: str, __: str = "*") -> ClusterState:
-        names = sorted(self.list.names("active", "leaving"))
-        nodes = [
-            NodeState(
-                name, name, NOW if name in self.down else None, "", 0, "", self.left.get(name)
-            )
-            for name in names
-        ]
-        copy = NodeCopy(names[-1], 1, 0, None, self.copy_problem)
-        store = ReplicatedStore("orders", 1, "a", 1, 1, 0, (copy,), "", tuple(names[-3:]))
-        view = MemberView("a", SavedMembers(parse_members(THREE), members=self.list, added=0))
-        connected = {*names, *self.guests} - {"a", *self.down}
-        size = len(names) + len(self.guests) + self.former_servers
-        seen = Surroundings(connected, size, self.former_servers, (), "", NOW)
-        return with_members(ClusterState("shop", tuple(nodes), (store,), self.problem), view, seen)
-
-    def pause(self, _: float) -> None:
-        if not self.steps:
-            raise ScriptEnded
-        self.steps.pop(0)()
-
-    def activate(self) -> None:
-        self.list = changes.with_active(self.list, self.list.names(), "joining")
-
-    def drop(self) -> None:
-        self.list = changes.without_leaving(self.list, self.list.names())
-
-    def grow(self, nodes: str) -> None:
-        self.add_nodes("", nodes)
-        self.activate()
 
 
 @pytest.fixture
@@ -273,9 +196,7 @@ def test_a_removal_is_complete_when_the_log_server_is_out(
 def test_an_undone_drain_cancels_the_removal(cluster: ScriptedCluster, shop: Path) -> None:
     run("add", D, "--folder", shop)
     cluster.activate()
-    cluster.steps = [
-        lambda: setattr(cluster, "list", changes.with_active(cluster.list, "d", "leaving"))
-    ]
+    cluster.steps = [lambda: cluster.undo_removal("d")]
     assert "cancelled the removal of node d" in run("remove", "d", "--folder", shop, code=4).err
     assert listed_in(shop / "a") == f"{THREE},{D}"
 

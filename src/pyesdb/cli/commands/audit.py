@@ -10,6 +10,7 @@ import click
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Event
+from pyesdb.model.members import members_in
 
 
 @click.command(cls=show.JsonCommand, prints=Event)
@@ -34,7 +35,10 @@ def audit(after: int, limit: int | None) -> None:
             else:
                 actor = event.metadata.get("actor", {})
                 author = f"{actor.get('user', '?')}@{actor.get('host', '?')}"
+                subject = event.stream.partition("-")[2]
                 details = json.dumps(event.json(), ensure_ascii=False)
+                if members := members_in(event):
+                    subject, details = members.cluster, members.summary()
                 reason = event.metadata.get("reason", "")
                 rows.append(
                     (
@@ -42,7 +46,7 @@ def audit(after: int, limit: int | None) -> None:
                         event.created,
                         author,
                         event.type,
-                        event.stream.partition("-")[2],
+                        subject,
                         reason or details,
                     )
                 )

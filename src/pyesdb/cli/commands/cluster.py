@@ -2,6 +2,7 @@
 
 import shlex
 import signal
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -28,6 +29,7 @@ from pyesdb.cli.options.settings import (
 )
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import LocalNode
+from pyesdb.model.errors import Corrupt
 from pyesdb.platform.signals import HANGUP, TERMINATE
 
 if TYPE_CHECKING:
@@ -96,6 +98,11 @@ def dev(nodes: int | None) -> int:
 
 
 def _exit_message(node: "NodeProcess") -> str:
+    from pyesdb.cluster.dev import find_removed
+
+    with suppress(Corrupt):  # the node's own log reports a damaged file
+        if find_removed(node.data.parent, [node.name]):
+            return f"node {node.name} was removed from the cluster, so it has stopped"
     code = node.process.returncode
     outcome = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"has ended with {code}"
     return f"node {node.name} {outcome}; to start it again: {shlex.join(node.command)}"

@@ -69,7 +69,7 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
         members = _fetch_members(db)
         staying = [node for node in _addresses(members) if node.name not in names]
         _plan_folder(path, members.cluster, [*staying, *new], names, lifetime)
-        members = cluster.add_nodes(db, _format_list(new))
+        members = cluster.add_nodes(db, ",".join(map(str, new)))
     change = _plan_folder(path, members.cluster, _addresses(members), names, lifetime)
     _write_folder(change)
     _warn_of_even_size(members)
@@ -77,7 +77,7 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
         cluster=members.cluster,
         added=names,
         joining=sorted(members.names("joining").intersection(names)),
-        nodes=_format_list(_addresses(members)),
+        nodes=members.to_option(),
         folders=[cluster_init.to_document(node) for node in change.new] if change else [],
         updated=change.updated if change else [],
     )
@@ -152,7 +152,7 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
     document = RemovedNodes(
         cluster=members.cluster,
         removed=names,
-        nodes=_format_list(_addresses(members)),
+        nodes=members.to_option(),
         updated=change.updated if change else [],
     )
     if current().json:
@@ -284,10 +284,6 @@ def _write_folder(change: "PlannedChange | None") -> None:
 
 
 # -- text
-
-
-def _format_list(members: "Sequence[Member]") -> str:
-    return ",".join(map(str, members))
 
 
 def _name_nodes(names: Sequence[str]) -> str:

@@ -1,0 +1,114 @@
+"""A cluster without nodes, whose members change as a test says."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from datetime import UTC, datetime
+from typing import Any
+
+import pyesdb
+from pyesdb.cluster.admin.member_status import Surroundings, with_members
+from pyesdb.cluster.members import parse_members, parse_nodes
+from pyesdb.cluster.membership import changes
+from pyesdb.cluster.membership.saved import SavedMembers
+from pyesdb.cluster.membership.view import MemberView
+from pyesdb.engine.node.lifecycle.handlers import Handler
+from pyesdb.model.administration import (
+    AddNodes,
+    DescribeCluster,
+    DescribeMembers,
+    DrainNode,
+    RemoveNodes,
+)
+from pyesdb.model.members import MEMBERS_SINCE, MemberList
+from pyesdb.model.monitoring import StoreSample
+from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore
+
+THREE = "a=a.example.com:2115:2116,b=b.example.com:2115:2116,c=[2001:db8::3]:2115:2116"
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+class ScriptEnded(BaseException):
+    """The command still waits, although nothing changes any more."""
+
+
+class ScriptedCluster:
+    """Answers as node a would. Each time the command pauses, the next of `steps` runs."""
+
+    def __init__(self) -> None:
+        self.list = changes.first_list("shop", "database", parse_members(THREE))
+        self.steps: list[Callable[[], object]] = []
+        self.left: dict[str, int] = {}
+        self.down: set[str] = set()
+        self.guests: set[str] = set()
+        self.former_servers, self.problem, self.copy_problem = 0, "", ""
+        self.machine = MEMBERS_SINCE
+        self.errors: dict[str, pyesdb.PyesdbError] = {}
+        """The error that each address answers with."""
+        self.opened: list[str] = []
+
+    def open(self, url: str, **_: object) -> AbstractContextManager[str]:
+        self.opened.append(url)
+        return nullcontext(url)
+
+    def members(self, url: str) -> MemberList:
+        if url in self.errors:
+            raise self.errors[url]
+        return self.list
+
+    def add_nodes(self, _: str, nodes: str) -> MemberList:
+        self.list = changes.with_joining(self.list, parse_nodes(nodes))
+        return self.list
+
+    def remove_nodes(self, _: str, *names: str) -> MemberList:
+        self.list = changes.with_leaving(self.list, names)
+        return self.list
+
+    def describe(self, _: str, __: str = "*") -> ClusterState:
+        names = sorted(self.list.names("active", "leaving"))
+        nodes = [
+            NodeState(
+                name, name, NOW if name in self.down else None, "", 0, "", self.left.get(name)
+            )
+            for name in names
+        ]
+        copy = NodeCopy(names[-1], 1, 0, None, self.copy_problem)
+        store = ReplicatedStore("orders", 1, "a", 1, 1, 0, (copy,), "", tuple(names[-3:]))
+        view = MemberView("a", SavedMembers(parse_members(THREE), members=self.list, added=0))
+        connected = {*names, *self.guests} - {"a", *self.down}
+        size = len(names) + len(self.guests) + self.former_servers
+        seen = Surroundings(connected, size, self.former_servers, (), "", NOW)
+        state = ClusterState("shop", tuple(nodes), (store,), self.problem, machine=self.machine)
+        return with_members(state, view, seen)
+
+    def handlers(self) -> tuple[Handler[Any], ...]:
+        """Let a server answer with this cluster, as its `overview`."""
+        return (
+            Handler(DescribeCluster, lambda _, __: self.describe("")),
+            Handler(DescribeMembers, lambda _, __: self.list),
+            Handler(AddNodes, lambda _, request: self.add_nodes("", request.nodes)),
+            Handler(RemoveNodes, lambda _, request: self.remove_nodes("", *request.names)),
+            Handler(DrainNode, lambda _, request: self.undo_removal(request.node)),
+        )
+
+    def samples(self, _: float) -> list[StoreSample]:
+        return []
+
+    def undo_removal(self, name: str) -> None:
+        self.list = changes.with_active(self.list, [name], "leaving")
+
+    def pause(self, _: float) -> None:
+        if not self.steps:
+            raise ScriptEnded
+        self.steps.pop(0)()
+
+    def activate(self) -> None:
+        self.list = changes.with_active(self.list, self.list.names(), "joining")
+
+    def drop(self) -> None:
+        self.list = changes.without_leaving(self.list, self.list.names())
+
+    def grow(self, nodes: str) -> None:
+        self.add_nodes("", nodes)
+        self.activate()
