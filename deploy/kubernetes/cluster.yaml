@@ -1,4 +1,5 @@
 # Three nodes with TLS. The secrets pyesdb-0 to pyesdb-2 hold the folders of `pyesdb cluster init`.
+# The secrets pyesdb-3 and pyesdb-4 are optional, so that growing to five nodes restarts no pod.
 apiVersion: v1
 kind: Service
 metadata:
@@ -36,7 +37,7 @@ metadata:
   name: pyesdb
 spec:
   serviceName: pyesdb
-  replicas: 3
+  replicas: 3  # run `pyesdb cluster add` or `remove` before you change it
   podManagementPolicy: Parallel  # new nodes wait for each other
   selector:
     matchLabels: {app: pyesdb}
@@ -92,15 +93,19 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
-            # All pods have one template, so each mounts all three folders and uses its own.
+            # All pods have one template, so each mounts all folders and uses its own.
             - {name: pyesdb-0, mountPath: /etc/pyesdb/pyesdb-0, readOnly: true}
             - {name: pyesdb-1, mountPath: /etc/pyesdb/pyesdb-1, readOnly: true}
             - {name: pyesdb-2, mountPath: /etc/pyesdb/pyesdb-2, readOnly: true}
+            - {name: pyesdb-3, mountPath: /etc/pyesdb/pyesdb-3, readOnly: true}
+            - {name: pyesdb-4, mountPath: /etc/pyesdb/pyesdb-4, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {}}
         - {name: pyesdb-0, secret: {secretName: pyesdb-0, defaultMode: 0440}}
         - {name: pyesdb-1, secret: {secretName: pyesdb-1, defaultMode: 0440}}
         - {name: pyesdb-2, secret: {secretName: pyesdb-2, defaultMode: 0440}}
+        - {name: pyesdb-3, secret: {secretName: pyesdb-3, defaultMode: 0440, optional: true}}
+        - {name: pyesdb-4, secret: {secretName: pyesdb-4, defaultMode: 0440, optional: true}}
   volumeClaimTemplates:
     - metadata:
         name: data

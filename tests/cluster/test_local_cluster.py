@@ -85,7 +85,7 @@ def test_nodes_can_be_killed_and_started_again(tmp_path: Path) -> None:
         assert process.wait(90) == 0
 
 
-def test_an_even_number_of_nodes_is_refused(tmp_path: Path) -> None:
+def test_two_nodes_are_refused(tmp_path: Path) -> None:
     answer = run_here("cluster", "dev", "--nodes", "2", "--data", str(tmp_path / "cluster"))
     assert answer.code == 2
     assert "A cluster of 2 nodes stops as soon as one of them fails" in answer.err

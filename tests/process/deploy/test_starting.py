@@ -37,7 +37,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Image:
 
 @pytest.fixture
 def network(tmp_path: Path, image: Image) -> Iterator[Network]:
-    with network_of(f"abc{CLIENT}", tmp_path, image.installation / "bin") as network:
+    with network_of(f"abcde{CLIENT}", tmp_path, image.installation / "bin") as network:
         yield network
 
 
@@ -161,13 +161,15 @@ def read_stateful_set(name: str) -> Any:
     return found
 
 
-def start_pod(network: Network, root: Path, image: Image, pod: Any, name: str) -> None:
+def start_pod(
+    network: Network, root: Path, image: Image, pod: Any, name: str
+) -> subprocess.Popen[bytes]:
     (container,) = pod["containers"]
     variables = {each["name"]: each.get("value", name) for each in container.get("env", [])}
     command = container.get("command", [])
     for variable, value in variables.items():
         command = [word.replace(f"$({variable})", value) for word in command]
-    start_container(network, root, image, command, variables)
+    return start_container(network, root, image, command, variables)
 
 
 def wait_for_probes(network: Network, machine: str, pod: Any) -> None:
@@ -190,23 +192,44 @@ def test_the_manifest_of_a_server(network: Network, image: Image, tmp_path: Path
     check_append(network, CLIENT, {"PYESDB_URL": f"pyesdb://{token}@pyesdb?tls=off"})
 
 
+def start_node_pod(
+    network: Network, folder: Path, image: Image, stateful: Any, number: int
+) -> subprocess.Popen[bytes]:
+    """Start a pod of the cluster, with the secrets that exist now."""
+    machine, name = "abcde"[number], f"{stateful['metadata']['name']}-{number}"
+    pod = stateful["spec"]["template"]["spec"]
+    secrets = {each["name"]: each["secret"] for each in pod["volumes"] if "secret" in each}
+    for mount in pod["containers"][0]["volumeMounts"]:
+        if secret := secrets.get(mount["name"]):
+            source = folder / "shop" / secret["secretName"]
+            if source.exists() or not secret.get("optional"):
+                shutil.copytree(source, folder / machine / mount["mountPath"].lstrip("/"))
+    return start_pod(network, folder / machine, image, pod, name)
+
+
 def test_the_manifest_of_three_nodes(network: Network, image: Image, tmp_path: Path) -> None:
-    (init,) = [line for line in typed(HOWTO / "deploy.md") if line[:2] == ["cluster", "init"]]
-    variables = init_cluster(network, init)
+    lines = {line[1]: line for line in typed(HOWTO / "deploy.md") if line[0] == "cluster"}
+    variables = init_cluster(network, lines["init"])
     stateful = read_stateful_set("cluster.yaml")
     spec, pod = stateful["spec"], stateful["spec"]["template"]["spec"]
-    secrets = {each["name"]: each["secret"] for each in pod["volumes"] if "secret" in each}
-    for number, machine in zip(range(spec["replicas"]), "abc", strict=True):
-        name = f"{stateful['metadata']['name']}-{number}"
-        network.add_name(machine, f"{name}.{spec['serviceName']}")
-        for mount in pod["containers"][0]["volumeMounts"]:
-            if secret := secrets.get(mount["name"]):
-                target = tmp_path / machine / mount["mountPath"].lstrip("/")
-                shutil.copytree(tmp_path / "shop" / secret["secretName"], target)
-        start_pod(network, tmp_path / machine, image, pod, name)
+    for number, machine in enumerate("abcde"):
+        network.add_name(machine, f"{stateful['metadata']['name']}-{number}.{spec['serviceName']}")
+    for number in range(spec["replicas"]):
+        start_node_pod(network, tmp_path, image, stateful, number)
     for machine in "abc":
         wait_for_probes(network, machine, pod)
     check_append(network, CLIENT, variables)
     network.add_name("b", "pyesdb-ready")
-    balanced = f"pyesdb://pyesdb-ready?tls_ca={tmp_path / 'shop' / 'ca.pem'}"
-    check_append(network, CLIENT, variables | {"PYESDB_URL": balanced})
+    authority = f"?tls_ca={tmp_path / 'shop' / 'ca.pem'}"
+    check_append(network, CLIENT, variables | {"PYESDB_URL": f"pyesdb://pyesdb-ready{authority}"})
+
+    forwarded = variables | {"PYESDB_URL": f"pyesdb://localhost{authority}"}  # in the first pod
+    network.repeat("a", ["pyesdb", "cluster", "status"], forwarded)
+    network.run("a", ["pyesdb", *lines["add"]], forwarded)
+    added = [start_node_pod(network, tmp_path, image, stateful, number) for number in (3, 4)]
+    for machine in "de":
+        wait_for_probes(network, machine, pod)
+    network.repeat("a", ["pyesdb", "cluster", "status"], forwarded)
+    network.run("a", ["pyesdb", *lines["remove"]], forwarded)
+    assert [process.wait() for process in added] == [2, 2]
+    check_append(network, CLIENT, variables)

@@ -16,6 +16,7 @@ from pyesdb.cluster.members import cluster_of, parse_members
 from pyesdb.config.load import load
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.fixtures import SECRET, program  # noqa: F401  (a fixture)
+from tests.support.cluster.scripted import ScriptedCluster
 from tests.support.docs.commands import HOWTO, typed
 
 PAGE = HOWTO / "cluster.md"
@@ -34,6 +35,10 @@ def test_the_commands_that_write_folders_work_in_their_order(
     lines = [*typed(PAGE), *typed(HOWTO / "cluster-operating.md")]
     for words in [line for line in lines if line[:2] == ["cluster", "init"]]:
         assert run_here(*words).code == 0
+    (add,) = [line for line in lines if line[:2] == ["cluster", "add"]]
+    cluster = ScriptedCluster()
+    cluster.replace_connection(monkeypatch)
+    assert run_here(*add).code == 0
     for node in "abcde":
         table = load(f"shop/{node}/pyesdb.toml", {}).serve
         tls = Tls(*[Path(table[key]) for key in ("tls_cert", "tls_key", "tls_ca")])

@@ -7,7 +7,10 @@ from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from typing import Any
 
+import pytest
+
 import pyesdb
+from pyesdb.cli.commands import cluster_members
 from pyesdb.cluster.admin.member_status import Surroundings, with_members
 from pyesdb.cluster.members import parse_members, parse_nodes
 from pyesdb.cluster.membership import changes
@@ -24,6 +27,7 @@ from pyesdb.model.administration import (
 from pyesdb.model.members import MEMBERS_SINCE, MemberList
 from pyesdb.model.monitoring import StoreSample
 from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore
+from pyesdb.operations import cluster as operations
 
 THREE = "a=a.example.com:2115:2116,b=b.example.com:2115:2116,c=[2001:db8::3]:2115:2116"
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -47,6 +51,13 @@ class ScriptedCluster:
         self.errors: dict[str, pyesdb.PyesdbError] = {}
         """The error that each address answers with."""
         self.opened: list[str] = []
+
+    def replace_connection(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Let the commands of this process use this cluster, whatever their address."""
+        for name in ("members", "add_nodes", "remove_nodes", "describe"):
+            monkeypatch.setattr(operations, name, getattr(self, name))
+        monkeypatch.setattr(pyesdb, "open", self.open)
+        monkeypatch.setattr(cluster_members, "sleep", self.pause)
 
     def open(self, url: str, **_: object) -> AbstractContextManager[str]:
         self.opened.append(url)

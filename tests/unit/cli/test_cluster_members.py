@@ -12,10 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.cli.commands import cluster_members
 from pyesdb.cluster import node_folders
 from pyesdb.config.load import load
-from pyesdb.operations import cluster as operations
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.cluster.folders import NODE_FILES, check_node, init, read_files
@@ -28,10 +26,7 @@ URL = "pyesdb://token@d.example.com?tls=on"
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedCluster]:
     scripted = ScriptedCluster()
-    for name in ("members", "add_nodes", "remove_nodes", "describe"):
-        monkeypatch.setattr(operations, name, getattr(scripted, name))
-    monkeypatch.setattr(pyesdb, "open", scripted.open)
-    monkeypatch.setattr(cluster_members, "sleep", scripted.pause)
+    scripted.replace_connection(monkeypatch)
     yield scripted
     assert not scripted.steps, "the command returned before the change was complete"
 

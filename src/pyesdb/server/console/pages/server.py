@@ -70,7 +70,7 @@ async def add_nodes(visit: Visit) -> ActionForm:
         f"Add nodes to {cluster.name}",
         "Each node becomes a member when it runs, and gets its share of the stores. No other node "
         "needs a restart. A node needs the cluster's secret and a certificate, which the console "
-        "cannot sign: `pyesdb cluster add --folder` writes both, also after this step.",
+        "cannot sign. The command `pyesdb cluster add` writes both, also after this step.",
         "Add nodes",
         submit,
         back,
