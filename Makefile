@@ -9,6 +9,7 @@ PYTHONS ?= 3.12 3.13 3.14
 CONTRACT ?= tests/contract tests/process/contract
 # A short run on real nodes: the log, forwarding, the lifecycle of stores, and nodes killed under load.
 ON_NODES ?= $(patsubst %,tests/cluster/test_%.py,chaos forwarding lives local_cluster)
+ON_ENCRYPTED_NODES = $(patsubst %,tests/cluster/test_%.py,encrypted_nodes encryption stuck_periods take_over)
 # A short run of the console in Chromium, of clients in other languages, and of a worker.
 ON_WEB ?= tests/process/console/test_browser.py::test_a_visit_by_keyboard_alone \
         tests/process/console/test_browser.py::test_a_page_of_another_origin_changes_nothing \
@@ -75,7 +76,7 @@ export PATH := $(PATH):$(CURDIR)/$(BIN)
 .PHONY: help demo demo-cluster nats minio test nodes web postgres versions slow contract-cluster stress chaos check lint format \
         types imports surface generated mutants docs coverage bench wheel encryption pythons lowest lock clean \
         install clients ci release-check unit contract replicated soak mutants-changed cluster-appends \
-        shared-appends contract-shared deploy windows
+        shared-appends contract-shared contract-encrypted deploy windows
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -224,9 +225,11 @@ chaos: $(VENV)/.test nats ## inject single and combined faults into three nodes;
 bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
 	.venv-bench/bin/python -m benchmarks $(BENCH)
 
-encryption: .venv-encryption/.made $(VENV)/.check ## test encrypted stores, in an environment whose apsw can encrypt
+encryption: .venv-encryption/.made $(VENV)/.check nats ## test encrypted stores, in an environment whose apsw can encrypt
 	.venv-encryption/bin/python $(TESTS) --require=encryption -m encryption tests/unit/encryption tests/unit/shipping tests/process/docs tests/process/versions
 	.venv-encryption/bin/python $(TESTS) -q $(BOTH_HALVES) tests/unit/golden tests/unit/crash/test_faults.py tests/contract/test_stores.py
+	.venv-encryption/bin/python $(TESTS) -q --require=encryption -m 'encryption$(if $(FULL),, and not release)' $(ON_ENCRYPTED_NODES)
+	$(MAKE) contract-encrypted CONTRACT=tests/contract/test_idempotence.py
 	.venv-encryption/bin/python tests/mutants/run.py --encryption
 	$(BIN)/python tools/try_encryption.py
 
@@ -344,7 +347,7 @@ check: ## run every kind of test once; at most 40 minutes on 2 cores; RESUME=1 o
 release-check: export FULL = 1
 release-check: ## as `make check`, with all mutants, Python versions, oldest libraries, kinds of stores and long waits; takes hours
 	@$(RUN_STAGES) $(CHECK_STAGES) $(RELEASE_STAGES) --limit 7200 \
-		--waiting $(CLUSTER_STAGES) contract-cluster contract-shared $(CLUSTER_STAGES:%=newest-%) $(addprefix mutants-,1 2 3 4 5 6 7 8 9 10)
+		--waiting $(CLUSTER_STAGES) contract-cluster contract-shared contract-encrypted $(CLUSTER_STAGES:%=newest-%) $(addprefix mutants-,1 2 3 4 5 6 7 8 9 10)
 
 # Everything that several stages use, so that no two stages install it at the same time.
 install:
@@ -371,6 +374,9 @@ shared-appends:
 
 contract-shared:
 	$(MAKE) contract-cluster SHARING=1
+
+contract-encrypted: .venv-encryption/.made nats
+	$(<D)/bin/python $(TESTS) -q --target=cluster --kind=default -m 'not stress' -k cluster --encrypted $(SHARING:%=--sharing) $(CONTRACT)
 
 matrix-%: $(VENV)/.test
 	$(BIN)/python $(STAGE) --target=$* $(CONTRACT)

@@ -4,15 +4,22 @@ Pass keys to `pyesdb.open(config={"encryption": {...}})`; see docs/howto/encrypt
 never stores or shows a key.
 """
 
-from pyesdb.api.sync.database import Database
+from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups import rekey
 from pyesdb.engine.sqlite.cipher import available, read_check, remedy
+from pyesdb.model.administration import DescribeServer
 from pyesdb.model.durations import Duration, timeout_s
+from pyesdb.model.errors import RequestError
 from pyesdb.model.keys import new_key
 from pyesdb.model.names import check_store_id
 
 __all__ = ["available", "is_encrypted", "new_key", "rekey_store", "remedy"]
+
+_IN_CLUSTER = (
+    "A store in a cluster keeps its key. Nothing was changed. Give all nodes the new key under a "
+    "new id, copy the store to that id (`pyesdb store copy`), and then purge the old store."
+)
 
 
 def is_encrypted(db: Database, store_id: str) -> bool:
@@ -29,6 +36,8 @@ def rekey_store(db: Database, store_id: str, *, timeout: Duration = 60.0) -> boo
     already.
 
     Raises InvalidConfig (no key is offered), AccessDenied (the current key is not offered),
-    StoreNotFound, Unavailable. The store is then unchanged.
+    StoreNotFound, Unavailable, and RequestError in a cluster. The store is then unchanged.
     """
+    if backend_of(db).administer(DescribeServer()).raft_group:  # only a node reports one
+        raise RequestError(_IN_CLUSTER)
     return rekey.rekey_store(node_of(db), store_id, timeout_s(timeout))

@@ -1,15 +1,14 @@
-"""Encryption and durability="os", which a cluster does not have."""
+"""durability="os", which a cluster does not have, and encryption before its upgrade."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb import InvalidConfig, NewEvent, RequestError
+from pyesdb import InvalidConfig, NewEvent
 from pyesdb.cluster import join
 from pyesdb.cluster.members import cluster_of
 from pyesdb.engine.sqlite import archive, cipher
@@ -20,17 +19,8 @@ from tests.support.cluster.nodes import Nodes
 KEY = b"k" * 32
 
 
-@pytest.mark.parametrize(
-    ("config", "said"),
-    [
-        ({"encryption": {"key": {"shop": KEY}.get}}, r"events in clear. Remove \[encryption\]"),
-        ({"durability": "os"}, 'no durability "os".*Remove that setting'),
-    ],
-    ids=["keys", "durability"],
-)
-def test_a_node_does_not_start(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, config: Any, said: str
-) -> None:
+def test_a_node_does_not_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config, said = {"durability": "os"}, 'no durability "os".*Remove that setting'
     monkeypatch.setattr(join, "LogServer", lambda *_: pytest.fail("the node starts"))
     cluster = cluster_of("shop", "a", three(), SECRET)
     with pytest.raises(InvalidConfig, match=said), join.join(cluster, tmp_path / "a", config):
@@ -39,7 +29,7 @@ def test_a_node_does_not_start(
 
 
 @pytest.mark.slow
-def test_an_encrypted_backup_is_not_restored(
+def test_an_encrypted_backup_is_not_restored_before_the_upgrade(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db = nodes.databases[0]
@@ -47,7 +37,7 @@ def test_an_encrypted_backup_is_not_restored(
     manifest = archive.read_manifest(tmp_path / "backup")
     encrypted = replace(manifest, key=cipher.new_key_check(Key(KEY)))  # this needs no ciphers
     monkeypatch.setattr(archive, "read_manifest", lambda _: encrypted)
-    with pytest.raises(RequestError, match=r"cluster cannot have encrypted.*Restore it into a dir"):
+    with pytest.raises(pyesdb.NewerFormat, match=r"would be encrypted.*`pyesdb cluster upgrade`"):
         db.restore_backup(tmp_path / "backup", as_="shop")
     assert "shop" not in db.list_stores()
 

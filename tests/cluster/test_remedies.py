@@ -81,6 +81,10 @@ FOLLOWED = {
     ),
     Remedy.SAME_RAFT_GROUP: "test_remedies::test_nodes_get_the_same_raft_group",
     Remedy.RELEASE_STREAM: "test_remedies::test_a_store_that_holds_a_retired_stream_is_named",
+    Remedy.RELEASE_FROM_TRASH: (
+        "test_stuck_periods::test_before_the_upgrade_a_removed_store_is_named"
+    ),
+    Remedy.GIVE_KEY: "test_encryption::test_a_node_without_the_key_halts_and_resumes",
     Remedy.NEW_LOGS: "test_remedies::test_copies_that_all_contradict_their_log_get_new_logs",
     Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
     Remedy.SAVE_AND_REPLACE_ALL: "test_remedies::test_a_node_with_another_catalog_is_saved",
@@ -113,7 +117,8 @@ WRITERS = {
     "cluster/members.py": "even_size_warning",
     "cluster/logs/comparison.py": "compare_replicas _problem_of _replica_status _remedy_for "
     "_remedy_for_history",
-    "cluster/admin/sharing_warnings.py": "stream_problems held_stream_warnings raft_group_warnings",
+    "cluster/admin/sharing_warnings.py": "stream_problems held_stream_warnings trash_warnings "
+    "raft_group_warnings",
     "cluster/placement.py": "warnings _zone_outage_warning",
     "cluster/logs/stream_log.py": "short_log_error diverged_error",
     "cluster/upkeep/duplicates.py": "find_duplicates",
@@ -386,7 +391,7 @@ def test_a_backup_is_restored_beside_damaged_copies(
 def test_a_store_that_holds_a_retired_stream_is_named(
     nodes: Nodes, data_dir: Path, tmp_path: Path
 ) -> None:
-    nodes.raise_machine()
+    nodes.raise_machine(4)  # later versions take the store out of the stream
     for name in "shop", "neighbour":
         nodes.databases[0].create_store(name, raft_group="shared").append("t", NewEvent("E"))
     fill(nodes, 3, size=20_000)

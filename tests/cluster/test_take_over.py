@@ -384,8 +384,16 @@ def test_damage_that_nobody_has_met_is_found_before_anything_changes(
     TakeOver(data_dir, None).close()
 
 
-def test_encrypted_stores_are_named(data_dir: Path) -> None:
+def test_stores_whose_keys_are_missing_are_named(data_dir: Path) -> None:
     fill(data_dir)
     write_key_check(data_dir / "stores" / "shop" / "store.db", new_key_check(Key(b"k" * 32)))
-    with pytest.raises(pyesdb.InvalidTarget, match=r"has encrypted stores.*: shop\..*--purge"):
+    with pytest.raises(pyesdb.InvalidTarget, match=r"keys this node lacks: shop\..*--purge"):
         TakeOver(data_dir, None)
+
+
+@pytest.mark.encryption
+def test_an_encrypted_catalog_is_not_taken_over(data_dir: Path) -> None:
+    config: Any = {"encryption": {"key": lambda _: "a1" * 32}}
+    pyesdb.open(data_dir, config=config).close()
+    with pytest.raises(pyesdb.InvalidTarget, match=r"catalog of .* is encrypted.*store restore"):
+        TakeOver(data_dir, config)

@@ -46,6 +46,11 @@ class Options:
     sharing: bool = _option(
         False, "let the stores of in-process nodes share their streams", action="store_true"
     )
+    encrypted: bool = _option(
+        False,
+        "encrypt all stores of in-process nodes; needs `make encryption`",
+        action="store_true",
+    )
     require: Sequence[str] = _repeated(OPTIONAL, "fail, and do not skip, if the machine lacks this")
     seed: str = _option("", "repeat the random choices of the run that printed this seed")
     minutes: float = _option(10.0, "how long the tests marked `stress` run (10)", type=float)

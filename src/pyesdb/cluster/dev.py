@@ -48,7 +48,9 @@ class _Error(msgspec.Struct):
 class LocalNode:
     """One node of a local cluster. `wrapper` is a prefix for the node's command line."""
 
-    def __init__(self, cluster: Cluster, folder: Path, wrapper: Iterable[str] = ()) -> None:
+    def __init__(
+        self, cluster: Cluster, folder: Path, wrapper: Iterable[str] = (), config: str | None = None
+    ) -> None:
         self.name = cluster.node
         self.url = f"pyesdb://{url_host(cluster.own.host)}:{cluster.own.port}"
         self.data = folder / self.name
@@ -61,6 +63,8 @@ class LocalNode:
         ]
         if not is_loopback(cluster.own.host):
             self.command.append("--insecure")
+        if config is not None:
+            self.command += ["--config", config]
         self.ready = False
         with open(self.log, "ab") as log:
             self.process = subprocess.Popen(
@@ -91,9 +95,11 @@ class LocalCluster:
     """Starts the nodes of a cluster on loopback, watches them, and stops them.
 
     `count` is the number of nodes. None keeps the existing number, or means three in a new cluster.
+    `config` is the settings file of all nodes.
     """
 
-    def __init__(self, folder: Path, count: int | None = None) -> None:
+    def __init__(self, folder: Path, count: int | None = None, config: str | None = None) -> None:
+        self._config = config
         self.folder = folder = folder.absolute()
         self.members = _prepare_members(folder, count)
         secret = folder / "secret"
@@ -120,7 +126,7 @@ class LocalCluster:
         return self._start(cluster_of(NAME, name, self.members, secret))
 
     def _start(self, cluster: Cluster) -> LocalNode:
-        return LocalNode(cluster, self.folder)
+        return LocalNode(cluster, self.folder, config=self._config)
 
     def _launch(self, name: str) -> LocalNode:
         node = self.start_node(name)

@@ -162,7 +162,7 @@ def join(
             check_no_stores(replication, connection, cluster, base)
             takeover.finish()
             _claim_directory(cluster, base)
-        has_log = _find_logs(replication, connection, cluster, base)
+        has_log = _find_logs(replication, connection, cluster, base, config)
         database = Database(
             open_directory(
                 base,
@@ -272,14 +272,8 @@ def _warn_of_size(cluster: Cluster) -> None:
 
 
 def _check_settings(config: Config | None) -> None:
-    """Refuse what a cluster does not support: encryption, and any durability except fsync."""
+    """Refuse what a cluster does not support: any durability except fsync."""
     settings = load(config, os.environ)
-    if settings.encryption is not None:
-        raise InvalidConfig(
-            "The settings contain encryption keys, and a cluster cannot have encrypted stores yet: "
-            "its logs would hold their events in clear. Remove [encryption] from the settings of "
-            "this node, and encrypt its disk instead. Keep encrypted stores on a single server."
-        )
     durability = settings.effective("durability")
     if durability.value != "fsync":
         raise InvalidConfig(
@@ -338,12 +332,16 @@ def _start_replication(
 
 
 def _find_logs(
-    replication: Replication, connection: NatsConnection, cluster: Cluster, base: Path
+    replication: Replication,
+    connection: NatsConnection,
+    cluster: Cluster,
+    base: Path,
+    config: Config | None,
 ) -> bool:
     """Find the logs, or create them in a new cluster. Return False if they are unavailable."""
     marker = directory.read_marker(base)
     if is_unfinished(base):
-        make_logs(base, replication)
+        make_logs(base, replication, config)
     elif marker is not None:
         return _check_identity(replication, marker.database, base)
     else:

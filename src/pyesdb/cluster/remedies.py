@@ -14,7 +14,7 @@ from pyesdb.model.names import SYSTEM
 
 
 class Remedy(StrEnum):
-    """Advice for an operator. Some texts contain the placeholders {node} and {store}."""
+    """Advice for an operator. Some texts contain placeholders, such as {node} and {store}."""
 
     # -- nodes
     START_NODE = "see its log, and start it if it does not run"
@@ -64,6 +64,10 @@ class Remedy(StrEnum):
         "stores/{store} of each node, and only then run `pyesdb store remove {store} --purge`"
     )
 
+    RELEASE_FROM_TRASH = (
+        "if that lasts, save its folder in the trash of each node, and only then run `pyesdb store "
+        "erase {store} --incarnation {incarnation}`"
+    )
     # -- replicas
     SAVE_AND_REPLACE_COPY = (
         "stop node {node}, and save its copy on its machine: `pyesdb store backup {store} FILE "
@@ -74,6 +78,10 @@ class Remedy(StrEnum):
         "stop node {node}, and save its copies on its machine: `pyesdb store backup --all --dir "
         "BACKUPS --data DIRECTORY`. Then start it with an empty directory: it copies all stores "
         "again"
+    )
+    GIVE_KEY = (
+        "give node {node} the key of store {store}: its copy then resumes. If the key was deleted "
+        "to erase the store, run `pyesdb store remove {store} --purge`"
     )
     KEEP_COPY = "keep this copy, start the other nodes of the store, and check again"
     AWAIT_NEW_LOG = (

@@ -9,6 +9,7 @@ from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.recovery.system_store import verify_system
 from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream, abandon_stream
 from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.node.replicas.saving import save_period
 from pyesdb.engine.shipping import handlers as shipping
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
@@ -59,6 +60,12 @@ def _abandon_shared_stream(
     return abandon_shared_stream(context.node, request)
 
 
+def _save_period(context: RequestContext, request: a.SavePeriod) -> None:
+    if context.node.periods is None:
+        refuse_without_cluster()
+    save_period(context.node, request)
+
+
 _MODULES = stores, settings, listing, tokens, summary, backup, copy, restore, shipping
 _SAMPLED: tuple[Any, ...] = m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows, m.MeasureServer
 HANDLERS: tuple[Handler[Any], ...] = (
@@ -71,4 +78,5 @@ HANDLERS: tuple[Handler[Any], ...] = (
     Handler(a.EraseTraces, _erase_traces),
     Handler(a.AbandonStream, _abandon_stream),
     Handler(a.AbandonSharedStream, _abandon_shared_stream),
+    Handler(a.SavePeriod, _save_period),
 )

@@ -571,6 +571,15 @@ class AbandonSharedStream(Request[dict[int, CopyState | None]], frozen=True):
     incarnations: tuple[int, ...]
 
 
+class SavePeriod(Request[None], frozen=True):
+    """Make a node save the period that begins after an entry, because its replica is stuck."""
+
+    CHANGES = False
+
+    incarnation: int
+    after: int
+
+
 class FinishErasure(Request[bool], frozen=True):
     """Wait briefly until all nodes have erased the purged stores with this id. True if so."""
 

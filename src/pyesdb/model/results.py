@@ -246,7 +246,7 @@ class CopyState(msgspec.Struct, frozen=True):
     kept: bool = True
     """Whether this node is assigned the replica. If not, it is deleted once all hosts have one."""
     cause: str = ""
-    """The kind of the problem: the code of its error, MISFIT or AHEAD."""
+    """The kind of the problem: the code of its error, MISFIT, AHEAD or NO_KEY."""
     closed: int = 0
     """For the catalog: the entry that ended the last period of its log; 0 if none has ended."""
     is_clean: bool = True
@@ -256,6 +256,8 @@ class CopyState(msgspec.Struct, frozen=True):
     """The replica has entries that its log does not have."""
     AHEAD: ClassVar[str] = "ahead"
     """The log has lost its last entries, and will restart after the newest replica."""
+    NO_KEY: ClassVar[str] = "no key"
+    """The store is encrypted, and the node lacks its key."""
 
 
 class NewLog(msgspec.Struct, frozen=True):

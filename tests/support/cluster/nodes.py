@@ -20,7 +20,7 @@ from uuid import uuid4
 
 from pyesdb import Database
 from pyesdb.cluster.logs.comparison import has_all_entries
-from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.logs.replication import MACHINE, Replication
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.ports import LOOPBACK
@@ -40,6 +40,8 @@ from tests.support.cluster.ports import free_ports
 from tests.support.options import chosen
 
 NAMES = "abc"
+KEY = "c3" * 32
+"""The key of all stores with `--encrypted`."""
 _numbers = count()
 at_the_end = ExitStack()
 """Closed after all tests. Not by `atexit`, which the process of a mutant does not run."""
@@ -94,6 +96,8 @@ class Nodes:
         self.databases: list[Database] = []
         self.renewals: list[None] = []
         """One item for each copy that is being replaced. Its calls may be told to try again."""
+        self.keys: dict[str, dict[str, str]] = {}
+        """The keys of each node, by store id. Tests may change them while the nodes are open."""
         self._ends: list[Any] = []
         self.sleeping: list[PeriodCloser] = []
         self._threads = ExitStack()
@@ -109,10 +113,16 @@ class Nodes:
             replication = Replication(connection, placement, self, self.prefix)
             replication.start()
             self._ends += [replication.close, connection.close]
-            replication.create("$system", 0)
+            replication.create(
+                "$system", 0, 0, {MACHINE: str(MACHINE_VERSION)} if chosen.encrypted else {}
+            )
             directory.create_for_node(self.base / name, self.identity)
             backend = open_directory(
-                self.base / name, create=False, read_only=False, replication=replication, **given
+                self.base / name,
+                create=False,
+                read_only=False,
+                replication=replication,
+                **self._with_keys(name, given),
             )
             self.databases.append(Database(backend))
             if chosen.sharing:
@@ -125,11 +135,16 @@ class Nodes:
             self.sleeping.append(PeriodCloser(node_of(database), logs, peers, others.copy))
             self._threads.enter_context(self.sleeping[-1].running())
 
-    def raise_machine(self) -> None:
+    def _with_keys(self, name: str, options: dict[str, Any]) -> dict[str, Any]:
+        lookup = self.keys[name].get if name in self.keys else None
+        if lookup is None and not chosen.encrypted:
+            return options
+        encryption = {"key": lookup or (lambda _: KEY)}
+        return options | {"config": {**(options["config"] or {}), "encryption": encryption}}
+
+    def raise_machine(self, version: int = MACHINE_VERSION) -> None:
         """Let all nodes follow today's machine version, as the nodes of a new cluster do."""
-        raising = catalog_command(
-            RaiseMachine, (self.identity, 0), MACHINE_VERSION, MACHINE_VERSION
-        )
+        raising = catalog_command(RaiseMachine, (self.identity, 0), version, version)
         for database in self.databases:
             node_of(database).system.submit(raising, 60)
 

@@ -102,6 +102,12 @@ SLEEPING_TESTS = {
     "test_verify_adds_no_entry": UPKEEP,
 }
 
+PLAIN_FILE = "it reads a store's file or a backup without its key"
+ENCRYPTED_TESTS = {
+    "test_any_sqlite_tool_reads_a_backup": PLAIN_FILE,
+    "test_what_is_written_meanwhile_is_not_in_it": PLAIN_FILE,
+}
+
 ONE_PROCESS = "on Windows, one process at a time opens a directory"
 POSIX = "it needs forks, modes of files, or another feature that Windows lacks"
 WINDOWS_TESTS = {
@@ -138,6 +144,8 @@ def inapplicable(target: str, module: str, test: str, *, stopped: bool = False) 
         return local.CLOCK
     if chosen.sleeping and target.startswith("cluster") and test in SLEEPING_TESTS:
         return SLEEPING_TESTS[test]
+    if chosen.encrypted and target.startswith("cluster") and test in ENCRYPTED_TESTS:
+        return ENCRYPTED_TESTS[test]
     if IS_WINDOWS and test in WINDOWS_TESTS:
         return WINDOWS_TESTS[test]
     modules, tests = APART.get(target, ({}, {}))

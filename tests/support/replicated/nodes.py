@@ -41,7 +41,9 @@ class Replicated:
             seed = len(self.logs)
             self.logs[incarnation] = SharedLog(seed, now_us, self._rates, after)
 
-    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> StoreLog:
+    def log(
+        self, store_id: str, incarnation: int, period: Period = FIRST, _codec: object = None
+    ) -> StoreLog:
         if period == FIRST:
             return StoreLog(self.logs[incarnation])
         found = self.streams[period.stream]

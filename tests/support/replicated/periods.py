@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.placement import Placement
@@ -116,6 +117,7 @@ class SimulatedNode:
         peers: Any = self.cluster
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
         self.sleeping = PeriodCloser(this, this, peers, lambda: others)
+        self.sleeping._stuck = Mock()  # simulated replicas have no keys, and save no periods
         self.system.follow()
         self.store.follow()
 
@@ -156,7 +158,7 @@ class SimulatedNode:
 
     # -- as the replication
 
-    def log(self, store_id: str, incarnation: int, period: Period) -> Any:
+    def log(self, store_id: str, incarnation: int, period: Period, _codec: object = None) -> Any:
         cluster = self.cluster
         if period.stream in cluster.deleted:
             methods = dict.fromkeys(("start", "propose", "settle", "remind", "close"), nothing)

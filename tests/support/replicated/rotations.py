@@ -12,6 +12,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import msgspec
 
@@ -84,6 +85,7 @@ class SharingNode:
         self.records.refresh()
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
         self.sleeping = PeriodCloser(this, this, this.cluster, lambda: others)
+        self.sleeping._stuck = Mock()  # simulated replicas have no keys, and save no periods
         for runtime in self.system, *self.stores.values():
             runtime.follow()
 
@@ -132,7 +134,7 @@ class SharingNode:
 
     # -- as the replication
 
-    def log(self, store_id: str, incarnation: int, period: Period) -> Any:
+    def log(self, store_id: str, incarnation: int, period: Period, _codec: object = None) -> Any:
         key, stream = period.stream, self.cluster.streams.get(period.stream)
         if stream is None:
             methods = dict.fromkeys(("start", "propose", "settle", "remind", "close"), nothing)

@@ -12,6 +12,7 @@ from pyesdb import Unavailable
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import missing_replicas
 from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
+from pyesdb.model.errors import AccessDenied
 
 OTHERS = [Member(name, "127.0.0.1", 1, 2) for name in "bc"]
 GOOD, DAMAGED = Mock(problem=""), Mock(problem="damaged")
@@ -27,6 +28,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     }
     node = Mock(catalog=Mock(get=records.get), answers={"b": [GOOD], "c": [GOOD]})
     node.catalog.records.return_value = records
+    node.replica_keys.error_for.return_value = None
     node.layout.file = tmp_path.joinpath
     node.replication.keeps = lambda incarnation: incarnation == 1
     monkeypatch.setattr(missing_replicas, "gather_answers", lambda *_: node.answers)
@@ -73,3 +75,8 @@ def test_a_node_does_not_wait_for_a_failed_store(
 ) -> None:
     node.answers = answers
     assert remain(MissingReplicas(node, lambda: OTHERS, Mock(), is_new=True), reachable) == waits
+
+
+def test_a_node_does_not_wait_for_a_store_whose_key_it_lacks(node: Mock) -> None:
+    node.replica_keys.error_for.return_value = AccessDenied()
+    assert not MissingReplicas(node, lambda: OTHERS, Mock(), is_new=False).has_any

@@ -23,6 +23,7 @@ from pyesdb.cli.options.cluster import refuse_nodes_on_windows
 from pyesdb.cli.options.settings import (
     NO_DATABASE,
     cluster_data_option,
+    config_option,
     current,
     json_option,
     refuse_url,
@@ -58,6 +59,7 @@ cluster.add_command(cluster_state.verify)
 @click.option("--nodes", type=click.IntRange(1, 9), help="How many: 1, 3, 5... [default: 3]")
 @cluster_data_option
 @refuse_url(NO_DATABASE)
+@config_option
 @json_option
 def dev(nodes: int | None) -> int:
     """Run a whole cluster on this machine, until Ctrl-C.
@@ -78,7 +80,7 @@ def dev(nodes: int | None) -> int:
         )
     for number in (TERMINATE, *HANGUP):
         signal.signal(number, signal.default_int_handler)
-    local = LocalCluster(Path(folder), nodes)
+    local = LocalCluster(Path(folder), nodes, current().config)
     try:
         local.start()
         for node in local.nodes:

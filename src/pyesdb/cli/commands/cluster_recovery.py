@@ -102,8 +102,9 @@ def _print_result(recovery: LogRecovery) -> None:
     for log in recovery.logs:
         if not log.node:
             click.echo(
-                f"store {log.store_id} has no log, because no copy of it can be read: remove it, "
-                "then restore a backup"
+                f"store {log.store_id} has no log, because its copies cannot be read. If it is "
+                "encrypted, give all nodes its key, and recover again. Otherwise remove it, then "
+                "restore a backup"
             )
         elif log.differing:
             click.echo(

@@ -30,12 +30,13 @@ from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.node.recovery.redacting import clean_catalog_replica
 from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import saving
 from pyesdb.engine.node.scavenging import clean_replica, clean_replicas
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.administration import DescribeServer, EraseTraces
-from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
+from pyesdb.model.errors import AccessDenied, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.log import logger
@@ -155,6 +156,13 @@ class Erasure:
             try:
                 _wait(lambda steps=steps: self._node.check() or count() < steps, "")
             except Unavailable:
+                # A store without its key cannot leave a lost stream, but that stream has no data.
+                if all(
+                    self._replication.streams.has_vanished(key)
+                    for key in streams
+                    if records.count_stores(key)
+                ):
+                    return
                 stores = set[int]().union(*map(records.stores_in, streams))
                 ids = ", ".join(sorted(map(self._node.catalog.id_of, stores))[:_NAMED_MAX])
                 raise Unavailable(f"A shared stream still waits for stores such as {ids}") from None
@@ -196,9 +204,10 @@ class Erasure:
             if any(purged.values()):
                 _wait(partial(clean_catalog_replica, node), "Its catalog is not rewritten yet")
                 names[0] = SYSTEM
+            self._check_saved_periods(last or {request.incarnation: request.last})
             self._check_trash(names)
             self.check_members()
-        except Unavailable as error:
+        except (Unavailable, AccessDenied) as error:  # the latter if this node lacks the key
             return str(error)
         return ""
 
@@ -273,6 +282,13 @@ class Erasure:
         """Whether the id's path holds no purged store. A new store may have taken the id."""
         path = self._node.layout.file(store_id)
         return not path.exists() or commit.incarnation_of(path, None) not in (*purged, None)
+
+    def _check_saved_periods(self, last: dict[int, int]) -> None:
+        """Raise Unavailable if this node has saved a store's entries up to `last[incarnation]`."""
+        saving.delete_unneeded(self._node)
+        for incarnation, entry in last.items():
+            if any(period.after < entry for period in self._node.saved_periods.of(incarnation)):
+                raise Unavailable("It has saved entries that its copy has not applied yet.")
 
     def _check_trash(self, names: dict[int, str]) -> None:
         """Raise Unavailable if the trash has a replica of a store in `names`, by incarnation.

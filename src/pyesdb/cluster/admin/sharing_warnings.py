@@ -36,6 +36,30 @@ def held_stream_warnings(records: LogRecords, replicas: Iterable[CopyState]) -> 
             )
 
 
+def trash_warnings(records: LogRecords, trash: Mapping[str, list[CopyState]]) -> Iterator[str]:
+    """Warn about removed stores that keep a retired stream, or whose key only some nodes have.
+
+    `trash` has the replicas in the trash, by node.
+    """
+    retired = records.shared_streams().difference(records.listed.streams)
+    by_store: dict[tuple[str, int], dict[str, CopyState]] = {}
+    for node, replicas in trash.items():
+        for replica in replicas:
+            by_store.setdefault((replica.store_id, replica.incarnation), {})[node] = replica
+    for (store_id, incarnation), replicas in sorted(by_store.items()):
+        record = records.of(incarnation)
+        held = sorted(retired.intersection([period.stream for period in record.periods]))
+        if held and (record.current or any(replica.problem for replica in replicas.values())):
+            remedy = Remedy.RELEASE_FROM_TRASH.format(store=store_id, incarnation=incarnation)
+            yield (
+                f"store {store_id} in the trash prevents the deletion of shared stream {held[0]}, "
+                f"so erasures in its other stores do not finish: {remedy}"
+            )
+        keyless = [node for node, copy in replicas.items() if copy.cause == CopyState.NO_KEY]
+        if 0 < len(keyless) < len(replicas):
+            yield f"node {min(keyless)} lacks the key of store {store_id}, which is in the trash"
+
+
 def raft_group_warnings(defaults: Mapping[str, str]) -> Iterator[str]:
     """Warn if the nodes' `raft_group` differs, because they would end each other's periods.
 

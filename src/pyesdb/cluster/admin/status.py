@@ -18,6 +18,7 @@ from pyesdb.cluster.admin.sharing_warnings import (
     held_stream_warnings,
     raft_group_warnings,
     stream_problems,
+    trash_warnings,
 )
 from pyesdb.cluster.admin.upgrade import upgrade
 from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
@@ -200,13 +201,13 @@ class ClusterAdmin:
         copies = self._list_replicas(running)
         logs |= self._describe_sleeping_logs(periods, logs)
         stores = self._describe_stores(pattern, copies, logs, missing)
-        trash = self._missing_in_trash(running)
+        trash = self._missing_in_trash(in_trash := self._list_trash(running))
         if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
             time.sleep(RETRY_S)  # give lagging replicas time to catch up
             copies = self._list_replicas(running)
             logs |= self._describe_sleeping_logs(periods, logs)
             stores = self._describe_stores(pattern, copies, logs, missing)
-            trash = self._missing_in_trash(running)
+            trash = self._missing_in_trash(in_trash := self._list_trash(running))
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
@@ -237,7 +238,7 @@ class ClusterAdmin:
                 nodes[index] = msgspec.structs.replace(node, problem=node.problem or backlog)
         warnings = (
             *stream_problems(stores),
-            *self._sharing_warnings(reports, copies),
+            *self._sharing_warnings(reports, copies, in_trash),
             *placement.warnings(),
             *self._replica_count_warnings(),
             *certificate_warnings(certificates),
@@ -254,6 +255,7 @@ class ClusterAdmin:
         self,
         reports: Mapping[str, _NodeReport | PyesdbError],
         copies: Mapping[str, list[CopyState] | PyesdbError],
+        in_trash: Mapping[str, list[CopyState]],
     ) -> list[str]:
         periods = node_of(self._database).periods
         assert periods is not None
@@ -263,6 +265,7 @@ class ClusterAdmin:
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
         return [
             *held_stream_warnings(periods.records, chain.from_iterable(answers)),
+            *trash_warnings(periods.records, in_trash),
             *raft_group_warnings(defaults | {self._cluster.node: periods.raft_group}),
         ]
 
@@ -309,18 +312,22 @@ class ClusterAdmin:
             > (actual := placement.replicas_of(record.incarnation))
         ]
 
-    def _missing_in_trash(self, others: Sequence[Member]) -> dict[str, set[int]]:
-        """Return the removed stores that each node has yet to copy from another node."""
+    def _list_trash(self, others: Sequence[Member]) -> dict[str, list[CopyState]]:
+        """List the replicas in the trash of this node and of the nodes in `others`, by node."""
         own = node_of(self._database)
         removed = {store.incarnation: store.store_id for store in own.catalog.trash()}
         if not removed or not (own.periods and own.periods.is_on):
             return {}
         request = ListCopies(removed=True, store_ids=tuple(set(removed.values())))
-        copies = {
+        return {
             name: [copy for copy in answer if copy.incarnation in removed]
             for name, answer in self._list_replicas(others, request).items()
             if isinstance(answer, list)
         }
+
+    def _missing_in_trash(self, copies: Mapping[str, list[CopyState]]) -> dict[str, set[int]]:
+        """Return the removed stores that each node has yet to copy from another node."""
+        removed = {copy.incarnation for replicas in copies.values() for copy in replicas}
         ends = {store: self._replication.streams.record_of(store).closed for store in removed}
         return missing_replicas(self._replication.placement, copies, ends)
 

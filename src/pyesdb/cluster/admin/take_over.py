@@ -17,6 +17,7 @@ Invariant: a log begins after an entry that is synced to disk.
 
 from __future__ import annotations
 
+import os
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -29,17 +30,19 @@ from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
-from pyesdb.config.load import Config
+from pyesdb.config.keys import KeySource
+from pyesdb.config.load import Config, load
 from pyesdb.config.settings import SETTINGS
 from pyesdb.embedded.database import open_directory
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.machine.periods import LOG_RECORDS, PERIODS_SINCE
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.node import directory, reconcile
-from pyesdb.engine.node.catalog.catalog import Record
+from pyesdb.engine.node.catalog.catalog import KEY_RECORDED, Record, append_to_catalog, store_stream
+from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.log_records import record_command
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.cipher import read_check
+from pyesdb.engine.sqlite.cipher import Keys, Owner, read_check, write_owner
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
@@ -75,7 +78,7 @@ class TakeOver:
     """Holds a directory open exclusively until its stores are taken over.
 
     Raises DatabaseLocked if another process uses the directory, and InvalidTarget if a store is
-    encrypted, damaged or missing.
+    damaged or missing, or its key is missing.
     """
 
     def __init__(self, base: Path, config: Config | None) -> None:
@@ -114,6 +117,7 @@ class TakeOver:
     def finish(self) -> None:
         """Turn the directory into a node's directory. The caller must then call `make_logs`."""
         self._switch_to_fsync()
+        self._record_keys()
         plan = msgspec.json.encode(self._stores).decode()
         write_private(self._base / PLAN, plan)
         directory.set_format(self._base, self._database.identity, directory.CLUSTERED)
@@ -123,10 +127,14 @@ class TakeOver:
         """List all stores, including removed stores in the trash. Raises InvalidTarget."""
         node = self._database.node
         stores: list[PlannedLog] = []
-        encrypted: list[str] = []
+        keyless: list[str] = []
         broken: list[str] = []
         if read_check(node.layout.file(SYSTEM)):
-            encrypted.append(SYSTEM)
+            raise InvalidTarget(
+                f"The catalog of {self._base} is encrypted, but the catalog of a cluster is not. "
+                "Start this node with an empty directory, and move the stores with `pyesdb store "
+                "backup` and `pyesdb store restore`."
+            )
         records = [record for record in node.catalog.records().values() if record.exists]
         for record in [*records, *node.catalog.trash()]:
             path = self._path(record)
@@ -134,18 +142,18 @@ class TakeOver:
                 if record.exists:
                     broken.append(record.store_id)
                 continue
-            if read_check(path):
-                encrypted.append(record.store_id)
-            elif (record.exists and node.failure(record)) or not _can_be_read(path):
+            keys = node.keys.of(record.store_id)
+            if node.keys.key_problem(record.store_id, path):
+                keyless.append(record.store_id)
+            elif (record.exists and node.failure(record)) or not _can_be_read(path, keys):
                 broken.append(record.store_id)
             file = str(path.relative_to(self._base))
             stores.append(PlannedLog(record.store_id, record.incarnation, file))
-        if encrypted:
+        if keyless:
             raise InvalidTarget(
-                f"{self._base} has encrypted stores, and a cluster does not support them yet: "
-                f"{_names(encrypted)}. Move them to a directory of their own with `pyesdb store "
-                "backup` and `pyesdb store restore`, then remove them from this directory with "
-                "--purge."
+                f"{self._base} has encrypted stores whose keys this node lacks: {_names(keyless)}. "
+                "Give all nodes these keys, or remove the stores with --purge, then start this "
+                "node again."
             )
         if broken:
             raise InvalidTarget(
@@ -160,6 +168,23 @@ class TakeOver:
         if record.exists:
             return node.layout.file(record.store_id)
         return reconcile.trash_folder(node, record) / "store.db"
+
+    def _record_keys(self) -> None:
+        """Record the key check of each encrypted store, so that the other nodes can test theirs."""
+        node = self._database.node
+        records = [record for record in node.catalog.records().values() if record.exists]
+        for record in [*records, *node.catalog.trash()]:
+            path = self._path(record)
+            if (check := read_check(path)) is None:
+                continue
+            with typed_errors(path):
+                write_owner(path, Owner(node.database, record.incarnation))
+                files.sync(path.parent)
+            newest = node.catalog.get(record.store_id)  # it has the version of the id's stream
+            if newest is not None and record.key != check:
+                data = {"incarnation": record.incarnation, "key": msgspec.to_builtins(check)}
+                stream = store_stream(record.store_id)
+                append_to_catalog(node.system, stream, newest.version, KEY_RECORDED, data)
 
     def _switch_to_fsync(self) -> None:
         """Set the durability of all stores to "fsync", because a cluster supports no other."""
@@ -187,7 +212,7 @@ def is_unfinished(base: Path) -> bool:
     return (base / PLAN).exists()
 
 
-def make_logs(base: Path, replication: Replication) -> None:
+def make_logs(base: Path, replication: Replication, config: Config | None = None) -> None:
     """Create the logs of a directory that was taken over. Safe to call again after an error.
 
     If the cluster has acquired a different database in the meantime, restores the directory to its
@@ -197,12 +222,14 @@ def make_logs(base: Path, replication: Replication) -> None:
     assert marker is not None
     database = marker.database
     stores = _read_plan(base)
+    encryption = load(config, os.environ).encryption
+    keys = Keyring(None if encryption is None else KeySource.from_config(encryption))
     logger.info("Creating the logs of %d stores.", len(stores) + 1)
     if find_catalog(replication) is None:
         try:
-            if not _record_as_asleep(base, stores):
+            if not _record_as_asleep(base, stores, keys):
                 for store in stores:
-                    after = _sync_and_read_state(base / store.file).seq
+                    after = _sync_and_read_state(base / store.file, keys.of(store.store_id)).seq
                     replication.create(store.store_id, store.incarnation, after)
         except PyesdbError:
             logger.error(
@@ -222,7 +249,7 @@ def make_logs(base: Path, replication: Replication) -> None:
     logger.info("The stores of %s belong to the cluster now.", base)
 
 
-def _record_as_asleep(base: Path, stores: list[PlannedLog]) -> bool:
+def _record_as_asleep(base: Path, stores: list[PlannedLog], keys: Keyring) -> bool:
     """If there are many stores, record them as asleep in the catalog and return True.
 
     The records of a take-over that was undone are outdated, so they are always replaced.
@@ -236,7 +263,7 @@ def _record_as_asleep(base: Path, stores: list[PlannedLog]) -> bool:
     versions = {incarnation: version for version, incarnation, _ in rows}
     commands: list[Command] = []
     for store in stores:
-        last = _sync_and_read_state(base / store.file)
+        last = _sync_and_read_state(base / store.file, keys.of(store.store_id))
         asleep = LogRecord(versions.get(store.incarnation, 0), (), last.seq, last.chain)
         commands.append(record_command(store.incarnation, asleep))
     if commands:
@@ -294,22 +321,22 @@ def _has_stores_error(base: Path) -> InvalidConfig:
     )
 
 
-def _can_be_read(path: Path) -> bool:
+def _can_be_read(path: Path, keys: Keys) -> bool:
     """Whether `make_logs` can read the last entry. After `finish`, it is too late for a repair."""
     try:
-        commit.last_entry(path, None)
+        commit.last_entry(path, keys)
     except PyesdbError as error:
         logger.error("%s", error)
         return False
     return True
 
 
-def _sync_and_read_state(path: Path) -> State:
+def _sync_and_read_state(path: Path, keys: Keys | None = None) -> State:
     """Sync the files of a closed store to disk, and return its state after the last entry."""
     for file in (path, path.with_name(f"{path.name}-wal")):
         with suppress(FileNotFoundError):
             files.sync(file)
-    return commit.last_state(path, None)
+    return commit.last_state(path, keys)
 
 
 def _names(ids: list[str]) -> str:

@@ -128,6 +128,8 @@ def _remedy_for(
     has_healthy = any(not other.problem for other in statuses)
     if cause == NewerFormat.code:
         remedy = Remedy.UPGRADE_NODE
+    elif cause == CopyState.NO_KEY:
+        remedy = Remedy.GIVE_KEY
     elif cause == CopyState.AHEAD and status.equal is not False:
         remedy = Remedy.AWAIT_NEW_LOG
     elif cause not in (Corrupt.code, CopyState.MISFIT) and status.equal is not False:
@@ -139,7 +141,7 @@ def _remedy_for(
         remedy = Remedy.RESTORE_BACKUP if is_lost else Remedy.AWAIT_COPY
     else:
         return _remedy_for_history(status.node, copies, silent)
-    return remedy.format(node=status.node)
+    return remedy.format(node=status.node, store=copies[status.node].store_id)
 
 
 def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int) -> str:
@@ -149,6 +151,8 @@ def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int)
     nodes that do not answer. Their replicas may share this replica's history.
     """
     own = copies[node]
+    if any(replica.cause == CopyState.NO_KEY for replica in copies.values()):
+        return Remedy.KEEP_COPY.value
     choice = choose_history(own.store_id, own.incarnation, copies)
     best = copies.get(choice.node, own)
     if silent and _count_votes(own, copies) + silent > _count_votes(best, copies):
@@ -165,10 +169,11 @@ def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int)
 def choose_history(store_id: str, incarnation: int, copies: Mapping[str, CopyState]) -> NewLog:
     """Choose where a store's new log begins. `copies` contains the store's replicas, by node.
 
-    A replica that does not fit its log counts like any other, because the log may be wrong.
+    A replica that does not fit its log counts like any other, because the log may be wrong. No
+    replica is chosen while a node lacks the key, because that node's replica may be the newest.
     """
     readable = {node: replica for node, replica in copies.items() if replica.chain}
-    if not readable:
+    if not readable or any(replica.cause == CopyState.NO_KEY for replica in copies.values()):
         return NewLog(store_id, incarnation, "", 0)
     intact = {
         node: replica for node, replica in readable.items() if not _is_damaged(replica)
@@ -220,6 +225,21 @@ def _may_be_prefix(replica: CopyState, other: CopyState) -> bool:
     if needs_proof and replica.entry and replica.entry not in other.marks:
         return False
     return replica.entry <= other.entry and have_same_history(replica, other) is not False
+
+
+def is_durable(
+    last: int, hosts: Collection[str], copies: Mapping[str, CopyState], *, needs_all: bool
+) -> bool:
+    """True if all of a store's `hosts`, or a majority, have the same history up to entry `last`.
+
+    `copies` are the synced replicas, by node.
+    """
+    replicas = [copies[host] for host in hosts if host in copies]
+    complete = [copy for copy in replicas if copy.entry >= last and not copy.problem]
+    agreeing = [
+        sum(have_same_history(copy, other) is not False for other in complete) for copy in complete
+    ]
+    return max(agreeing, default=0) >= (len(hosts) if needs_all else len(hosts) // 2 + 1)
 
 
 def has_all_entries(one: CopyState, other: CopyState) -> bool:

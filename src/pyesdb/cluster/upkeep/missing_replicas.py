@@ -55,6 +55,8 @@ class MissingReplicas:
         assert node.replication is not None
         if record is None or not record.ready or not node.replication.keeps(record.incarnation):
             return False
+        if node.replica_keys.error_for(record):  # the node forwards the calls of that store
+            return False
         try:
             return not node.layout.file(store_id).exists()
         except OSError:  # the store has failed, which does not concern the other stores

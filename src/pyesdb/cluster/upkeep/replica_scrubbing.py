@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from pathlib import Path
 
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.sqlite import pages
-from pyesdb.engine.store.checking.verify import verify
+from pyesdb.engine.sqlite import cipher, pages
+from pyesdb.engine.store.checking.verify import verify, verify_file
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.runtime.telemetry.log import logger
@@ -28,6 +30,17 @@ PAUSE_S = 0.05
 """The pause after each MiB, which leaves disk and interpreter time for client calls."""
 _SUSPECTS = 1000
 """At most this many suspect pages are reread. A page can look damaged while it is being written."""
+_FAILS_VERIFY = "it does not pass verification"
+
+
+def is_intact(path: Path, keys: cipher.Keys | None, pause: Callable[[int, int], None]) -> bool:
+    """Read a replica's whole file, calling `pause` between steps. Raises PyesdbError.
+
+    An encrypted file has no checksums. Verifying it makes the cipher authenticate the used pages.
+    """
+    if cipher.read_check(path):
+        return verify_file(path, {}, pause, keys=keys).ok
+    return not pages.find_damaged(path, pause, 1)
 
 
 class ReplicaScrubber:
@@ -64,8 +77,10 @@ class ReplicaScrubber:
         node, path = self._node, self._node.layout.file(record.store_id)
         if self._stopped.wait(PAUSE_S):
             raise DatabaseClosed
+        if node.replica_keys.error_for(record):
+            return
         with suppress(PyesdbError):
-            if path.exists() and not pages.find_damaged(path, self._pause, 1):
+            if path.exists() and is_intact(path, node.replica_keys.of(record), self._pause):
                 return
         node.file_states.forget(record.incarnation)  # damage does not change a file's stamp
         if node.reconciler is not None:  # it replaces a replica that is missing or unreadable
@@ -105,10 +120,14 @@ class ReplicaScrubber:
             self._stopped.wait(PAUSE_S)
             check_active()
 
-        suspects = pages.find_damaged(copy.path, pause, _SUSPECTS)
+        if cipher.read_check(copy.path):
+            suspects = [] if is_intact(copy.path, copy.readers.keys, pause) else [_FAILS_VERIFY]
+        else:
+            pairs = pages.find_damaged(copy.path, pause, _SUSPECTS)
+            suspects = [f"page {number}: {problem}" for number, problem in pairs]
         if not suspects:
             return
-        damage = "page {}: {}".format(*suspects[0])
+        damage = suspects[0]
         # the write-ahead log may hold an intact version, or the page may only lack its checksum
         is_certain = pages.UNREADABLE in damage
         if (

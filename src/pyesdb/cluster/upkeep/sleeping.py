@@ -20,19 +20,21 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.logs.comparison import have_same_history
+from pyesdb.cluster.logs.comparison import is_durable
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep.rotation import StreamRotation
+from pyesdb.cluster.upkeep.stuck_periods import StuckPeriods, Survey
 from pyesdb.cluster.upkeep.unused_streams import delete_unused_streams
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas.files import list_copies
+from pyesdb.engine.node.replicas.saving import save_period
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.administration import ListCopies, SavePeriod
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger
@@ -90,21 +92,6 @@ _ERASED = LogRecord(last=-1)
 
 _Step = tuple[str, int, int]
 """The action, the store's incarnation, and the entry after which its period began."""
-
-
-def is_durable(
-    last: int, hosts: Collection[str], copies: Mapping[str, CopyState], *, needs_all: bool
-) -> bool:
-    """True if all of a store's `hosts`, or a majority, have the same history up to entry `last`.
-
-    `copies` are the synced replicas, by node.
-    """
-    replicas = [copies[host] for host in hosts if host in copies]
-    complete = [copy for copy in replicas if copy.entry >= last and not copy.problem]
-    agreeing = [
-        sum(have_same_history(copy, other) is not False for other in complete) for copy in complete
-    ]
-    return max(agreeing, default=0) >= (len(hosts) if needs_all else len(hosts) // 2 + 1)
 
 
 def correct_chains(
@@ -168,6 +155,9 @@ class PeriodCloser:
         """The catalog position and the log records' version at the last survey."""
         self._next_survey = 0.0
         self.rotation = StreamRotation(node, replication)
+        self._stuck = StuckPeriods(
+            node, replication, self._survey, self._ask_to_save, self._write_record
+        )
         self._writing: set[int] = set()
         """The stores whose log record is being written to the catalog."""
         self._earliest = self._next_round = 0.0
@@ -205,6 +195,7 @@ class PeriodCloser:
         self._delete_streams(logs)
         self._since, self._earliest = {}, time.monotonic() + pause_s
         self.rotation.run()
+        self._stuck.run(logs)
 
     def _find_unfit_logs(self) -> dict[int, LogRecord]:
         """Return the logs that need upkeep although they are in a listed stream."""
@@ -441,6 +432,18 @@ class PeriodCloser:
             for copy in copies:
                 by_store.get(copy.incarnation, {})[name] = copy
         return by_store
+
+    def _survey(self, incarnations: Collection[int]) -> Survey:
+        replicas = self._sync_replicas(incarnations)
+        return Survey(replicas, self._silent)
+
+    def _ask_to_save(self, nodes: Collection[str], request: SavePeriod) -> bool:
+        """Whether all these nodes have saved a period. Raises PyesdbError."""
+        if self._replication.placement.own in nodes:
+            save_period(self._node, request)
+        others = [member for member in self._others() if member.name in nodes]
+        saved = gather_answers(self._peers, others, request, _ASK_S)
+        return {self._replication.placement.own, *saved}.issuperset(nodes)
 
     def _erase_log(self, incarnation: int, log: LogRecord) -> None:
         """Delete the streams of an erased store. A lagging node may have begun another period."""

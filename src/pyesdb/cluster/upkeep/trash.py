@@ -25,7 +25,7 @@ from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts, purging, unpacking
 from pyesdb.engine.node.replicas.files import STEP_S
-from pyesdb.engine.sqlite import files, pages
+from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
@@ -135,10 +135,12 @@ class TrashScrubber:
         in_place = self._node.layout.file(record.store_id)
         if in_place.exists() and commit.incarnation_of(in_place, None) == record.incarnation:
             raise Unavailable("Its removal is in progress.")
+        keys = self._node.replica_keys.of(record)
+        keys()  # without the key, a replica can be neither checked nor replaced
         min_entry = last if path.exists() else 0  # any replica is better than none
         with suppress(Corrupt):
-            if path.exists() and not pages.find_damaged(path, self._pause, 1):
-                entry = commit.last_entry(path, None)
+            if path.exists() and replica_scrubbing.is_intact(path, keys, self._pause):
+                entry = commit.last_entry(path, keys)
                 min_entry = entry + 1
         if entry < last and self._fetch_replica(record, min_entry) < last:
             raise Unavailable("No running node has its last entry.")
@@ -154,7 +156,8 @@ class TrashScrubber:
                 raise Unavailable("It has left the trash.")
             backup = draft.folder / "backup"
             self._peers.fetch_removed(record.store_id, record.incarnation, min_entry, backup)
-            entry = unpacking.unpack(backup, draft.file).seq
+            key = self._node.replica_keys.find(record)
+            entry = unpacking.unpack(backup, draft.file, key, record.key).seq
             remove_file(backup)
             draft.sync()
             deadline = time.monotonic() + STEP_S
@@ -165,17 +168,22 @@ class TrashScrubber:
 
     def _move_to_trash(self, record: Record, draft: drafts.Draft) -> None:
         """Move a draft into the trash. The caller holds the store's lock."""
-        layout, path = self._node.layout, self._file(record)
+        layout, path, keys = (
+            self._node.layout,
+            self._file(record),
+            self._node.replica_keys.of(record),
+        )
         if not self._is_in_trash(record):
             return
         with typed_errors(path):
-            if path.exists() and commit.has_other_history(path, draft.file, None):
+            if path.exists() and commit.has_other_history(path, draft.file, keys):
                 raise Unavailable(f"{path} has events that the other nodes do not have.")
             if path.parent.exists():  # it is deleted with the draft
                 rename(path.parent, draft.folder / "former")
             new = draft.folder / "new"
             new.mkdir(mode=0o700)
-            rename(draft.file, new / path.name)
+            for name in (path.name, cipher.CHECK, cipher.OWNER) if record.key else (path.name,):
+                rename(draft.folder / name, new / name)
             files.sync(new)
             rename(new, path.parent)
             files.sync(layout.trash)

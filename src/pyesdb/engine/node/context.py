@@ -16,7 +16,9 @@ from pyesdb.engine.node.catalog.catalog import Catalog, Record, Template
 from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.node.periods.periods import Periods
+from pyesdb.engine.node.replica_keys import ReplicaKeys
 from pyesdb.engine.node.replication import Replication
+from pyesdb.engine.node.saved_periods import SavedPeriods
 from pyesdb.engine.node.upkeep.file_states import FileStates
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.engine.sqlite.locks import LockFile
@@ -58,6 +60,8 @@ class Context(ABC):
         self.database = database
         self.layout = Layout(base)
         self.keys = keys
+        self.replica_keys = ReplicaKeys(keys)
+        self.saved_periods = SavedPeriods(base)
         self.read_only = read_only
         self.exclusive = exclusive
         self.replication: Replication | None = None

@@ -11,6 +11,7 @@ from pathlib import Path
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
 from pyesdb.engine.log.catalog_periods import CatalogLog
+from pyesdb.engine.log.encoding import EntryCipher
 from pyesdb.engine.log.periods import PeriodLog
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.machine.transaction import newer_machine_error
@@ -24,7 +25,9 @@ from pyesdb.engine.node.periods.source import call_later
 from pyesdb.engine.node.recovery import purging, upgrade
 from pyesdb.engine.node.recovery.startup import reconcile_stores
 from pyesdb.engine.node.recovery.system_store import catalog_lost_error, ensure_system_file
+from pyesdb.engine.node.replica_keys import ReplicaKey
 from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import saving
 from pyesdb.engine.node.replicas.catalog import renew_catalog
 from pyesdb.engine.node.replicas.progress import read_progress
 from pyesdb.engine.node.replicas.reconciler import Reconciler
@@ -53,6 +56,7 @@ from pyesdb.model.errors import (
     StoreStarting,
     Unavailable,
 )
+from pyesdb.model.keys import KEY_BYTES, Key
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
@@ -85,6 +89,8 @@ class Node(Context):
         With `of_stopped_node` and `read_only`, the directory may belong to a cluster node.
         """
         keyring = Keyring(keys)
+        if keys is not None and replication is not None:
+            EntryCipher(Key(bytes(KEY_BYTES)))  # fail now if its package is missing
         clustered = replication is not None or (of_stopped_node and read_only)
         marker = prepare(base, create=create and not read_only, clustered=clustered)
         exclusive = exclusive or replication is not None or (IS_WINDOWS and not read_only)
@@ -151,6 +157,7 @@ class Node(Context):
         self.periods = Periods(self.system, self.catalog, replication, self._configure)
         self.periods.records.refresh()
         self.file_states.load()
+        self.saved_periods.load()
         self.open_stores.on_closed = partial(replica_files.remember_state, self)
         self.periodic_tasks.add("file states", self._save_file_states, SAVE_EVERY_S)
         replication.follow_records(self.periods.records)
@@ -223,13 +230,23 @@ class Node(Context):
                 raise catalog_lost_error(path)
             ensure_system_file(self, path)
         config = table.effective(self.base, SYSTEM, {}, {}, {})
-        return self._create_runtime(SYSTEM, 0, config, None)
+        return self._create_runtime(SYSTEM, 0, config, None, None)
+
+    def _create_store_runtime(self, record: Record) -> StoreRuntime:
+        key = self.replica_keys.of(record) if self.replication and record.key else None
+        config, control = self.desired_state(record)
+        return self._create_runtime(record.store_id, record.incarnation, config, control, key)
 
     def _create_runtime(
-        self, store_id: str, incarnation: int, config: StoreConfig, control: Control | None
+        self,
+        store_id: str,
+        incarnation: int,
+        config: StoreConfig,
+        control: Control | None,
+        key: ReplicaKey | None,
     ) -> StoreRuntime:
         shared = not self.exclusive
-        path, keys = self.layout.file(store_id), self.keys.of(store_id)
+        path, keys = self.layout.file(store_id), key or self.keys.of(store_id)
         lock = None if self.read_only else self.lock_file(store_id)
         source = self.periods.source() if self.periods else None  # `$system` has no periods
         log = None
@@ -258,6 +275,7 @@ class Node(Context):
         if store_id != SYSTEM:
             runtime.applier.journals = self.catalog.shipping.journals
         if source and self.periods:
+            source.key = key
             self.periods.attach(source, runtime)
             runtime.on_failure = self.pending_replicas.add
             runtime.applier.catalog = self.system.applier
@@ -347,13 +365,14 @@ class Node(Context):
                     logger.error("%s", error)
                 raise
             return self.runtime(store_id, wait_s)  # the store was removed, or is being recovered
+        if self.replication:
+            self.replica_keys.find(record)  # without its key, a replica gets no runtime
+            saving.apply_saved(self, record)
         with self._mutex:
             self.check()
             runtime = self._runtimes.get(store_id)
             if runtime is None or runtime.end_error is not None:
-                runtime = self._create_runtime(
-                    store_id, record.incarnation, *self.desired_state(record)
-                )
+                runtime = self._create_store_runtime(record)
                 self._runtimes[store_id] = runtime
         runtime.follow()
         replica_files.unseal(self, runtime, record)  # first: a sealed store refuses a barrier
@@ -371,9 +390,7 @@ class Node(Context):
             if runtime is not None and runtime.incarnation != record.incarnation:
                 return  # a newer store has this id
             if runtime is None:
-                runtime = self._create_runtime(
-                    record.store_id, record.incarnation, *self.desired_state(record)
-                )
+                runtime = self._create_store_runtime(record)
                 self._runtimes[record.store_id] = runtime
         replica_files.seal(self, runtime, record, deadline)
 

@@ -34,7 +34,7 @@ from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.upkeep.file_states import FileState
 from pyesdb.engine.node.upkeep.stamps import content_stamp
-from pyesdb.engine.sqlite import files, replace_directory
+from pyesdb.engine.sqlite import cipher, files, replace_directory
 from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, MovedError, translate, typed_errors
@@ -155,7 +155,8 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
     """Create the store's file atomically, by a rename. Return False if its draft is lost."""
     layout, store_id = node.layout, record.store_id
     folder = layout.folder(store_id)
-    key = node.keys.required_key(store_id) if record.encrypted else None
+    needs_key = record.encrypted and not node.replication  # a node looks it up for its replica
+    key = node.keys.required_key(store_id) if needs_key else None
     if folder.exists():
         incarnation = commit.incarnation_of(layout.file(store_id), node.keys.of(store_id))
         if incarnation == record.incarnation:
@@ -182,7 +183,9 @@ def create_empty_file(node: Context, record: c.Record, key: Key | None = None) -
     rows = initial_meta_rows(*record.begins) if record.begins else {}
     if record.machine is not None:
         rows["machine"] = record.machine
-    make_file(node.layout, {**_read_identity(node, record), **rows}, key)
+    check = record.key if node.replication else None
+    key = node.replica_keys.find(record) if check else key
+    make_file(node.layout, {**_read_identity(node, record), **rows}, key, replica_check=check)
     if node.replication:  # so that the first write opens the file only once
         stamp = content_stamp(node.layout.file(record.store_id))
         node.file_states.put(record.incarnation, FileState(stamp, 0, State().chain, is_clean=True))
@@ -210,6 +213,8 @@ def _install_draft(node: Context, record: c.Record) -> bool:
     begins = record.begins or Control(0, {}, record.frozen)
     adopt(path, _read_identity(node, record), begins, keys)
     if node.replication:
+        if record.key is not None:
+            cipher.write_owner(path, cipher.Owner(node.database, record.incarnation))
         seq = commit.last_entry(path, keys)
         node.replication.create(record.store_id, record.incarnation, seq)
     hook("draft identified")
@@ -252,16 +257,22 @@ def make_file(
     identity: Mapping[str, int | str | bytes],
     key: Key | None = None,
     begins: int = 0,
+    replica_check: cipher.KeyCheck | None = None,
 ) -> None:
     """Create a store's directory with its file, complete and durable. Under the store's lock.
 
     The file has no entry yet, unless its positions must begin after `begins`. Everything in the
-    file follows from the arguments, so it is the same on all nodes.
+    file follows from the arguments, so it is the same on all nodes. `replica_check` is the
+    catalog's key check of an encrypted replica.
     """
     folder = layout.folder(str(identity["store"]))
     draft = layout.stores / f".{folder.name}.{identity['incarnation']}.new"
     with _discard_on_error(draft, folder):
         _write_draft(draft, identity, key, begins)
+        if replica_check is not None:  # continuous backup identifies the key by the check's salt
+            owner = cipher.Owner(str(identity["database"]), int(identity["incarnation"]))
+            cipher.write_key_check(draft / "store.db", replica_check)
+            cipher.write_owner(draft / "store.db", owner)
         hook("file made")
         files.sync(draft / "store.db")
         files.sync(draft)
@@ -389,6 +400,7 @@ def _delete_erased(node: Context, erased: c.Record) -> None:
             except Unavailable:  # with periods, the cluster's upkeep deletes the streams later
                 if not (node.periods and node.periods.is_on):
                     raise
+        node.saved_periods.delete(erased.incarnation)
         delete_folder(node.layout, trash_folder(node, erased))
 
 

@@ -6,6 +6,7 @@ from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from pyesdb.engine.log.contract import Log
+from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -92,8 +93,17 @@ class Replication(Protocol):
         """Create a store's log, starting at entry `after` + 1, unless the log exists."""
         ...
 
-    def log(self, store_id: str, incarnation: int, period: Period = FIRST) -> Log:
+    def log(
+        self, store_id: str, incarnation: int, period: Period = FIRST, codec: BatchCodec = PLAIN
+    ) -> Log:
         """Return a `Log`, not yet started, for the NATS stream of one period."""
+        ...
+
+    def read_period(self, incarnation: int, period: Period) -> list[tuple[int, bytes]]:
+        """Return the time and the batch of a period's parts in a shared stream, as far as known.
+
+        Parts after the period's `Close` are included. Raises Unavailable.
+        """
         ...
 
     def follow_records(self, records: LogRecords) -> None:
@@ -176,6 +186,10 @@ class Replication(Protocol):
 
     def catalog_begins(self) -> int:
         """The position that entry 1 of the catalog sets; 0 if its log does not record one."""
+        ...
+
+    def first_machine_version(self) -> int:
+        """The version with which the cluster was formed; 0 if unknown. Raises Unavailable."""
         ...
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:

@@ -34,6 +34,7 @@ from pyesdb.platform.files import OVERWRITE, write_synced
 
 CHECK = "key.json"
 CHECK_FORMAT = 1
+OWNER = "owner.json"
 CIPHER = "chacha20"
 VFS = "multipleciphers-" + ("win32" if IS_WINDOWS else "unix")
 T = TypeVar("T")
@@ -100,6 +101,29 @@ def read_check(path: Path) -> KeyCheck | None:
 def write_key_check(path: Path, check: KeyCheck) -> None:
     """Write the key check beside a new store file. Durable."""
     write_synced(key_check_path(path), msgspec.json.encode(check), OVERWRITE)
+
+
+class Owner(msgspec.Struct, frozen=True):
+    """The content of owner.json, which identifies an encrypted replica without its key.
+
+    A node that has missed a removal must distinguish the old store from a new one with its id.
+    """
+
+    database: str
+    incarnation: int
+
+
+def write_owner(path: Path, owner: Owner) -> None:
+    """Name the store of an encrypted replica, beside its file. The caller syncs the directory."""
+    write_synced(path.with_name(OWNER), msgspec.json.encode(owner), OVERWRITE)
+
+
+def read_owner(path: Path) -> Owner | None:
+    """Return the store of an encrypted replica; None if that is not recorded or cannot be read."""
+    try:
+        return msgspec.json.decode(path.with_name(OWNER).read_bytes(), type=Owner)
+    except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
+        return None
 
 
 def available() -> bool:

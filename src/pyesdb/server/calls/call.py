@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, Protocol
 
 from pyesdb.embedded.store import EmbeddedStore
+from pyesdb.engine.node.replica_keys import is_key_error
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import LoopDeadlines
 from pyesdb.model import errors as e
@@ -35,12 +36,18 @@ from pyesdb.wire import messages as m
 RETRY_S = 0.5
 """How long a client waits before it resends a call that a stopping server has refused."""
 
-ERRORS_OF_ONE_NODE = (
+_ERRORS_OF_ONE_NODE = (
     e.ConnectionLost, e.Corrupt, e.DatabaseClosed, e.DiskFull, e.LeaderUnavailable, e.NewerFormat,
     e.OutcomeUnknown, e.StoreFailed, e.StoreStarting,
 )  # fmt: skip
 """Errors after which another node may still answer the call. They include OutcomeUnknown, because
 a replica can stop while a command is in flight."""
+
+
+def is_error_of_one_node(error: BaseException | None) -> bool:
+    """Whether another node may still answer a call that has failed with this error."""
+    return isinstance(error, _ERRORS_OF_ONE_NODE) or is_key_error(error)
+
 
 Report = Callable[[], m.Changed | None]
 """Returns the current state of a watched store, or None if there is nothing to send."""
@@ -307,7 +314,7 @@ class ClientCall:
     def fail(self, error: BaseException) -> None:
         """From any thread: forward the call if another node may answer it; otherwise fail it."""
         forward = self.forward
-        if forward is not None and isinstance(error, ERRORS_OF_ONE_NODE):
+        if forward is not None and is_error_of_one_node(error):
             self.client.post(forward, self, error)
         else:
             self.refuse(error)

@@ -43,10 +43,10 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.calls.call import (
-    ERRORS_OF_ONE_NODE,
     ClientCall,
     ClientState,
     deadline_error,
+    is_error_of_one_node,
     shutdown_error,
 )
 from pyesdb.wire import codec, files
@@ -80,8 +80,12 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 
 def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
     """True if a request copies or seals a store whose newest events are only on other nodes."""
-    replica = request.REPLICA and database.node.running(getattr(request, request.REPLICA[0]))
-    return replica is not None and replica.is_halted
+    if not request.REPLICA:
+        return False
+    node, store_id = database.node, getattr(request, request.REPLICA[0])
+    if (replica := node.running(store_id)) is not None:
+        return replica.is_halted
+    return store_id in map(node.catalog.id_of, node.replica_keys.missing.copy())
 
 
 def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> bool:
@@ -202,7 +206,7 @@ class CallRouter:
         if not isinstance(forwarded, ForwardedCall):
             return
         left_s = _remaining_s(call)
-        can_retry = isinstance(error, ERRORS_OF_ONE_NODE) and not isinstance(error, OutcomeUnknown)
+        can_retry = is_error_of_one_node(error) and not isinstance(error, OutcomeUnknown)
         if can_retry and not tried and left_s > 0:
             call.message = replace(call.message, left_ms=max(1, int(left_s * 1000)), again=True)
             self._begin_locally(call)
@@ -492,7 +496,7 @@ class ForwardedCall:
         self._withdraw = None
         if error is None and self.node is not None:
             self._forwarder.record_transfer_node(self._call, self.node)
-        if error is None or not isinstance(error, ERRORS_OF_ONE_NODE):
+        if error is None or not is_error_of_one_node(error):
             self._end_with(value, applied, error)
             return
         if isinstance(error, OutcomeUnknown):  # only a later answer can settle the outcome

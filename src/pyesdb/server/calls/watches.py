@@ -18,7 +18,7 @@ from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model import limits
 from pyesdb.model.errors import Ended, PyesdbError, RequestError, StoreRemoved
 from pyesdb.runtime.concurrency.signals import Signal
-from pyesdb.server.calls.call import ERRORS_OF_ONE_NODE, ClientCall, ClientState, Reply
+from pyesdb.server.calls.call import ClientCall, ClientState, Reply, is_error_of_one_node
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import encode_error
 
@@ -79,9 +79,7 @@ class ClientWatches:
 
         def report() -> m.Changed | None:
             halted = isinstance(store, EmbeddedStore) and store.runtime.is_halted
-            if self._restart is None or not (
-                halted or isinstance(store.end_error, ERRORS_OF_ONE_NODE)
-            ):
+            if self._restart is None or not (halted or is_error_of_one_node(store.end_error)):
                 return watcher.report(client.redact_error)
             if key in self._watchers and self._watchers[key][0] is watcher:
                 self._stop(key)

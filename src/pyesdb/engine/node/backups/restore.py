@@ -9,6 +9,7 @@ from typing import Any
 from pyesdb.config import settings as table
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import incarnations
+from pyesdb.engine.node.encrypted import check_cluster_version
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.settings import unsupported_settings
 from pyesdb.engine.node.lifecycle.stores import check_id_free, create_from_draft, preserve_default
@@ -21,7 +22,6 @@ from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.new_file import check_path
 from pyesdb.model.administration import RestoreBackup
 from pyesdb.model.checks import check_progress
-from pyesdb.model.errors import RequestError
 from pyesdb.model.keys import Key
 from pyesdb.model.names import check_store_id
 from pyesdb.runtime.telemetry.log import logger
@@ -65,13 +65,7 @@ def _backup_key(node: Node, manifest: Manifest, store_id: str, source: Path) -> 
     """The key of an encrypted backup, looked up under the original store id and the new id."""
     if manifest.key is None:
         return None
-    if node.replication is not None:
-        raise RequestError(
-            f"The backup of store {manifest.store_id!r} is encrypted, and a cluster cannot have "
-            "encrypted stores yet. Nothing was restored. Restore it into a directory or a single "
-            "server that has its key. To get its events into the cluster unencrypted, export them "
-            "from the restored store and import them into the cluster."
-        )
+    check_cluster_version(node, store_id)
     return cipher.key_for(manifest.key, node.keys.of(store_id, manifest.store_id), source)
 
 

@@ -4,6 +4,7 @@ Stream `$store-<id>`:
 
     StoreCreated -> StoreReady | StoreCreateFailed
     StoreUpdated, StoreFrozen, StoreThawed, StoreRekeyed   of an existing store
+    StoreKeyRecorded                                by incarnation, when a cluster takes it over
     StoreRemoved -> StoreRecovered | StoreErased    by incarnation: the trash may have several
 
 Stream `$template-<name>`: TemplateSaved, TemplateRemoved. Each event is appended with the expected
@@ -40,6 +41,7 @@ from pyesdb.engine.node.catalog.tokens import ACCESS_STREAM, TokenRecord, next_r
 from pyesdb.engine.node.catalog.tokens import PREFIX as TOKEN_PREFIX
 from pyesdb.engine.node.directory import REBUILD
 from pyesdb.engine.node.replication import PlacementRules
+from pyesdb.engine.sqlite.cipher import KeyCheck
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.engine.store.reading.read import build
@@ -59,7 +61,7 @@ from pyesdb.model.outcomes import Appended
 T = TypeVar("T")
 CREATED, READY, CREATE_FAILED = "StoreCreated", "StoreReady", "StoreCreateFailed"
 UPDATED, FROZEN, THAWED = "StoreUpdated", "StoreFrozen", "StoreThawed"
-REKEYED = "StoreRekeyed"
+REKEYED, KEY_RECORDED = "StoreRekeyed", "StoreKeyRecorded"
 REMOVED, RECOVERED, ERASED = "StoreRemoved", "StoreRecovered", "StoreErased"
 TEMPLATE_SAVED, TEMPLATE_REMOVED = "TemplateSaved", "TemplateRemoved"
 PREFIX = "$store-"
@@ -112,6 +114,8 @@ class Record(msgspec.Struct, frozen=True):
     """True if the store was erased in a cluster, whose nodes may still hold some of its data."""
     machine: int | None = None
     """The initial machine version of the store's file. None means `files.MACHINE`."""
+    key: KeyCheck | None = None
+    """In a cluster: identifies the key of an encrypted store, which is the same on all nodes."""
 
     @property
     def exists(self) -> bool:
@@ -332,6 +336,9 @@ class CatalogFold:
             return _first_record(store_id, event, data)
         if record is None:
             return None
+        if event.type == KEY_RECORDED and (older := self.trash.get(data["incarnation"])):
+            self.trash[older.incarnation] = msgspec.structs.replace(older, key=_key_in(data))
+            return msgspec.structs.replace(record, version=event.version)
         if event.type in (RECOVERED, ERASED):
             return self._leave_trash(record, event, data)
         return msgspec.structs.replace(record, **_changed_fields(record, event, data))
@@ -385,7 +392,12 @@ def _first_record(store_id: str, event: RecordedEvent, data: Any) -> Record:
         encrypted=fields.get("encrypted", False),
         recovered=0 if created else event.position,
         trashed_as=data.get("from", ""),
+        key=_key_in(fields),
     )
+
+
+def _key_in(data: Any) -> KeyCheck | None:
+    return msgspec.convert(data["key"], KeyCheck) if "key" in data else None
 
 
 def _changed_fields(record: Record, event: RecordedEvent, data: Any) -> dict[str, Any]:
@@ -398,8 +410,8 @@ def _changed_fields(record: Record, event: RecordedEvent, data: Any) -> dict[str
     if kind in (FROZEN, THAWED):
         frozen = kind == FROZEN
         return {"version": event.version, "revision": event.position, "frozen": frozen}
-    if kind == REKEYED:
-        return {"version": event.version, "encrypted": True}
+    if kind in (REKEYED, KEY_RECORDED):
+        return {"version": event.version, "encrypted": True, "key": _key_in(data)}
     changes: dict[str, Any] = {"version": event.version, "last": kind}
     if kind == CREATE_FAILED:
         changes["reason"] = data["reason"]

@@ -6,10 +6,13 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any
 
+import msgspec
+
 from pyesdb.config import settings as table
 from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.engine.node import full_disk, reconcile
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.encrypted import encryption_data
 from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.lifecycle.default_store import id_taken_error, is_used, on_removed, replace
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
@@ -24,7 +27,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import purging
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.waiting import catch_up, wait_for_copies
-from pyesdb.engine.sqlite import replace_directory
+from pyesdb.engine.sqlite import cipher, replace_directory
 from pyesdb.model import administration as a
 from pyesdb.model.error_text import advice, literal, message_of
 from pyesdb.model.errors import (
@@ -167,8 +170,8 @@ def _record_creation(
         if _finish_removal(node, record):
             continue
         version = -1 if record is None else record.version
-        if "draft" not in data and node.keys.for_new(store_id) is not None:
-            data = {**data, "encrypted": True}
+        if "draft" not in data and (key := node.keys.for_new(store_id)) is not None:
+            data = data | encryption_data(node, store_id, cipher.new_key_check(key))
         data = {**data, "begins": node.initial_control(store_id, data)}
         if (machine := node.system.applier.next_machine) >= FIRST_VERSION_RECORDED_SINCE:
             data["machine"] = machine
@@ -315,6 +318,8 @@ def _create_replica_from_log(node: Node, record: c.Record) -> None:
     """
     if node.replication is None or not record.ready or replica_files.is_here(node, record):
         return
+    if node.replica_keys.error_for(record):  # a removal needs no key
+        return
     with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed, or needs a fetch
         replica_files.check_replica(node, record.store_id)
         node.runtime(record.store_id, _TIMEOUT_S)
@@ -406,7 +411,7 @@ def _recovery_events(
     source_change = c.store_stream(trashed.store_id), trashed.version, c.RECOVERED
     changes: list[c.Change] = [(*source_change, data)]
     if target != trashed.store_id:
-        fields = {
+        fields: dict[str, Any] = {
             "created": trashed.created,
             "settings": trashed.settings,
             "server": trashed.server,
@@ -414,6 +419,8 @@ def _recovery_events(
             "frozen": trashed.frozen,
             "encrypted": trashed.encrypted,
         }
+        if trashed.key is not None:
+            fields["key"] = msgspec.to_builtins(trashed.key)
         target_change = (
             c.store_stream(target),
             -1 if target_record is None else target_record.version,

@@ -9,9 +9,11 @@ from contextlib import suppress
 from functools import cache, partial
 
 from pyesdb.engine.log.contract import Log, LogStatus
+from pyesdb.engine.log.encoding import PLAIN
 from pyesdb.engine.log.periods import End, LogRecord, OnDone, Period
 from pyesdb.engine.node.log_records import LogRecords
 from pyesdb.engine.node.periods.waking import OwnStreamWaker, SharedStreamWaker
+from pyesdb.engine.node.replica_keys import ReplicaKey
 from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.commands import Command
@@ -25,6 +27,8 @@ class StorePeriodSource:
 
     runtime: StoreRuntime
     """Set before the log is started."""
+    key: ReplicaKey | None = None
+    """The key of an encrypted store."""
 
     def __init__(
         self,
@@ -77,7 +81,8 @@ class StorePeriodSource:
         A catalog that has the period also has all settings that changed while the store slept.
         """
         self._configure(self.runtime)
-        return self._replication.log(self.runtime.store_id, self.runtime.incarnation, period)
+        runtime, codec = self.runtime, PLAIN if self.key is None else self.key.codec
+        return self._replication.log(runtime.store_id, runtime.incarnation, period, codec)
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
         """See `log.periods.PeriodSource`."""

@@ -25,8 +25,9 @@ from uuid import uuid4
 from pyesdb.engine.node.catalog.catalog import CREATED
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
+from pyesdb.engine.node.encrypted import encryption_data
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.sqlite import files, rekeying
+from pyesdb.engine.sqlite import cipher, files, rekeying
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.engine.sqlite.locks import LockFile
@@ -75,7 +76,9 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
         raise missing_key_error(store_id)
     if key not in node.keys.keys_for(store_id):
         rekeying.rekey_staging(draft.file, lambda: [key] if key else [], new_key)
-    return {"encrypted": True}
+    check = cipher.read_check(draft.file)
+    assert check is not None
+    return encryption_data(node, store_id, check)
 
 
 def missing_key_error(store_id: str) -> AccessDenied:

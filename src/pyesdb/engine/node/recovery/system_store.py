@@ -38,7 +38,8 @@ def ensure_system_file(node: Context, path: Path, begins: int = 0) -> None:
             raise catalog_lost_error(path)
         identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
         after = random_start_position() if node.replication is None else begins
-        reconcile.make_file(node.layout, identity, node.keys.for_new(SYSTEM), after)
+        key = None if node.replication else node.keys.for_new(SYSTEM)  # every node must read it
+        reconcile.make_file(node.layout, identity, key, after)
 
     run_locked(node, SYSTEM, time.monotonic() + _TIMEOUT_S, make)
 

@@ -4,25 +4,35 @@ from contextlib import closing
 from pathlib import Path
 
 from pyesdb.engine.machine.state import MACHINE_VERSION, newest_state
-from pyesdb.engine.sqlite import archive, backup, other_programs
+from pyesdb.engine.sqlite import archive, backup, cipher, other_programs
 from pyesdb.engine.sqlite.archive import Manifest
 from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
 from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.model.errors import Corrupt, NewerFormat
 from pyesdb.model.keys import Key
 
 
-def unpack(source: Path, target: Path) -> Manifest:
-    """Extract the store file of an unencrypted backup to a new file. Raises Corrupt."""
+def unpack(
+    source: Path, target: Path, key: Key | None = None, check: cipher.KeyCheck | None = None
+) -> Manifest:
+    """Extract another node's replica from a backup to a new file. Raises Corrupt.
+
+    `key` and `check` belong to an encrypted store.
+    """
     manifest = archive.read_manifest(source)
 
-    def no_keys() -> list[Key]:
-        return []
+    def keys() -> list[Key]:
+        return [] if key is None else [key]
 
     backup.run_steps(archive.extract(source, manifest, target), None)
-    backup.enable_wal(target, no_keys)
-    verify_backup(source, manifest, target, no_keys, None)
+    if check is not None:
+        with typed_errors(target):
+            cipher.write_key_check(target, check)
+            cipher.write_owner(target, cipher.Owner(manifest.database, manifest.incarnation))
+    backup.enable_wal(target, keys)
+    verify_backup(source, manifest, target, keys, None)
     return manifest
 
 

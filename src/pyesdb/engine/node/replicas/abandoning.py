@@ -85,7 +85,7 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     else:
         in_trash = list_copies(node, request)
         state = next((copy for copy in in_trash if copy.incarnation == record.incarnation), None)
-        if state is None and not _has_replica(node, record):
+        if state is None and not has_replica(node, record):
             return None
     if state is not None and state.chain:
         return state
@@ -96,7 +96,7 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     return CopyState(record.store_id, record.incarnation, last, "", "it cannot be read")
 
 
-def _has_replica(node: Context, record: Record) -> bool:
+def has_replica(node: Context, record: Record) -> bool:
     """Whether this node has a replica, including one that a recovery has not moved into place.
 
     The places are checked in the order in which another thread may move the replica meanwhile.

@@ -23,10 +23,12 @@ from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.recovery import drafts, unpacking
+from pyesdb.engine.node.replica_keys import is_key_error
 from pyesdb.engine.node.replication import Replication, StoreElsewhere
 from pyesdb.engine.node.upkeep.file_states import FileState
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.leftovers import local_cleaned_count
 from pyesdb.engine.store.offline import commit
@@ -77,6 +79,7 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
     """
     if node.replication is None:
         return
+    node.replica_keys.find(record)  # fail before anything is fetched
     former_ids = node.catalog.previous_ids(record) if record.recovered else []
     if former_ids:  # this node may still have the store under a previous id
         for store_id in *former_ids, record.store_id:
@@ -210,11 +213,11 @@ def renew_replica(node: Context, record: c.Record, deadline: float) -> None:
 def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: bool) -> None:
     if node.replication is None:
         return
-    store_id = record.store_id
+    store_id, key = record.store_id, node.replica_keys.find(record)
     with drafts.new_draft(node) as draft:
         backup = draft.folder / "backup"
         node.replication.fetch(store_id, record.incarnation, backup)
-        unpacking.unpack(backup, draft.file)
+        unpacking.unpack(backup, draft.file, key, record.key)
         remove_file(backup)
         draft.sync()
         error = StoreStarting(f"Store {store_id!r} was copied from another node: try again.")
@@ -265,7 +268,7 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
         if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
             return  # another thread moved it while this call was in flight or opening the file
         is_stuck = runtime.is_halted and runtime.log_state is not State.SHORT  # that gets repaired
-        if not (isinstance(error, Corrupt) or is_stuck):
+        if not (isinstance(error, Corrupt) or is_key_error(error) or is_stuck):
             raise
         # the other nodes seal the store, too, and this replica would never apply the seal
         logger.warning("Store %s is moved to the trash without a seal: %s", record.store_id, error)
@@ -323,6 +326,8 @@ def may_lack_runtime(node: Context, incarnation: int) -> bool:
 
 def _replica_state(node: Context, record: c.Record, request: ListCopies) -> CopyState | None:
     """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
+    if keyless := _keyless_state(node, record, node.layout.file(record.store_id)):
+        return keyless
     runtime = node.running(record.store_id)
     is_idle = runtime is None or not (runtime.open or runtime.is_halted or runtime.problem)
     if is_idle and may_lack_runtime(node, record.incarnation):
@@ -340,6 +345,18 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
         return _unreadable_state(record.store_id, record.incarnation, error)
 
 
+def _keyless_state(node: Context, record: c.Record, path: Path) -> CopyState | None:
+    """The state of a replica whose key this node lacks, even if it is open or not created yet."""
+    if record.key is None or node.replication is None:
+        return None
+    is_assigned = node.replication.keeps(record.incarnation)
+    error = node.replica_keys.error_for(record) if is_assigned or path.exists() else None
+    if error is None:
+        return None
+    names = record.store_id, record.incarnation
+    return CopyState(*names, 0, "", str(error), kept=is_assigned, cause=CopyState.NO_KEY)
+
+
 def idle_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
     """The state of a replica without a runtime; None if it is missing or cannot be read."""
     try:
@@ -355,7 +372,7 @@ def _cached_state(
     stamp = content_stamp(path)
     if not durable and (cached := node.file_states.get(record.incarnation, stamp)):
         return cached.of(record.store_id, record.incarnation)
-    replica = _read_file_state(record, path, durable=durable) if path.exists() else None
+    replica = _read_file_state(node, record, path, durable=durable) if path.exists() else None
     if replica is not None and content_stamp(path) == stamp:
         state = FileState(stamp, replica.entry, replica.marks[replica.entry], replica.is_clean)
         node.file_states.put(record.incarnation, state)
@@ -374,15 +391,17 @@ def remember_state(node: Context, runtime: StoreRuntime) -> None:
 
 
 @contextmanager
-def open_file(path: Path) -> Generator[Reader]:
+def open_file(path: Path, keys: Keys | None = None) -> Generator[Reader]:
     """Open a replica's file without a runtime. Raises PyesdbError."""
-    with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
         yield reader
 
 
-def _read_file_state(record: c.Record, path: Path, *, durable: bool) -> CopyState | None:
+def _read_file_state(
+    node: Context, record: c.Record, path: Path, *, durable: bool
+) -> CopyState | None:
     """Read the state of a replica from its file; None if the file belongs to another store."""
-    with open_file(path) as reader:
+    with open_file(path, node.keys.of(record.store_id)) as reader:
         meta = files.identity_of(reader.connection)
         if meta.get("incarnation") != record.incarnation:
             return None
@@ -413,7 +432,8 @@ def _trashed_replicas(node: Context, store_id: str | None, *, durable: bool) -> 
     for record in node.catalog.trash(store_id):
         path = reconcile.trash_folder(node, record) / "store.db"
         try:
-            states.append(_cached_state(node, record, path, durable=durable))
+            keyless = _keyless_state(node, record, path) if path.exists() else None
+            states.append(keyless or _cached_state(node, record, path, durable=durable))
         except PyesdbError as error:
             states.append(
                 CopyState(record.store_id, record.incarnation, 0, "", _describe_problem(error))

@@ -12,11 +12,20 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_locked
+from pyesdb.engine.node.replica_keys import is_key_error
 from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas import saving
 from pyesdb.engine.sqlite import replace_directory
 from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, StoreNotFound, StoreRemoved
+from pyesdb.model.errors import (
+    Corrupt,
+    DatabaseClosed,
+    PyesdbError,
+    StoreNotFound,
+    StoreRemoved,
+    StoreStarting,
+)
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -196,7 +205,10 @@ class Reconciler:
         except DatabaseClosed:
             raise
         except Exception as error:  # noqa: BLE001  (the other stores must be reconciled)
-            logger.warning("The replica of store %s could not be reconciled: %r", store_id, error)
+            if not is_key_error(error):  # that is logged once
+                logger.warning(
+                    "The replica of store %s could not be reconciled: %r", store_id, error
+                )
             return
         self._unfinished.discard(store_id)
 
@@ -209,7 +221,8 @@ class Reconciler:
                 self._unfinished.add(runtime.store_id)
             self._node.pending_replicas.discard(runtime)
         for store_id, runtime in list(self._unsettled.items()):
-            if runtime.end_error is not None:  # the replica was set aside
+            self._close_if_keyless(runtime)
+            if runtime.end_error is not None:  # the replica was set aside, or lacks its key
                 del self._unsettled[store_id]
                 self._unfinished.add(store_id)
             elif record := self._reconciled.get(store_id):
@@ -222,12 +235,32 @@ class Reconciler:
                 self._on_missing(record)
             elif runtime.needs_copy and record and record.ready and not self._stopped:
                 try:
-                    replica_files.renew_replica(
-                        self._node, record, time.monotonic() + replica_files.STEP_S
-                    )
+                    self._renew(record, runtime)
                     self._unsettled[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
                 except Exception as error:  # noqa: BLE001  (as above)
                     logger.warning("Store %s cannot be copied yet: %r", store_id, error)
+
+    def _close_if_keyless(self, runtime: StoreRuntime) -> None:
+        """End the runtime of a replica that cannot open its file. A retry starts a new one."""
+        if runtime.incarnation not in self._node.replica_keys.missing:
+            return
+        record = self._reconciled.get(runtime.store_id)
+        if record and (runtime.needs_copy or is_key_error(runtime.problem)):
+            self._close(record)
+
+    def _close(self, record: c.Record) -> None:
+        error = StoreStarting(f"This node's copy of store {record.store_id!r} restarts: try again.")
+        self._node.close_removed(record, error)
+
+    def _renew(self, record: c.Record, runtime: StoreRuntime) -> None:
+        """Bring a replica up to date with its saved periods, or else replace it."""
+        node, entry = self._node, runtime.applier.newest
+        periods = node.saved_periods.of(record.incarnation)
+        if not runtime.damaged and any(old.after <= entry < old.last for old in periods):
+            self._close(record)
+            if saving.apply_saved(node, record):
+                return
+        replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
 
     def _release_unassigned(self) -> None:
         """Delete the replicas that this node should not host, if the other nodes have them."""

@@ -10,7 +10,7 @@ from pathlib import Path
 from pyesdb.engine.log.periods import End
 from pyesdb.engine.machine.state import State, decode_state, newest_state
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.checking.repair import run_with_repair
 from pyesdb.engine.store.reader import Reader
@@ -91,11 +91,15 @@ def _identity_of(path: Path, keys: Keys | None) -> dict[str, int | str]:
 
 
 def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:
-    """The incarnation of a store file; None if it cannot be read, or is from another database."""
+    """The incarnation of a store file; None if it cannot be read, or is from another database.
+
+    An encrypted replica is identified even without its key.
+    """
     try:
         identity = run_with_repair(path, lambda: _identity_of(path, keys))
     except PyesdbError:
-        return None
+        owner = read_owner(path)
+        return owner.incarnation if owner and database in (None, owner.database) else None
     incarnation = identity.get("incarnation")
     is_same_database = database in (None, identity.get("database"))
     return incarnation if is_same_database and isinstance(incarnation, int) else None

@@ -1,0 +1,247 @@
+"""Stores whose replicas apply no entries leave their shared stream, and lose nothing."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+from uuid import uuid4
+
+import pytest
+
+from pyesdb import NewEvent, Unavailable
+from pyesdb.cluster.admin.erasure import Erasure
+from pyesdb.cluster.logs.comparison import choose_history
+from pyesdb.cluster.remedies import Remedy
+from pyesdb.cluster.upkeep import stuck_periods
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.saved_periods import SavedPeriod
+from pyesdb.model.administration import SavePeriod
+from pyesdb.model.results import CopyState
+from tests.support.cluster import status
+from tests.support.cluster.copies import are_equal
+from tests.support.cluster.encrypted import (
+    SHOP_KEY,
+    files_with,
+    saved_files,
+    take_key,
+    wait_for_data,
+)
+from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.tenants import Tenants
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+def retire(tenants: Tenants) -> None:
+    def is_retired() -> bool:
+        tenants.records.retire([tenants.key], lambda _: None)
+        return tenants.key not in tenants.records.listed.streams
+
+    until(is_retired)
+
+
+def wait_for_deletion(tenants: Tenants) -> None:
+    until(lambda: tenants.key not in tenants.logs.streams.stream_names())
+
+
+def lose_entries_and_key(tenants: Tenants, folder: Path, *data: Any) -> None:
+    """As after a power cut: only the stream has the last events, and the keys are not mounted."""
+    nodes = tenants.nodes
+    nodes.close()
+    for name in nodes.names:
+        shutil.copytree(nodes.base / name / "stores" / "shop", folder / name)
+    tenants.open()
+    for value in data:
+        nodes.databases[0].store("shop").append("s", NewEvent("E", value))
+    nodes.close()
+    for name in nodes.names:
+        shutil.rmtree(nodes.base / name / "stores" / "shop")
+        shutil.copytree(folder / name, nodes.base / name / "stores" / "shop")
+        nodes.keys[name].clear()
+    tenants.open()
+
+
+def return_key(nodes: Nodes) -> None:
+    for keys in nodes.keys.values():
+        keys["shop"] = SHOP_KEY
+
+
+def ruin(tenants: Tenants) -> None:
+    """Damage all replicas of the store "shop"."""
+    tenants.nodes.close()
+    for file in tenants.nodes.base.glob("*/stores/shop/store.db"):
+        content = file.read_bytes()
+        file.write_bytes(content[:4096] + b"\x55" * (len(content) - 4096))
+    tenants.open()
+
+
+@pytest.mark.encryption
+@pytest.mark.parametrize("meanwhile", ["nothing", "restart", "removal"])
+def test_entries_outlast_their_stream_until_the_key_returns(
+    keyed: Nodes, tmp_path: Path, meanwhile: str
+) -> None:
+    tenants, secret = Tenants(keyed), uuid4().hex
+    lose_entries_and_key(tenants, tmp_path, secret, 2)
+    if meanwhile == "removal":
+        keyed.databases[0].remove_store("shop")
+    retire(tenants)
+    wait_for_deletion(tenants)
+    assert [path[0] for path in saved_files(keyed.base)] == ["a", "b", "c"]
+    assert files_with(secret, keyed.base.glob("*/saved")) == []
+    tenants.append(1, "bank", "mill")
+    if meanwhile == "restart":
+        keyed.close()
+        tenants.open()
+    return_key(keyed)
+    if meanwhile == "removal":
+        keyed.databases[0].recover_store("shop")
+    until(lambda: saved_files(keyed.base) == [])
+    wait_for_data(keyed, [0, secret, 2])
+    tenants.append(3, "shop")
+    tenants.check([0, secret, 2, 3], "shop")
+
+
+@pytest.mark.encryption
+def test_a_period_stays_until_every_node_has_saved_it(
+    keyed: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tenants, refused = Tenants(keyed), list[None]()
+    lose_entries_and_key(tenants, tmp_path, 1)
+
+    def fail(*_: object) -> None:
+        refused.append(None)
+        raise Unavailable("The disk is full.")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(tenants.node(2).saved_periods, "add", fail)
+        retire(tenants)
+        until(lambda: len(refused) > 6 or not tenants.record("shop").periods)
+        assert "shop" in tenants.waiting()
+    wait_for_deletion(tenants)
+    assert len(saved_files(keyed.base)) == 3
+
+
+@pytest.mark.encryption
+def test_a_period_stays_while_a_node_is_silent(
+    keyed: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tenants, surveys = Tenants(keyed), list[None]()
+    lose_entries_and_key(tenants, tmp_path, 1)
+    for closer in keyed.sleeping:
+
+        def survey(stores: Any, real: Any = closer._survey) -> stuck_periods.Survey:
+            surveys.append(None)
+            replicas = real(stores).replicas
+            for copies in replicas.values():
+                copies.pop("c", None)
+            return stuck_periods.Survey(replicas, {"c"})
+
+        monkeypatch.setattr(closer._stuck, "_survey", survey)
+    retire(tenants)
+    until(lambda: len(surveys) > 30 or not tenants.record("shop").periods)
+    assert "shop" in tenants.waiting()
+
+
+@pytest.mark.encryption
+def test_a_damaged_saved_period_is_not_applied(keyed: Nodes, tmp_path: Path) -> None:
+    tenants = Tenants(keyed)
+    lose_entries_and_key(tenants, tmp_path, 1)
+    retire(tenants)
+    wait_for_deletion(tenants)
+    (file,) = keyed.base.glob("c/saved/*")
+    content = bytearray(file.read_bytes())
+    content[-20] ^= 1
+    file.write_bytes(content)
+    return_key(keyed)
+    until(lambda: saved_files(keyed.base) == [])
+    tenants.check([0, 1], "shop")
+
+
+@pytest.mark.encryption
+def test_a_minority_without_the_key_saves_nothing_and_is_copied(keyed: Nodes) -> None:
+    tenants = Tenants(keyed)
+    take_key(keyed, "c")
+    tenants.append(1, "shop")
+    retire(tenants)
+    wait_for_deletion(tenants)
+    assert saved_files(keyed.base) == []
+    return_key(keyed)
+    until(lambda: are_equal(keyed, "shop"))
+    wait_for_data(keyed, [0, 1])
+
+
+def test_a_removed_store_with_damaged_replicas_leaves(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stuck_periods, "GRACE_S", 0.2)
+    tenants = Tenants(nodes)
+    ruin(tenants)
+    nodes.databases[0].remove_store("shop")
+    retire(tenants)
+    wait_for_deletion(tenants)
+    assert len(saved_files(nodes.base)) == 3
+    nodes.databases[0].erase_from_trash("shop")
+    until(lambda: saved_files(nodes.base) == [])
+
+
+def test_before_the_upgrade_a_removed_store_is_named(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(stuck_periods, "GRACE_S", 0.0)
+    monkeypatch.setattr(nodes, "raise_machine", lambda real=nodes.raise_machine: real(4))
+    tenants = Tenants(nodes)
+    ruin(tenants)
+    nodes.databases[0].remove_store("shop")
+    retire(tenants)
+    until(lambda: tenants.waiting() <= {"shop"})
+    incarnation = tenants.incarnations["shop"]
+    (warning,) = status.of(nodes).describe_replicas("*").warnings
+    assert f"shop in the trash prevents the deletion of shared stream {tenants.key}" in warning
+    assert warning.endswith(Remedy.RELEASE_FROM_TRASH.format(store="shop", incarnation=incarnation))
+    assert saved_files(nodes.base) == []
+    nodes.databases[0].erase_from_trash("shop", incarnation=incarnation)
+    wait_for_deletion(tenants)
+    tenants.append(1, "bank")
+
+
+def test_only_an_ended_period_in_a_shared_stream_is_saved(nodes: Nodes) -> None:
+    tenants = Tenants(nodes)
+    backend: Any = nodes.databases[0]._backend
+    for request in SavePeriod(tenants.incarnations["shop"], 0), SavePeriod(-1, 0), SavePeriod(0, 0):
+        with pytest.raises(Unavailable, match="no such period"):
+            backend.administer(request)
+    assert node_of(nodes.databases[0]).saved_periods.incarnations() == []
+
+
+def test_no_history_is_chosen_while_a_node_lacks_the_key() -> None:
+    old = CopyState("shop", 3, 4, "00", marks={4: b"old"})
+    keyless = CopyState("shop", 3, 0, "", "no key", cause=CopyState.NO_KEY)
+    assert choose_history("shop", 3, {"a": old, "b": old}).node
+    assert not choose_history("shop", 3, {"a": old, "b": old, "c": keyless}).node
+
+
+def test_a_period_is_not_ended_before_the_last_entry_of_a_replica(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tenants, closed = Tenants(nodes), list[Any]()
+    monkeypatch.setattr(tenants.logs.shared, "close_period", lambda *period: closed.append(period))
+    store, record = tenants.incarnations["shop"], tenants.record("shop")
+    last, stuck = tenants.logs.last_entry(store), nodes.sleeping[0]._stuck
+    for entry, closes in (last + 1, 0), (last, 1):
+        stuck._end_period(
+            store, record, record.periods[-1], {"b": CopyState("shop", store, entry, "")}
+        )
+        assert len(closed) == closes
+
+
+def test_a_saved_period_is_not_erased(nodes: Nodes) -> None:
+    tenants, unused = Tenants(nodes), Mock()
+    node, store = tenants.node(), tenants.incarnations["shop"]
+    erasure = Erasure(node, unused, tenants.logs, unused)
+    node.saved_periods.add(SavedPeriod(store, 100, 101), [(0, b"")], lambda: True)
+    erasure._check_saved_periods({store: 100})
+    with pytest.raises(Unavailable, match="saved entries"):
+        erasure._check_saved_periods({store: 101})
