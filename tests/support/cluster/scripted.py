@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cli.commands import cluster_members
-from pyesdb.cluster.admin.member_status import Surroundings, with_members
+from pyesdb.cluster.admin.member_status import Observations, with_members
 from pyesdb.cluster.members import parse_members, parse_nodes
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers
@@ -89,7 +89,7 @@ class ScriptedCluster:
         view = MemberView("a", SavedMembers(parse_members(THREE), members=self.list, added=0))
         connected = {*names, *self.guests} - {"a", *self.down}
         size = len(names) + len(self.guests) + self.former_servers
-        seen = Surroundings(connected, size, self.former_servers, (), "", NOW)
+        seen = Observations(connected, size, self.former_servers, (), "", NOW)
         state = ClusterState("shop", tuple(nodes), (store,), self.problem, machine=self.machine)
         return with_members(state, view, seen)
 

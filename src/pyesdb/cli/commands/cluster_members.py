@@ -59,7 +59,7 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     """
     from pyesdb.cluster.members import parse_nodes
     from pyesdb.operations import cluster
-    from pyesdb.operations.member_changes import pending_addition
+    from pyesdb.operations.member_progress import pending_addition
 
     new = parse_nodes(",".join(nodes))
     names = [node.name for node in new]
@@ -82,7 +82,9 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
         updated=change.updated if change else [],
     )
     if not current().json:
-        _print_addition(document, folder, will_wait=wait)
+        _print_addition(document, folder, will_wait=wait, has_single_node=len(staying) == 1)
+    if len(staying) == 1:
+        _warn_of_single_node(staying[0].name, document.nodes, folder)
     if wait:
         _wait_for(pending_addition, members, names)
         document.joining = []
@@ -91,7 +93,18 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
         show.line(document)
 
 
-def _print_addition(added: AddedNodes, folder: str | None, *, will_wait: bool) -> None:
+def _warn_of_single_node(name: str, nodes: str, folder: str | None) -> None:
+    settings = f"its new {Path(folder, name, 'pyesdb.toml')}" if folder else f"--nodes {nodes}"
+    warning = (
+        f"Give node {name} {settings}, too; it needs no restart. With its old list and an empty "
+        "directory, it would begin a second database."
+    )
+    report_warning(warning, RuntimeWarning, as_json=current().json)
+
+
+def _print_addition(
+    added: AddedNodes, folder: str | None, *, will_wait: bool, has_single_node: bool
+) -> None:
     if folder is not None:
         cluster_init.print_folders(folder, added.folders)
         click.echo()
@@ -113,7 +126,7 @@ def _print_addition(added: AddedNodes, folder: str | None, *, will_wait: bool) -
             f"  pyesdb serve --cluster {added.cluster} --node {name} --nodes {added.nodes} ..."
             for name in added.joining
         ]
-    if added.joining or added.updated:
+    if (added.joining or added.updated) and not has_single_node:
         lines.append(_describe_other_nodes(added.updated))
     if added.joining and not will_wait:
         lines.append('`pyesdb cluster status` says "all is well" when the new nodes have joined.')
@@ -135,7 +148,7 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
     """
     from pyesdb.cluster.members import check_node_name
     from pyesdb.operations import cluster
-    from pyesdb.operations.member_changes import pending_removal
+    from pyesdb.operations.member_progress import pending_removal
 
     names = sorted({check_node_name(name) for word in nodes for name in word.split(",")})
     path = None if folder is None else cluster_init.check_folder(folder)
