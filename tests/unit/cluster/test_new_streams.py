@@ -1,13 +1,16 @@
 """The creation of streams for periods, against a JetStream that the test controls."""
 
 import asyncio
+from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from pyesdb.cluster.logs import new_streams
 from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, StreamCreator, recordable_until
+from pyesdb.cluster.nats.connection import NO_SERVERS, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared, replicas_of
 from pyesdb.engine.node.replication import NewStream
@@ -74,3 +77,37 @@ def test_only_stuck_requests_let_more_than_a_few_be_in_flight(
         assert (await waking[-1]).key == key
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [(0, "ab", None), (1, "ab", None), (2, "ab", 2), (600, "ab", 2)],
+        [(0, "ab", None), (2, "ab", 2), (3, "abc", None), (6, "abc", None)],
+        [(0, "abc", None), (600, "abc", None), (603, "abc", None)],
+        [(0, "abc", None), (5, "abc", None), (10, "abc", 2), (11, "abc", 2)],
+    ],
+    ids=["node is down", "node has returned", "old refusal", "server has no space"],
+)
+def test_a_stream_lacks_a_running_node_only_if_jetstream_keeps_refusing_it(
+    monkeypatch: pytest.MonkeyPatch, steps: list[tuple[int, str, int | None]]
+) -> None:
+    """Each step has a time, the running nodes, and the replicas of the stream that is created."""
+
+    async def ask(_: str, config: dict[str, Any]) -> dict[str, Any]:
+        if config["num_replicas"] == 3:
+            raise StreamError("no suitable peers", number=NO_SERVERS)
+        created.append(config["num_replicas"])
+        return {"config": config}
+
+    async def create() -> None:
+        with suppress(Unavailable):
+            await streams.create(lambda: 0, 3, is_shared=True)
+
+    existing = Mock(prefix="pyesdb", request_deletion=AsyncMock())
+    streams = StreamCreator(Mock(ask=ask), Placement("abc", "a", 3), existing)
+    for now, running, replicas in steps:
+        monkeypatch.setattr(new_streams, "time", SimpleNamespace(monotonic=lambda now=now: now))
+        streams.is_running, created = running.__contains__, list[int]()
+        asyncio.run(create())
+        assert created == ([replicas] if replicas else [])

@@ -15,7 +15,7 @@ import secrets
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyesdb.cluster.logs.stream_info import has_majority
 from pyesdb.cluster.logs.streams import StreamManager
@@ -39,7 +39,12 @@ _LEADER_S = 1.0
 """How long to wait before retrying a request. A newly elected leader does not answer at first."""
 _SERVERS_S = 2.0
 """How long JetStream must keep refusing a new log before the log is created with fewer replicas.
-JetStream needs a moment to discover a server that has just started."""
+The heartbeats of a node that has just started need a moment to arrive."""
+_RUNNING_SERVERS_S = 10.0
+"""The same, while enough nodes are running. JetStream is slow to discover a server that has
+returned, but it never uses a server whose disk is full."""
+_SERIES_S = 10.0
+"""While enough nodes are running, refusals that are further apart have separate causes."""
 _KEY = re.compile(r"[sm]([0-9a-f]+)x[0-9a-f]{16}(r\d+)?")
 
 
@@ -57,6 +62,14 @@ def new_stream_key(now: int, replicas: int, *, is_shared: bool) -> NewStream:
     return NewStream(key, seconds * 1_000_000)
 
 
+class _Refusals(NamedTuple):
+    """When JetStream first and last refused a new log for lack of servers (monotonic seconds)."""
+
+    first: float
+    last: float
+    has_enough_nodes: bool
+
+
 class StreamCreator:
     """Creates NATS streams. All methods except `config` run on the connection's thread."""
 
@@ -66,8 +79,10 @@ class StreamCreator:
         self._connection = connection
         self._placement = placement
         self._streams = streams
-        self._refused_since: dict[int, float] = {}
-        """When JetStream first refused a new log for lack of servers, by number of replicas."""
+        self.is_running: Callable[[str], bool] = lambda _: False
+        """Whether a node's heartbeats arrive."""
+        self._refusals: dict[int, _Refusals] = {}
+        """The current series of refusals, by the number of replicas that was requested."""
         self._turns = asyncio.Semaphore(CREATING_MAX)
         self._deleting: set[asyncio.Task[None]] = set()
 
@@ -163,10 +178,9 @@ class StreamCreator:
         """
         count = config["num_replicas"]
         if info := await self._try_create(config):
-            self._refused_since.pop(count, None)
+            self._refusals.pop(count, None)
             return info
-        now = time.monotonic()
-        if now - self._refused_since.setdefault(count, now) >= _SERVERS_S:
+        if self._record_refusal(count):
             for fewer in range(count - 1, count // 2, -1):
                 if info := await self._try_create({**config, "num_replicas": fewer}):
                     logger.log(
@@ -181,6 +195,20 @@ class StreamCreator:
             f"Too few nodes are available for {config['description']}, which needs "
             f"{count // 2 + 1} that are not drained. Start the nodes that are down."
         )
+
+    def _record_refusal(self, count: int) -> bool:
+        """Record that a log of `count` replicas was refused. Return True if fewer must do.
+
+        Other nodes create most streams, so an earlier refusal may be from an outage that has ended.
+        """
+        now, previous = time.monotonic(), self._refusals.get(count)
+        has_enough_nodes = sum(map(self.is_running, self._placement.active_nodes)) >= count
+        first = previous.first if previous else now
+        if previous and has_enough_nodes:
+            is_same_cause = previous.has_enough_nodes and now - previous.last < _SERIES_S
+            first = first if is_same_cause else now
+        self._refusals[count] = _Refusals(first, now, has_enough_nodes)
+        return now - first >= (_RUNNING_SERVERS_S if has_enough_nodes else _SERVERS_S)
 
     async def _try_create(self, config: dict[str, Any]) -> dict[str, Any] | None:
         """Create a stream; returns None if JetStream has too few servers for it."""

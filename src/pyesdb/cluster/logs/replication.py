@@ -174,8 +174,8 @@ class Replication:
         self._disk.read = read
 
     def wait_for_nodes(self, is_running: Callable[[str], bool]) -> None:
-        """Make roll calls wait for the nodes whose heartbeats arrive."""
-        self._roll_call.is_running = is_running
+        """Make roll calls and new streams wait for the nodes whose heartbeats arrive."""
+        self._roll_call.is_running = self._new_streams.is_running = is_running
 
     def announce_return(self) -> None:
         """Make the other nodes repeat the roll calls that missed this node. Raises Unavailable."""
