@@ -15,6 +15,7 @@ from pyesdb.client import reconnecting
 from pyesdb.client.handshake import HostPort
 from pyesdb.client.reconnecting import Calls, Reconnector
 from pyesdb.model.errors import Unavailable
+from pyesdb.wire import transports
 from pyesdb.wire.messages import Welcome
 
 PAUSE_S, PAUSE_MAX_S = 1.5, 30.0
@@ -124,7 +125,7 @@ class LinkMover:
             try:
                 return await self._reconnector.greet(socket, host[0], limit)
             finally:
-                socket.transport.abort()
+                transports.abort(socket.transport)
                 await socket.wait_closed()
         except Exception:  # noqa: BLE001  (from the network, library or server)
             return None

@@ -18,6 +18,7 @@ from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire import messages as m
+from pyesdb.wire import transports
 from pyesdb.wire.errors import decode_error
 
 if TYPE_CHECKING:
@@ -140,7 +141,7 @@ class Reconnector:
         self._next_host = self.address.hosts.index(place)
         self.last_error = cause or self.last_error
         self._skips_pause |= cause is None
-        self.socket.transport.abort()
+        transports.abort(self.socket.transport)
         return True
 
     def hang_up(self) -> None:
@@ -268,7 +269,7 @@ class Reconnector:
         finally:
             watchdog.cancel()
             if self.socket is None:  # the server has not answered, so do not wait for it
-                socket.transport.abort()
+                transports.abort(socket.transport)
             self.socket = None
             calls.detach()
             await socket.end()

@@ -14,6 +14,7 @@ from websockets.asyncio.client import ClientConnection
 from websockets.frames import Frame, Opcode
 from websockets.protocol import Event, State
 
+from pyesdb.wire import transports
 from pyesdb.wire.frames import CONTROL_BYTES_MAX, FrameSplitter, encode_binary
 
 BytesLike = bytes | bytearray | memoryview
@@ -90,6 +91,17 @@ class WebSocket(ClientConnection):
         if not self.on_message(data):
             super().process_event(Frame(Opcode.BINARY, data))
 
+    def send_data(self) -> None:
+        """Write what the protocol has queued. Called by `websockets`.
+
+        A TLS transport must not be closed twice, because `websockets` aborts it later: see
+        `transports.abort`. That error would replace the reason for which the connection ended.
+        """
+        if self.transport.is_closing() and not self.transport.can_write_eof():
+            self.protocol.data_to_send()
+        else:
+            super().send_data()
+
     @property
     def _is_open(self) -> bool:
         # check the transport too, because uvloop raises on a write to a closed transport
@@ -107,7 +119,7 @@ class WebSocket(ClientConnection):
             await self.close()
         except asyncio.CancelledError:  # the loop may end next, and would leave the socket open
             if self.protocol.state is not State.CLOSED:
-                self.transport.abort()
+                transports.abort(self.transport)
             await self.wait_closed()
             raise
 
@@ -133,4 +145,4 @@ class WebSocket(ClientConnection):
             extra_ticks = min(ahead or 0, unanswered_bytes()) // TICK_BYTES
             if silent >= DEAD_TICKS + extra_ticks or urgent >= SILENT_TICKS + extra_ticks:
                 break
-        self.transport.abort()
+        transports.abort(self.transport)

@@ -6,6 +6,7 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
@@ -73,3 +74,18 @@ def test_a_closing_client_skips_a_message_and_reads_the_close_frame(tmp_path: Pa
         socket.protocol.send_close()
 
     assert run_until_closed(tmp_path, prepare).protocol.close_rcvd == GOODBYE
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+def test_a_tls_transport_is_not_closed_twice(tmp_path: Path, *, hangs_up: bool) -> None:
+    """In early versions of Python 3.11, `abort` then raises, and hides why the connection ended."""
+    repeated: list[bool] = []
+
+    async def prepare(socket: WebSocket) -> None:
+        transport: Any = socket.transport
+        close = transport.close
+        transport.close = lambda: repeated.append(transport.is_closing()) or close()
+        socket.on_message = lambda _: (hangs_up and transport.close()) or True
+
+    run_until_closed(tmp_path, prepare)
+    assert not any(repeated)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, cast
 from pyesdb.platform.sockets import limit_unsent
 from pyesdb.server.calls.loop import StandbyLoop
 from pyesdb.server.gateway.exchange import CONNECTION, PART_BYTES
+from pyesdb.wire import transports
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -236,7 +237,7 @@ class HttpConnection(asyncio.BufferedProtocol):
         if (remaining_s := self._deadline - asyncio.get_running_loop().time()) > 0:
             self._abort_after(remaining_s)
         else:
-            self._transport.abort()
+            transports.abort(self._transport)
 
     async def linger(self) -> None:
         """Discard what the client still sends, until it closes the connection.
@@ -252,5 +253,5 @@ class HttpConnection(asyncio.BufferedProtocol):
     async def abort(self) -> None:
         """Close the connection, even if the client does not read."""
         if not self._lost.is_set():
-            self._transport.abort()
+            transports.abort(self._transport)
             await self._lost.wait()

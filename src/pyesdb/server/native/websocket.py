@@ -16,6 +16,7 @@ from websockets.protocol import State
 from pyesdb.platform.sockets import queued_bytes
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.sending import DIRECT
+from pyesdb.wire import transports
 from pyesdb.wire.frames import CONTROL_BYTES_MAX, FrameSplitter, encode_binary
 
 FRAGMENTS_MAX = 4096
@@ -119,7 +120,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         try:
             await super().run_asgi()
         finally:
-            self.loop.call_later(_LINGER_S, self.transport.abort)
+            self.loop.call_later(_LINGER_S, transports.abort, self.transport)
 
 
 def build_protocol_class(listener: Listener) -> type[WebSocketsSansIOProtocol]:
