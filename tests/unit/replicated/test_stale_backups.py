@@ -18,6 +18,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.operations import BackedUp, add_token, back_up, backups_in
 from pyesdb.operations.backup_schedule import BackupSchedule
+from pyesdb.operations.backups import back_up_one
 from pyesdb.operations.cluster import open_stopped_node
 from tests.support.cli.fixtures import run_here
 from tests.support.replicated.nodes import replicate
@@ -76,6 +77,59 @@ def test_every_interface_reports_a_stale_backup(shop: pyesdb.Database, tmp_path:
         assert reports("current") == {False}
         with cut_off(shop):
             assert reports("stale") == {True}
+
+
+@contextmanager
+def outdated(db: pyesdb.Database) -> Iterator[None]:
+    """Stop the replica of the store, while its log has further entries."""
+    node: Any = node_of(db)
+    node.runtime("shop").queue._stop(pyesdb.StoreFailed("entry 7 cannot be applied"))
+    with (
+        patch.object(node.replication, "last_entry", lambda _: 10**6),
+        patch.object(node.replication, "fetch", Mock(side_effect=pyesdb.Unavailable("no node"))),
+    ):
+        yield
+
+
+def test_no_interface_backs_up_a_replica_that_is_known_to_lack_events(
+    shop: pyesdb.Database, tmp_path: Path
+) -> None:
+    token, target = add_token(shop, "admin", stores=["*"], may=["admin"]), tmp_path / "backup"
+    with serving(shop) as server, http_client(server.port, token) as client, outdated(shop):
+        with pytest.raises(pyesdb.Unavailable, match="outdated copy"):
+            shop.backup_store("shop", target)
+        with pytest.raises(pyesdb.Unavailable, match="outdated copy"):
+            shop.copy_store("shop", "twin")
+        command = run_here("store", "backup", "shop", str(target), "--url", server.url(token))
+        assert command.code != 0
+        assert "outdated copy" in command.err
+        assert client.get("/stores/shop/backup").status_code == 503
+        assert "outdated copy" in back_up_one(shop, tmp_path / "round", "shop", 1)[0].error
+    assert [*tmp_path.glob("backup*"), *tmp_path.glob("round/shop/*")] == []
+
+
+def test_without_a_majority_even_an_outdated_replica_is_saved(
+    shop: pyesdb.Database, tmp_path: Path
+) -> None:
+    with outdated(shop), patch.object(node_of(shop).replication, "stale_since", lambda _: 1):
+        assert shop.backup_store("shop", tmp_path / "last").stale
+
+
+def test_an_outdated_backup_from_another_node_is_refused(
+    shop: pyesdb.Database, tmp_path: Path
+) -> None:
+    old, node = shop.backup_store("shop", tmp_path / "old"), node_of(shop)
+
+    def fetch(_id: str, _incarnation: int, path: Path) -> None:
+        shutil.copy(old.path, path)
+
+    with (
+        outdated(shop),
+        patch.object(node.replication, "fetch", fetch),
+        patch.object(node, "confirm_elsewhere", lambda *_: None),
+        pytest.raises(pyesdb.Unavailable, match="outdated copy"),
+    ):
+        shop.backup_store("shop", tmp_path / "new")
 
 
 def test_a_stale_backup_displaces_no_current_one(shop: pyesdb.Database, tmp_path: Path) -> None:

@@ -20,7 +20,12 @@ from msgspec.structs import replace
 
 from pyesdb.api.backend import OnProgress
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.engine.node.backups.backup import find_in_trash, write_backup, write_trash_backup
+from pyesdb.engine.node.backups.backup import (
+    find_in_trash,
+    refuse_outdated_backup,
+    write_backup,
+    write_trash_backup,
+)
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.sqlite.archive import read_manifest
@@ -210,6 +215,8 @@ class Transfers:
                     record, source = find_in_trash(node, request.store_id, request.incarnation)
                     write = partial(write_trash_backup, node, record, source)
                 else:
+                    if is_stale and not client.identity.is_peer:
+                        refuse_outdated_backup(node, request.store_id)
                     source = node.layout.file(request.store_id)
                     write = partial(write_backup, node, request.store_id)
                 size = size_with_wal(source)

@@ -2,6 +2,7 @@
 
 Invariants: a file under the name of a backup is complete and durable; no file is overwritten. In a
 cluster, a backup has every event that was acknowledged before the call, or is reported as `stale`.
+While the store has a majority, a replica that is known to lack events is not backed up at all.
 """
 
 from collections.abc import Mapping
@@ -15,6 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from pyesdb.config.settings import CLUSTER_SINCE
+from pyesdb.engine.log.contract import State
 from pyesdb.engine.machine.control import previous_incarnations
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN
 from pyesdb.engine.machine.state import newest_state
@@ -89,10 +91,39 @@ def _back_up_here(
         return replace(write_backup(node, store_id, part, on_progress), stale=node.is_stopped_node)
     replica = node.runtime(store_id)
     is_confirmed = _catch_up(node, replica)
+    if not is_confirmed:
+        refuse_outdated_backup(node, store_id)
     info = write_backup(node, store_id, part, on_progress)
     manifest = archive.read_manifest(part)
     replica.barrier_run.backed_up = manifest.seq, manifest.chain
     return replace(info, stale=not is_confirmed or replica.end_error is not None)
+
+
+def refuse_outdated_backup(node: Node, store_id: str) -> None:
+    """Raise Unavailable if a replica that could not catch up is known to lack events.
+
+    Without a majority it passes, because it may be the last replica.
+    """
+    if node.replication is not None and store_id != SYSTEM:
+        replica = node.runtime(store_id)
+        if not _lacks_majority(node, replica.incarnation) and is_outdated(node, replica):
+            raise outdated_error(store_id)
+
+
+def is_outdated(node: Node, replica: StoreRuntime) -> bool:
+    """Whether the log has entries that a replica lacks. Call this if it could not catch up."""
+    assert node.replication is not None
+    if replica.log_state in (State.BEHIND, State.DIVERGED):
+        return True
+    return replica.peek(last_applied) < node.replication.last_entry(replica.incarnation)
+
+
+def outdated_error(store_id: str) -> Unavailable:
+    """Return the error for a backup or a copy that would lack events of a working store."""
+    return Unavailable(
+        f"This node has only an outdated copy of store {store_id!r}, and cannot get the current "
+        "one. Nothing was written. Use another node, and see `pyesdb cluster status`."
+    )
 
 
 def _catch_up(node: Node, replica: StoreRuntime) -> bool:
@@ -145,12 +176,16 @@ def _fetch_backup(node: Node, store_id: str, incarnation: int, part: Path) -> Ba
     """Fetch a backup from a node that hosts the store, so that one node can back up all stores."""
     assert node.replication is not None
     confirm = None if _lacks_majority(node, incarnation) else node.confirm_elsewhere
+    known = node.replication.last_entry(incarnation)
     confirmed = confirm(store_id, incarnation, CATCH_UP_S) if confirm else None
     node.replication.fetch(store_id, incarnation, part)
     manifest = archive.read_manifest(part)
+    if confirm and manifest.seq < (known if confirmed is None else confirmed):
+        remove_file(part)
+        raise outdated_error(store_id)
     digest = archive.FileDigest(part)
     identity = str(part), store_id, manifest.incarnation, manifest.position
-    is_stale = confirmed is None or manifest.seq < confirmed
+    is_stale = confirmed is None
     return BackupInfo(*identity, digest.bytes, digest.sha256, is_stale)
 
 

@@ -8,7 +8,13 @@ from datetime import datetime
 from typing import Any
 
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.backups.backup import check_identity, copy_snapshot, open_snapshot
+from pyesdb.engine.node.backups.backup import (
+    check_identity,
+    copy_snapshot,
+    is_outdated,
+    open_snapshot,
+    outdated_error,
+)
 from pyesdb.engine.node.catalog.catalog import not_found_error
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.stores import check_id_free, create_from_draft, preserve_default
@@ -47,6 +53,9 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
     elif as_of is not None:
         check_int(as_of, "as_of")
     check_id_free(node, target, context.default)
+    replica = node.running(source) if node.replication else None
+    if replica is not None and replica.is_halted and is_outdated(node, replica):
+        raise outdated_error(source)
     with preserve_default(context), drafts.new_draft(node) as draft:
         reconcile.hook("draft made")
         if select is None:
