@@ -7,6 +7,7 @@ import signal
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 import pyesdb
@@ -166,3 +167,33 @@ def test_a_damaged_shared_stream_loses_no_event_of_any_store(cluster: Cluster) -
             db.store(store_id).append("seat", NewEvent("Used"), timeout=60)
             types = [event.type for event in db.store(store_id).read("seat")]
             assert types == ["Offered", *["lost-sale"] * (store_id in sold), "Used"]
+
+
+@pytest.mark.release
+@pytest.mark.timeout(400)
+def test_no_version_is_won_twice_once_the_only_node_with_the_event_is_ready(
+    cluster: Cluster, raft_group: str
+) -> None:
+    nodes, sold = cluster.start(), [f"shop-{number}" for number in range(5)]
+    with pyesdb.open(cluster.url("c")) as db:
+        for store_id in sold:
+            db.create_store(store_id).append("seat", NewEvent("Offered"), timeout=60)
+        wait_until_healthy(cluster.url("c"))
+        nodes["a"].stop()
+        for store_id in sold:  # node a must apply this, so it confirms the logs without node c
+            db.store(store_id).append("other", NewEvent("Noted"), timeout=60)
+        nodes["b"].process.kill()  # its log server continues
+        for store_id in sold:
+            db.store(store_id).append("seat", NewEvent("lost-sale"), expected=0, timeout=60)
+    crash_and_cut(cluster, nodes)
+
+    for node in [cluster.begin(name) for name in "ab"]:
+        node.wait_until_ready()
+    with pyesdb.open(cluster.url("a")) as db, httpx.Client(trust_env=False, timeout=60) as http:
+        until(lambda: all(db.store(store_id).version("other") == 0 for store_id in sold))
+        cluster.begin("c").wait_until_ready()
+        url = cluster.url("c").replace("pyesdb:", "http:") + "/health/ready"
+        until(lambda: http.get(url).is_success)
+        for store_id in sold:
+            with pytest.raises((Unavailable, OutcomeUnknown, pyesdb.WrongExpectedVersion)):
+                db.store(store_id).append("seat", NewEvent("second-sale"), expected=0, timeout=2)

@@ -57,6 +57,7 @@ from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
 from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import LogMover
+from pyesdb.cluster.upkeep.replica_comparison import ReplicaComparison
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.cluster.upkeep.sleeping import PeriodCloser
 from pyesdb.cluster.upkeep.trash import TrashScrubber
@@ -157,7 +158,7 @@ def join(
             logger.info("Waiting for the other nodes of cluster %s.", cluster.name)
             server.wait_until_formed(FORMING_S, checks.check, membership.is_cluster_formed)
             checks.check_clock()
-        replication = _start_replication(server, connection, placement, peers, stack)
+        replication = _start_replication(server, connection, placement, peers, health, stack)
         if takeover is not None:
             check_no_stores(replication, connection, cluster, base)
             takeover.finish()
@@ -219,6 +220,7 @@ def _running(
         health.running(
             node.periodic_tasks,
             MissingReplicas(node, peers.others, peers, is_new=is_new),
+            ReplicaComparison(node, replication),
             node.system.catch_up,
         ),
         truncation.running(node.periodic_tasks),
@@ -321,10 +323,12 @@ def _start_replication(
     connection: NatsConnection,
     placement: Placement,
     peers: Peers,
+    health: HealthWatch,
     stack: ExitStack,
 ) -> Replication:
     """Start receiving log entries."""
     replication = Replication(connection, placement, peers)
+    replication.wait_for_nodes(health.heartbeats.is_reachable)
     replication.start()
     replication.streams.full_servers.start(server.cluster.node, lambda: server.is_full)
     stack.callback(replication.close)

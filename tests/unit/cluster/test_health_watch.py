@@ -16,7 +16,7 @@ import pytest
 
 from pyesdb import LeaderUnavailable
 from pyesdb.cluster.members import cluster_of
-from pyesdb.cluster.upkeep import disk_probe, heartbeats
+from pyesdb.cluster.upkeep import disk_probe, health_watch, heartbeats
 from pyesdb.cluster.upkeep.disk_probe import SLOW_BEATS, STALLED_BEATS
 from pyesdb.cluster.upkeep.health_watch import CUT_OFF_BEATS, HealthWatch
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX
@@ -101,6 +101,31 @@ def test_a_node_whose_log_still_commits_is_not_cut_off(network: Network) -> None
         check(Mock(), Mock(side_effect=LeaderUnavailable))
     assert network.beat(1) == "c"
     check(Mock(), Mock())
+    assert network.beat(1) == ""
+
+
+@pytest.mark.parametrize("absence", ["cut off", "unheard", "stalled", "paused"])
+def test_a_node_that_returns_is_ready_after_it_has_compared_its_replicas(
+    network: Network, monkeypatch: pytest.MonkeyPatch, absence: str
+) -> None:
+    comparison = Mock(is_finished=True)
+    comparison.restart = lambda: setattr(comparison, "is_finished", False)
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(health_watch, "time", clock)
+    network.watches["c"]._comparison = comparison
+    assert network.beat(LONG) == ""
+    if absence == "paused":
+        clock.monotonic = lambda: MISSED_MAX + 1.0
+    elif absence == "stalled":
+        network.sync("c", STALLED_BEATS)
+        network.sync("c", 0)
+    else:
+        network.isolated = "c"
+        network.beat(LONG if absence == "cut off" else MISSED_MAX + 2)
+        network.isolated = ""
+    assert network.beat(1) == network.beat(LONG) == "c"
+    assert network.health["c"].problem.endswith("comparing its stores with their logs")
+    comparison.is_finished = True
     assert network.beat(1) == ""
 
 
