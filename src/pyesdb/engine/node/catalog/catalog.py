@@ -47,6 +47,7 @@ from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.engine.store.reading.read import build
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.applier import Control
+from pyesdb.engine.store.writing.proposer import Proposer
 from pyesdb.model.commands import Condition, append_events, stream_append
 from pyesdb.model.console_records import SESSION_PREFIX, Logouts
 from pyesdb.model.durations import to_datetime, to_us
@@ -478,11 +479,15 @@ def append_together(
         with translate_catalog_errors(), first_event.guard_append():
             outcome = system.submit(command, 15.0)
     except OutcomeUnknown as error:  # callers have no command id to repeat the append with
+        # In a cluster, a disk that fails gives an error, whereas a lost majority gives no answer.
+        is_unanswered = isinstance(system.queue, Proposer) and system.problem is None
+        remedy = (
+            "wait until most nodes can reach each other" if is_unanswered else "repair the disk"
+        )
         raise OutcomeUnknown(
             f"It is unknown whether the catalog recorded {changes[0][2]} of {changes[0][0]!r}"
             + advice(
-                ": repair the disk, check with list_stores() or audit(), and call again if it did "
-                "not.",
+                f": {remedy}, check with list_stores() or audit(), and call again if it did not.",
                 "check_outcome",
             ),
             command_id=error.command_id,
