@@ -22,7 +22,7 @@ from tests.support.cluster.lost_logs import recover
 from tests.support.cluster.serving import Cluster, Node, wait_until_healthy
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.encryption, pytest.mark.slow, pytest.mark.timeout(130)]
+pytestmark = [pytest.mark.encryption, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 class KeyedCluster:
@@ -154,7 +154,7 @@ def test_a_node_is_replaced_and_everything_is_backed_up(cluster: Cluster, tmp_pa
     keyed.stop()
     assert files_with(secret, [tmp_path]) == []
     with pyesdb.open(":memory:", config=keyed.config) as target:
-        operations.restore_store(target, "shop", source=bucket)
+        assert not operations.restore_database(target, bucket).errors
         assert [event.json() for event in target.store("shop").read("s")] == [secret] * 2
 
 

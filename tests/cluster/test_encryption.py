@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from pyesdb import AccessDenied, NewerFormat, NewEvent, RequestError, encryption
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.replicas.files import release_replica
 from pyesdb.engine.sqlite import cipher
 from tests.support.cluster import status
 from tests.support.cluster.copies import are_equal, damage
@@ -139,6 +141,8 @@ def test_a_node_that_never_had_the_key_makes_no_file(keyed: Nodes) -> None:
 
 def test_without_any_key_calls_fail_but_the_store_can_be_removed(keyed: Nodes) -> None:
     create(keyed, 0)
+    keyed.databases[0].save_template("tenant", description="before")
+    keyed.databases[0].update_store("shop", template="tenant")
     keyed.close()
     for keys in keyed.keys.values():
         keys.clear()
@@ -147,6 +151,8 @@ def test_without_any_key_calls_fail_but_the_store_can_be_removed(keyed: Nodes) -
         with pytest.raises(AccessDenied, match="'shop' is encrypted, and this node has no key"):
             db.store("shop").append("s", NewEvent("E"))
         assert db.get_store_status("shop") == "failed"
+        assert "shop" in db.list_stores()
+        db.save_template("tenant", description="after")
         db.remove_store("shop")
         until(lambda: len(list(keyed.base.glob("*/trash/shop.*/store.db"))) == 3)
         for keys in keyed.keys.values():
@@ -209,6 +215,21 @@ def test_scrubbing_replaces_a_damaged_replica(keyed: Nodes) -> None:
     until(lambda: node.running("shop") not in (None, runtime))
     wait_for_data(keyed, data)
     assert len(key_checks(keyed, "shop")) == 1
+
+
+def test_a_replica_without_its_key_stays_on_its_node(
+    keyed: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may have entries that the other nodes lack."""
+    create(keyed, 0)
+    take_key(keyed, "c")
+    node, logs = node_of(keyed.databases[2]), keyed.replications[2]
+    monkeypatch.setattr(logs, "keeps", lambda _: False)
+    monkeypatch.setattr(logs, "is_redundant", lambda _: True)
+    record = node.catalog.get("shop")
+    assert record is not None
+    assert not release_replica(node, record, time.monotonic() + 60)
+    assert node.layout.file("shop").exists()
 
 
 def test_a_new_key_needs_a_copy(keyed: Nodes) -> None:

@@ -188,7 +188,9 @@ def release_replica(node: Context, record: c.Record, deadline: float) -> bool:
 
 def _release(node: Context, replication: Replication, record: c.Record, deadline: float) -> bool:
     replicas = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
-    if not replicas or not replication.is_redundant(replicas[0]):
+    if not replicas or replicas[0].cause == CopyState.NO_KEY:  # its last entry is not known
+        return False
+    if not replication.is_redundant(replicas[0]):
         return False
     error = StoreStarting(f"Store {record.store_id!r} has moved to other nodes: try again.")
     node.close_removed(record, error)
