@@ -116,7 +116,8 @@ class Growth:
         # entries that arrived before the stop may still be applied
         while (copies := list_copies(self._node, request)) != before:
             before = copies
-        if failed := [copy for copy in copies if copy.problem]:
+        # `problem` may only say that the log is down. A failed read or sync gives no chain.
+        if failed := [copy for copy in copies if not copy.chain]:
             raise Unavailable(
                 f"The cluster cannot grow yet, because of store {failed[0].store_id}: "
                 f"{failed[0].problem}"

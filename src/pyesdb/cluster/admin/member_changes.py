@@ -152,7 +152,7 @@ class MemberAdmin:
     def _check_removal(self, names: Collection[str]) -> None:
         members = self.describe()
         changes.with_leaving(members, names)
-        connected = self._connected_nodes()
+        connected = {self._cluster.node, *self._connected_nodes()}
         if connected & members.names("joining").intersection(names):
             self._check_group(members.names().difference(names))
         if not (active := members.names("active").intersection(names)):
@@ -213,8 +213,7 @@ class MemberAdmin:
         recorded = self._node.catalog.members().members
         if recorded is None or recorded.number < members.number:  # new logs began at an older list
             self._change(lambda members: members)
-        if self._membership.saved.added is None and members.find(self._cluster.node):
-            self._bind()
+        self._bind()
         with self._membership.locked_view() as view:
             own, may_become_active, request = (
                 view.own,
@@ -237,6 +236,9 @@ class MemberAdmin:
             self._follow_request(wanted[: changes.joining_max(members)], request.remove)
 
     def _bind(self) -> None:
+        members, added = self._membership.saved.members, self._membership.saved.added
+        if added is not None or not (members and members.find(self._cluster.node)):
+            return
         self._node.system.catch_up(_TIMEOUT_S)
         self._membership.learn(self._node.catalog.members().members)
         with self._membership.locked_view() as view:
@@ -253,12 +255,13 @@ class MemberAdmin:
 
     def record_first_list(self) -> None:
         """Record the members in a catalog that has no list yet, if all nodes agree on them."""
-        if self._membership.saved.members or self._node.machine() < MEMBERS_SINCE:
-            return
         with self._membership.locked_view() as view:
+            view.bind_to_first_list()
             members = view.first_list(self._cluster.name)
+        if members is None or self._node.machine() < MEMBERS_SINCE:
+            return
         record = self._node.catalog.members()
-        if members is not None and self._membership.saved.members is None:
+        if self._membership.saved.members is None:
             with suppress(WrongExpectedVersion):
                 record_members(self._node, record, members, {}, {})
             self._membership.learn(self._node.catalog.members().members)
@@ -322,7 +325,8 @@ class MemberAdmin:
     def _log_guest(self) -> None:
         with self._membership.locked_view() as view:
             members = view.saved.members
-            is_unknown = view.is_guest and not (members and members.find(view.node))
+            is_listed = members is not None and members.find(view.node) is not None
+            is_unknown = view.is_guest and not (is_listed or view.is_removed)
         if is_unknown:
             self._log_once(
                 "The other nodes do not list this node, so it gets no stores, and forwards all "
@@ -338,6 +342,7 @@ class MemberAdmin:
         """Like `record_first_list`, for a starting node. `advance` repeats a failed attempt."""
         try:
             self.record_first_list()
+            self._bind()
         except PyesdbError as error:
             logger.info("The members of the cluster will be recorded later: %s", error)
 

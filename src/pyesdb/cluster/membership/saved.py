@@ -32,9 +32,8 @@ class SavedMembers(msgspec.Struct, frozen=True):
     edited_at: Mapping[str, int] = {}
     """By node: the newest list's number when its entry in `--nodes` last changed."""
     request: RequestedChange = RequestedChange()
-    entered: frozenset[str] = frozenset()
-    left: frozenset[str] = frozenset()
-    """The nodes that have entered and left the list since the last start."""
+    outdated: frozenset[str] = frozenset()
+    """The nodes that a command has added or removed, and that `--nodes` has not followed yet."""
     members: MemberList | None = None
     """The newest recorded list that this node has seen."""
     added: int | None = None

@@ -52,26 +52,21 @@ def at_start(
         return SavedMembers(
             option, request=RequestedChange(is_passive=is_new), is_admitted=not is_new
         )
-    before, now = _names(saved.option), _names(option)
-    request = saved.request
-    if before != now:
-        add, remove = (
-            (request.add, request.remove) if not request.is_passive else (frozenset[str](),) * 2
-        )
-        # The file may only follow a change that was made, and reverted, since the last start.
-        add = (add | (now - before - saved.entered)) & now
-        request = _unmet(
-            RequestedChange(add, (remove | (before - saved.left)) - now), saved.members
-        )
+    now, request = _names(option), saved.request
+    changed = _names(saved.option) ^ now
+    # The other names only follow a command, which a later command may have reverted.
+    if asked := changed - saved.outdated:
+        earlier = RequestedChange() if request.is_passive else request
+        request = RequestedChange(earlier.add | asked, earlier.remove | asked)
+    request = replace(request, add=request.add & now, remove=request.remove - now)
     number = saved.members.number if saved.members else 0
     edited = {member.name: number for member in set(option).difference(saved.option)}
     return replace(
         saved,
         option=option,
         edited_at={**saved.edited_at, **edited},
-        request=request,
-        entered=frozenset(),
-        left=frozenset(),
+        request=_unmet(request, saved.members),
+        outdated=saved.outdated - changed,
     )
 
 
@@ -109,20 +104,22 @@ class MemberView:
             return
         if self.database not in ("", members.database):
             return
-        request, own = saved.request, members.find(self.node)
+        request, option = saved.request, _names(saved.option)
         if saved.members is not None:
             before, now = _additions(saved.members), _additions(members)
             left = {name for name, _ in before - now}
             entered = {name for name, _ in now - before}
-            saved = replace(saved, entered=saved.entered | entered, left=saved.left | left)
+            saved = replace(saved, outdated=saved.outdated | (left & option) | (entered - option))
             for name in left - entered:
                 self._heard.pop(name, None)  # a removed node stops
-        elif self.database and saved.is_admitted and (own is None or own.added == 0):
-            saved = replace(saved, added=0)  # this node was a member before there was a list
-        if request.is_passive and saved.members is None:
-            option = _names(saved.option)
+        elif request.is_passive:
             request = replace(request, add=option, remove=members.names() - option)
         self.saved = replace(saved, members=members, request=_unmet(request, members))
+
+    def bind_to_first_list(self) -> None:
+        """Note that this node's catalog has no list yet, so a member belongs to the first one."""
+        if self.saved.members is None and self.saved.is_admitted:
+            self.saved = replace(self.saved, added=0)
 
     def bind(self) -> None:
         """Make this directory the member that has its name. The list must be the newest one.

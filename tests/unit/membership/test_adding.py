@@ -1,0 +1,289 @@
+"""Guests, joining nodes and the growth of a single node, in a simulated cluster."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from pyesdb import ConflictError, InvalidConfig, Unavailable
+from pyesdb.cluster.admin import growth
+from pyesdb.cluster.membership import changes
+from pyesdb.cluster.remedies import Remedy
+from pyesdb.engine.node.directory import MEMBERS_FILE
+from pyesdb.model.errors import DiskFull
+from pyesdb.model.results import CopyState
+from tests.support.membership.nodes import address_of
+from tests.support.membership.world import MakeWorld, World
+
+
+def is_guest(world: World, name: str) -> bool:
+    return world.homes[name].server.is_guest and name not in world[name].placement.active_nodes
+
+
+def test_a_joining_node_becomes_active_by_itself(make_world: MakeWorld) -> None:
+    world = make_world()
+    world.add("d")
+    node = world["a"].describe().nodes[3]
+    assert node.state == "joining"
+    assert Remedy.START_OR_CANCEL.format(node="d") in node.problem
+    assert not world.erase("a")
+    world.start("d", "abcd")
+    assert is_guest(world, "d")
+    world.settle()
+    assert world.names("active") == "abcd"
+    assert Remedy.USE_ODD_NUMBER in world["a"].describe().warnings[0]
+
+
+def test_a_joining_node_waits_until_each_running_member_knows_it(make_world: MakeWorld) -> None:
+    world = make_world()
+    with world["c"].membership.locked_view() as view:
+        view.learn = lambda _: None
+    world.add("d")
+    world.start("d", "abcd")
+    world.tick(10)
+    assert (world["d"].is_open, world.names("joining")) == (True, "d")
+    world.stop("c")
+    world.run_until(lambda: world.names("active") == "abcd")
+
+
+@pytest.mark.parametrize("machine", [4, 5])
+def test_an_unknown_node_is_a_guest_and_blocks_erasures(
+    make_world: MakeWorld, machine: int
+) -> None:
+    world = make_world(machine=machine)
+    world.start("d", "abcd")
+    world.tick(10)
+    assert world["d"].is_open
+    assert is_guest(world, "d")
+    assert "node d runs, but is not a member" in world["a"].describe().warnings[0]
+    assert not world.erase("a")
+    with pytest.raises(ConflictError, match="not a member, but it is running"):
+        world.remove("d")
+    world.stop("d")
+    world.tick(10)
+    assert not world.erase("a")
+    world.remove("d")
+    world.settle()
+
+
+def test_no_erasure_is_confirmed_while_the_group_of_servers_is_not_known(
+    make_world: MakeWorld,
+) -> None:
+    world = make_world()
+    world.servers.monitor = lambda *_: {}
+    assert not world.erase("a")
+
+
+def test_all_is_not_well_while_a_former_server_endangers_the_majority(
+    make_world: MakeWorld,
+) -> None:
+    world = make_world("abcde")
+    for name in "fgh":
+        world.start(name, "abcde" + name)
+    world.tick(3)
+    world.stop("fg")
+    state = world["a"].describe()  # 6 of 8 run
+    assert (state.problem, state.former_servers) == ("", 2)
+    assert any(Remedy.REMOVE_STOPPED in warning for warning in state.warnings)
+    world.stop("h")
+    assert Remedy.REMOVE_STOPPED in world["a"].describe().problem  # 5 of 8
+
+
+def test_before_the_upgrade_a_new_node_waits_until_no_node_omits_it(make_world: MakeWorld) -> None:
+    world = make_world(machine=4)
+    for name in "deab":
+        world.start(name, "abcde")
+        world.tick(4)
+    assert is_guest(world, "d")
+    assert world["a"].placement.active_nodes == [*"abc"]
+    assert any("node c lists a,b,c, and" in text for text in world["a"].describe().warnings)
+    assert not world.erase("a")
+    world.stop("c")
+    world.start("d")
+    world.tick(10)
+    assert is_guest(world, "d"), "c may still run, behind a partition"
+    world.start("c", "abcde")
+    world.settle()
+
+
+def test_a_new_node_with_a_wrong_list_turns_no_member_into_a_guest(make_world: MakeWorld) -> None:
+    world = make_world(machine=4, old="b")
+    world.start("d", "acd")
+    world.tick(3)
+    assert world["a"].placement.active_nodes == [*"abc"]
+
+
+def test_before_the_upgrade_new_nodes_do_not_admit_each_other(make_world: MakeWorld) -> None:
+    world = make_world(machine=4)
+    world.cut_off = set("de")
+    for name in "de":
+        world.start(name, "abcde")
+    world.tick(5)
+    assert is_guest(world, "d")
+
+
+def test_nodes_of_an_earlier_release_count_as_agreeing(make_world: MakeWorld) -> None:
+    world = make_world(machine=4, old="ab")
+    world.lose_disk("c")
+    world.start("c")
+    world.run_until(lambda: not is_guest(world, "c"))
+
+
+def test_a_node_that_returns_to_an_earlier_release_no_longer_omits_a_new_node(
+    make_world: MakeWorld,
+) -> None:
+    world = make_world(machine=4, old="ab")
+    world.cut_off = set("ab")
+    world.start("d", "abcd")
+    world.tick(5)
+    world.cut_off = set()
+    world.tick(5)
+    assert is_guest(world, "d")
+    for name in "abc":
+        world.start(name, "abcd", is_old=True)
+    world.run_until(lambda: not is_guest(world, "d"))
+
+
+def test_the_first_list_is_recorded_after_the_upgrade_when_all_nodes_agree(
+    make_world: MakeWorld,
+) -> None:
+    world = make_world("abcde", machine=4)
+    with pytest.raises(ConflictError, match="Run `pyesdb cluster upgrade` first"):
+        world.add("f")
+    world.stop("e")
+    world.tick(7)
+    world.upgrade()
+    with pytest.raises(Unavailable, match="some nodes are not running"):
+        world.add("f")
+    world.start("e", "abcdef")
+    world.tick(3)
+    with pytest.raises(Unavailable, match="node e lists a,b,c,d,e,f"):
+        world.add("f")
+    world.start("e", "abcde")
+    world.settle()
+    assert world.names() == "abcde"
+
+
+# -- a single node
+
+
+def begin_growth(world: World, starting: str = "bc") -> None:
+    world.add("bc")
+    for name in starting:
+        world.start(name, "abc")
+
+
+def test_a_single_node_keeps_its_logs_until_both_new_nodes_run(make_world: MakeWorld) -> None:
+    world = make_world("a")
+    begin_growth(world, "b")
+    world.tick(10)
+    assert world.servers.generation == 1
+    world.start("c", "abc")
+    world.settle()
+    assert (world.servers.generation, world.names("active")) == (2, "abc")
+    assert world["a"].membership.saved.new_generation == 0
+
+
+def test_a_single_node_keeps_its_logs_until_both_new_nodes_reach_it(make_world: MakeWorld) -> None:
+    world = make_world("a")
+    world.cut_off = {"c"}
+    begin_growth(world)
+    world.tick(10)
+    assert world.servers.generation == 1
+
+
+def test_a_single_node_keeps_its_logs_while_a_log_port_is_closed(
+    make_world: MakeWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = make_world("a")
+    monkeypatch.setattr(growth, "is_log_port_open", lambda member: member.name != "c")
+    begin_growth(world)
+    world.tick(5)
+    assert world.servers.generation == 1
+    assert "Port 2116 of node c cannot be reached" in world["a"].describe().nodes[1].problem
+
+
+def test_a_single_node_keeps_its_logs_while_a_replica_needs_them(make_world: MakeWorld) -> None:
+    world = make_world("a")
+    copies = world["a"].copies
+    world["a"].copies = lambda *_: [replace(copy, entry=0) for copy in copies()]
+    begin_growth(world)
+    world.tick(5)
+    assert world.servers.generation == 1
+    assert "Store shop-1 has a problem" in world["a"].describe().nodes[1].problem
+
+
+def test_a_single_node_keeps_its_logs_if_a_replica_cannot_be_synced(
+    make_world: MakeWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = make_world("a")
+    failed = CopyState("shop-1", 1, 0, "", "The disk is full.", cause=DiskFull.code)
+    monkeypatch.setattr(growth, "list_copies", lambda *_: [failed])
+    begin_growth(world)
+    world.tick(5)
+    assert world.servers.generation == 1
+
+
+def test_a_growth_continues_after_a_crash_before_the_logs_are_deleted(
+    make_world: MakeWorld,
+) -> None:
+    world = make_world("a")
+    grow = world["a"].membership.grow
+
+    def grow_and_crash(*arguments: object) -> None:
+        grow(*arguments)
+        raise SystemExit
+
+    world["a"].membership.grow = grow_and_crash
+    begin_growth(world)
+    with pytest.raises(SystemExit):
+        world.tick(5)
+    assert world.servers.generation == 1
+    world.start("a")
+    world.settle()
+    assert world.servers.generation == 2
+
+
+def test_new_nodes_may_start_while_the_single_node_is_down(make_world: MakeWorld) -> None:
+    world = make_world("a")
+    world.add("bc")
+    world.stop("a")
+    for name in "bc":
+        world.start(name, "abc")
+    world.tick(3)
+    world.start("a")
+    world.settle()
+
+
+def test_a_growth_never_gives_up_its_new_logs(make_world: MakeWorld) -> None:
+    world = make_world("a")
+    world["a"].plan = lambda: SimpleNamespace(all_anew=True)
+    begin_growth(world)
+    world.tick(8)
+    assert (world.servers.generation, world.servers.logs) == (2, {}), "it has called recover"
+
+
+def test_a_snapshot_of_the_single_node_finds_the_grown_cluster(make_world: MakeWorld) -> None:
+    world = make_world("a")
+    home = world.homes["a"]
+    world.tick()
+    server, content = home.server, (home.path / MEMBERS_FILE).read_text()
+    begin_growth(world)
+    world.settle()
+    world.stop("a")
+    home.server, home.catalog = server, 1
+    (home.path / MEMBERS_FILE).write_text(content)
+    world.start("a")
+    assert world["a"].placement.nodes == ("a",)
+    world.settle()
+
+
+def test_a_member_that_has_created_a_database_of_its_own_stops(make_world: MakeWorld) -> None:
+    membership = make_world("a")["a"].membership
+    membership.on_request(changes.first_list("shop", "another", map(address_of, "bcd")))
+    membership.prepare_start()
+    membership.on_request(changes.first_list("shop", "another", map(address_of, "abc")))
+    with pytest.raises(InvalidConfig, match="has started alone with a new database"):
+        membership.prepare_start()

@@ -1,0 +1,50 @@
+"""Seeded schedules in which the members change under faults. `World` checks the invariants."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from tests.support.membership.schedules import Operator
+from tests.support.membership.world import World
+from tests.support.options import chosen
+
+SEED = int(chosen.seed or 0)
+CLUSTERS = [("abc", 5, ""), ("abcde", 5, ""), ("a", 5, ""), ("abc", 4, ""), ("abc", 4, "ab")]
+"""The nodes, the machine version, and the nodes of an earlier release."""
+
+
+def run(folder: Path, patch: pytest.MonkeyPatch, seeds: range) -> None:
+    for seed in seeds:
+        names, machine, old = CLUSTERS[seed % len(CLUSTERS)]
+        (place := folder / str(seed)).mkdir()
+        with closing(World(place, patch, names, seed=seed, machine=machine, old=old)) as world:
+            operator = Operator(world)
+            try:
+                if world.members is None:
+                    operator.change_before_upgrade()
+                operator.act(50)
+                operator.finish()
+            except BaseException as error:
+                error.add_note("\n".join([f"schedule {seed}", *operator.history]))
+                raise
+
+
+def test_every_change_is_safe_and_finishes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    run(tmp_path, monkeypatch, range(SEED, SEED + len(CLUSTERS)))
+
+
+@pytest.mark.slow
+def test_in_more_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    run(tmp_path, monkeypatch, range(SEED + 5, SEED + 30))
+
+
+@pytest.mark.release
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("first", range(100, 400, 100))
+def test_in_hundreds_of_schedules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: int
+) -> None:
+    run(tmp_path, monkeypatch, range(SEED + first, SEED + first + 100))
