@@ -401,6 +401,8 @@ class ClusterState(msgspec.Struct, frozen=True):
     """How many of the awake stores share their Raft group."""
     former_servers: int = 0
     """How many log servers of replaced or removed nodes still count toward the majority."""
+    guests: tuple[str, ...] = ()
+    """The nodes that run, or whose log servers do, although they are not members or joining."""
 
 
 class ClusterUpgrade(msgspec.Struct, frozen=True):

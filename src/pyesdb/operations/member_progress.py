@@ -9,7 +9,6 @@ are not listed, and no log server of theirs counts toward the majority.
 
 from collections.abc import Collection, Sequence
 
-from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.errors import ConflictError
 from pyesdb.model.members import MemberList
 from pyesdb.model.results import ClusterState, ReplicatedStore
@@ -69,7 +68,7 @@ def pending_removal(
     reasons += [
         f"the log server of node {name} is still connected"
         for name in names
-        if name not in left and _is_guest(state, name)
+        if name not in left and name in state.guests
     ]
     if state.former_servers:
         reasons.append("a former log server still counts toward the majority")
@@ -81,12 +80,6 @@ def pending_removal(
             if node.silent_since and node.state == "active" and node.name not in names
         ]
     return [*reasons, *_describe_problems(state.stores if has_stores_to_wait_for else ())]
-
-
-def _is_guest(state: ClusterState, name: str) -> bool:
-    """Whether an unlisted node is connected. `former_servers` does not count its log server."""
-    remedy = Remedy.ADD_OR_REMOVE.format(node=name)
-    return any(warning.endswith(remedy) for warning in state.warnings)
 
 
 def _describe_problems(stores: Sequence[ReplicatedStore]) -> list[str]:

@@ -58,6 +58,7 @@ def test_an_unknown_node_is_a_guest_and_blocks_erasures(
     assert world["d"].is_open
     assert is_guest(world, "d")
     assert "node d runs, but is not a member" in world["a"].describe().warnings[0]
+    assert world["a"].describe().guests == ("d",)
     assert not world.erase("a")
     with pytest.raises(ConflictError, match="not a member, but it is running"):
         world.remove("d")

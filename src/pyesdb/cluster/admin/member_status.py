@@ -74,6 +74,7 @@ def with_members(state: ClusterState, view: MemberView, seen: Observations) -> C
         problem=problem,
         warnings=(*warnings, *state.warnings),
         former_servers=seen.former_servers,
+        guests=view.unlisted(seen.connected),
     )
 
 

@@ -255,6 +255,11 @@ class MemberView:
         """Return the names of this node and of the nodes whose announcements arrive."""
         return frozenset([self.node, *self._heard])
 
+    def unlisted(self, connected: Collection[str]) -> tuple[str, ...]:
+        """Return the running and `connected` nodes that are neither members nor joining."""
+        known = self.saved.members.names() if self.saved.members else self.listed
+        return tuple(sorted(self.running().union(connected) - known))
+
     def differences(
         self, connected: Collection[str] = (), *, with_joining: bool = True
     ) -> list[str]:
@@ -265,7 +270,7 @@ class MemberView:
         notes = [f"node {name} is joining" for name in sorted(joining) if with_joining]
         notes += [
             f"node {name} runs, but is not a member: {remedy.format(node=name)}"
-            for name in sorted(self.running().union(connected) - listed - joining)
+            for name in self.unlisted(connected)
         ]
         notes += [
             f"node {other.node.name} lists {_join(other.listed)}, and node {self.node} lists "
