@@ -11,11 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 import pyesdb
-from pyesdb.engine.node.directory import CLUSTER_FILES
-from pyesdb.engine.sqlite.advice import NODE_FILE
 from pyesdb.model.error_text import Message, message_of
 from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
@@ -25,6 +21,7 @@ from pyesdb.operations.continuous_backup import backup_status
 from pyesdb.operations.diagnosis import Diagnosis, Finding, name_list
 from pyesdb.operations.environment import check_disk, check_environment, check_permissions
 from pyesdb.operations.keys import check_keys
+from pyesdb.operations.node_directory import check_members, is_node_directory, node_files
 
 WAL_LARGE = 256 << 20
 NEARLY = 0.9
@@ -43,8 +40,9 @@ def doctor(
     """Check a database and its host system. Progress is (done, total) stores.
 
     `directory` defaults to PYESDB_URL, then to PYESDB_DATA_DIR. If there is none, or if it is the
-    address of a server, only the system is checked. `config` is passed to `open`, for the keys of
-    encrypted stores. `environ` defaults to os.environ.
+    address of a server, only the system is checked. In the directory of a cluster node, the stores
+    are not checked. `config` is passed to `open`, for the keys of encrypted stores.
+    `environ` defaults to os.environ.
     Every problem is a finding, never an exception.
     """
     environ = os.environ if environ is None else environ
@@ -77,7 +75,13 @@ def _run_checks(
         yield from check_permissions(base)
         yield from _check_foreign_files(base)
         yield from _check_litestream(base)
-        yield from _check_members(base)
+        yield from check_members(base, _to_finding)
+    if is_node_directory(base):
+        yield Finding(
+            "database", "hint", f"the stores were not checked, because {base} is a cluster node's",
+            "`pyesdb cluster status` checks the copies on all nodes, through a running node",
+        )  # fmt: skip
+        return
     try:
         with pyesdb.open(target, create=False, read_only=True, config=config) as db:
             yield from _check_database(db, base, on_progress)
@@ -98,45 +102,13 @@ def _to_finding(area: str, message: str) -> Finding:
 
 
 def _check_foreign_files(base: Path) -> Iterator[Finding]:
-    own = _OWN_NAMES.union(CLUSTER_FILES if os.path.exists(base / NODE_FILE) else ())
+    own = _OWN_NAMES.union(node_files(base))
     names = [name for name in _names(base) if name not in own and not name.startswith(".pyesdb")]
     if names:
         yield Finding(
             "database", "hint", f"these files do not belong to pyesdb: {name_list(names)}",
             "keep other files elsewhere: a database's directory may be moved or erased as a whole",
         )  # fmt: skip
-
-
-class _Owner(msgspec.Struct):
-    node: str
-
-
-def _check_members(base: Path) -> Iterator[Finding]:
-    """Report the members that a node has saved, and whether the node is still one of them."""
-    if not os.path.exists(base / NODE_FILE):
-        return
-    from pyesdb.cluster.membership.saved import read_saved
-    from pyesdb.cluster.membership.view import MemberView
-
-    try:
-        saved = read_saved(base)
-        node = msgspec.json.decode((base / NODE_FILE).read_bytes(), type=_Owner).node
-    except pyesdb.PyesdbError as error:
-        yield _to_finding("database", message_of(error))
-        return
-    except (OSError, ValueError) as error:
-        yield _to_finding("database", f"{NODE_FILE} cannot be read ({error})")
-        return
-    if saved is None or saved.members is None:
-        return
-    cluster = saved.members.cluster
-    if MemberView(node, saved).is_removed:
-        yield Finding(
-            "database", "problem", f"node {node} was removed from the cluster {cluster}",
-            "delete this directory, which no erasure reaches",
-        )  # fmt: skip
-    else:
-        yield Finding("database", "ok", f"node {node} of {cluster}: {saved.members.summary()}")
 
 
 def _check_litestream(base: Path) -> Iterator[Finding]:

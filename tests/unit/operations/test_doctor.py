@@ -19,6 +19,7 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.config import load
 from pyesdb.config.settings import SETTINGS
+from pyesdb.engine.node import directory
 from pyesdb.operations import doctor, environment
 from pyesdb.operations import doctor as examine
 from pyesdb.transfer import export_events
@@ -57,6 +58,27 @@ def test_a_healthy_database_has_no_finding_and_is_left_as_it_was(data: Path) -> 
     assert everything(data) == before
     areas = [one.area for one in examine(data, environ={}).findings]
     assert set(areas) == {"environment", "disk", "permissions", "database", "stores"}
+
+
+@pytest.mark.parametrize("has_joined", [False, True])
+def test_a_cluster_node_keeps_its_logs_and_passes(tmp_path: Path, has_joined: bool) -> None:
+    base = tmp_path / "node"
+    (base / "log").mkdir(parents=True)
+    base.chmod(0o700)
+    (base / "cluster.json").write_text('{"cluster": "shop", "node": "a"}')
+    if has_joined:
+        directory.create_for_node(base, "identity")
+    assert found(base) == [
+        f"hint database: the stores were not checked, because {base} is a cluster node's"
+    ]
+    if has_joined:
+        (base / "notes").touch()
+        assert found(base)[0] == "hint database: these files do not belong to pyesdb: notes"
+
+
+def test_a_folder_named_log_is_foreign_outside_a_cluster(data: Path) -> None:
+    (data / "log").mkdir()
+    assert found(data) == ["hint database: these files do not belong to pyesdb: log"]
 
 
 def test_what_a_new_key_leaves_is_ours(data: Path, tmp_path: Path) -> None:
