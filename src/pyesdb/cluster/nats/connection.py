@@ -13,7 +13,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple, TypeVar
+from functools import wraps
+from typing import Any, NamedTuple, ParamSpec, TypeVar
 
 import msgspec
 import nats.errors
@@ -24,6 +25,7 @@ from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
+P = ParamSpec("P")
 API_S = 5.0
 """Timeout for a request to the JetStream API."""
 LEADER_S = 1.0
@@ -56,6 +58,29 @@ class StreamMessage(NamedTuple):
     time: int
     """When the stream's leader received the message (us since 1970 UTC)."""
     body: bytes
+
+
+def _cancellable(
+    method: Callable[P, Coroutine[Any, Any, T]],
+) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Raise CancelledError if the task was cancelled during a call of the NATS client.
+
+    The client swallows a cancellation while it flushes, and so does `asyncio.wait_for` of Python
+    3.11 if the answer has just arrived. A log's check from before an election would then continue.
+    """
+
+    @wraps(method)
+    async def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        task = asyncio.current_task()
+        assert task is not None
+        before = task.cancelling()
+        try:
+            return await method(*args, **kwargs)
+        finally:
+            if task.cancelling() > before:
+                raise asyncio.CancelledError
+
+    return call
 
 
 class NatsConnection:
@@ -175,6 +200,7 @@ class NatsConnection:
 
     # -- on the connection's thread
 
+    @_cancellable
     async def request(self, subject: str, body: bytes, timeout_s: float) -> bytes:
         """Send a request and return the answer.
 
@@ -188,6 +214,7 @@ class NatsConnection:
         except (nats.errors.Error, TimeoutError, OSError) as error:
             raise Unavailable(f"No answer from the log server ({type(error).__name__}).") from None
 
+    @_cancellable
     async def publish(self, subject: str, body: bytes, timeout_s: float) -> None:
         """Send a message without expecting an answer; raises Unavailable."""
         try:
@@ -205,6 +232,7 @@ class NatsConnection:
         data = b"" if body is None else msgspec.json.encode(body)
         return _decode_answer(await self.request(f"$JS.API.{what}", data, timeout_s))
 
+    @_cancellable
     async def ask_all(
         self,
         subject: str,
@@ -232,12 +260,14 @@ class NatsConnection:
             await answers.unsubscribe()
         return bodies
 
+    @_cancellable
     async def subscribe(self, subject: str, arrived: Callable[[Msg], Awaitable[None]]) -> None:
         """Call `arrived` for each message, for as long as the connection exists."""
         await self._client.subscribe(
             subject, cb=arrived, pending_msgs_limit=-1, pending_bytes_limit=-1
         )
 
+    @_cancellable
     async def read(
         self, stream: str, first: int, count: int = 256, size: int = 1 << 20, wait_s: float = API_S
     ) -> list[StreamMessage]:
