@@ -175,7 +175,17 @@ def test_a_drain_waits_for_a_shared_stream_without_open_periods() -> None:
         [shared_log("abc", 3)],
     ]
     for count in 1, 1, 1, 0:
-        assert count_stores_left(node, logs, {"d": []}, {0: Mock(nodes="abc")}) == {"d": count}
+        assert count_stores_left(node, logs, {"d": []}, {0: Mock(nodes="abc")}, ()) == {"d": count}
+
+
+def test_a_drain_waits_for_a_silent_log_but_not_for_a_store_that_is_newer_than_the_list() -> None:
+    node, logs = Mock(periods=None), {0: Mock(nodes="abc")}
+    node.catalog.records.return_value = {"shop": Mock(incarnation=7, ready=True)}
+    node.catalog.nodes.return_value = {"d": Mock(drained=True)}
+    replication = Mock()
+    replication.placement.hosts.return_value = "abc"
+    assert count_stores_left(node, replication, {"d": []}, logs, {7}) == {"d": 1}
+    assert count_stores_left(node, replication, {"d": []}, logs, ()) == {"d": 0}
 
 
 # -- nodes

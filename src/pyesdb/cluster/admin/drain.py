@@ -46,6 +46,7 @@ def count_stores_left(
     replication: Replication,
     answers: Mapping[str, list[CopyState] | PyesdbError],
     logs: Mapping[int, LogSize],
+    listed: Collection[int],
 ) -> dict[str, int]:
     """Count the stores that still have a store replica or a log replica on each drained node.
 
@@ -53,6 +54,9 @@ def count_stores_left(
     counted. A log that does not answer is also counted. If the drained node does not answer, it is
     assumed to hold every store that the other nodes have not copied yet. A shared stream
     without an open period counts as a store, because stores may wake into it.
+
+    `listed` are the stores that existed before `logs` was fetched. Only their logs can have failed
+    to answer. Otherwise a drain would not end while clients keep creating stores.
     """
     ready = {store.incarnation for store in node.catalog.records().values() if store.ready} | {0}
     present = {
@@ -76,7 +80,7 @@ def count_stores_left(
         else:
             stores = set(missing)
         stores |= {log.incarnation for log in logs.values() if name in log.nodes}
-        stores |= ready - logs.keys()
+        stores |= ready.intersection([0, *listed]) - logs.keys()
         counts[name] = len(stores) or _count_shared_streams(node, replication, name)
     return counts
 

@@ -214,7 +214,8 @@ class ClusterAdmin:
         stores = tuple([_with_stream(store, periods.get(store.incarnation)) for store in stores])
         nodes = [self._node(member, reports.get(member.name)) for member in members]
         placement = self._replication.placement
-        remaining = count_stores_left(node_of(self._database), self._replication, copies, logs)
+        own = node_of(self._database)
+        remaining = count_stores_left(own, self._replication, copies, logs, before)
         remaining = {
             name: count + len(set[int]().union(*trash.values()))
             for name, count in remaining.items()
@@ -243,7 +244,6 @@ class ClusterAdmin:
             *self._replica_count_warnings(),
             *certificate_warnings(certificates),
         )
-        own = node_of(self._database)
         census = take_census(own.periods, own.catalog)
         assert census is not None
         machine, awake, sharing = own.machine(), len(census.kinds), census.shared_count
