@@ -55,10 +55,11 @@ def count_stores_left(
     assumed to hold every store that the other nodes have not copied yet. A shared stream
     without an open period counts as a store, because stores may wake into it.
 
-    `listed` are the stores that existed before `logs` was fetched. Only their logs can have failed
-    to answer. Otherwise a drain would not end while clients keep creating stores.
+    `listed` are the stores that existed before `logs` was fetched. Newer stores are left out, or a
+    drain would not end while clients keep creating stores.
     """
-    ready = {store.incarnation for store in node.catalog.records().values() if store.ready} | {0}
+    records = node.catalog.records().values()
+    ready = {store.incarnation for store in records if store.ready}.intersection(listed) | {0}
     present = {
         (name, copy.incarnation)
         for name, answer in answers.items()
@@ -80,7 +81,7 @@ def count_stores_left(
         else:
             stores = set(missing)
         stores |= {log.incarnation for log in logs.values() if name in log.nodes}
-        stores |= ready.intersection([0, *listed]) - logs.keys()
+        stores |= ready - logs.keys()
         counts[name] = len(stores) or _count_shared_streams(node, replication, name)
     return counts
 
