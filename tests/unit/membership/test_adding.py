@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from pyesdb import ConflictError, InvalidConfig, Unavailable
+from pyesdb import ConflictError, InvalidConfig, RequestError, Unavailable
 from pyesdb.cluster.admin import growth
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.remedies import Remedy
@@ -65,6 +65,21 @@ def test_an_unknown_node_is_a_guest_and_blocks_erasures(
     world.stop("d")
     world.tick(10)
     assert not world.erase("a")
+    world.remove("d")
+    world.settle()
+
+
+def test_a_stopped_guest_is_removed_through_a_node_that_never_saw_it(make_world: MakeWorld) -> None:
+    world = make_world()
+    world.start("d", "abcd")
+    world.tick(2)
+    world.stop("ad")
+    with pytest.raises(RequestError, match="'x' is not one of the nodes"):
+        world.remove("x", via="b")
+    world.start("a")
+    world.servers.leader = world.homes["b"].server
+    world.tick(5)
+    assert world["a"].describe().former_servers == 1
     world.remove("d")
     world.settle()
 

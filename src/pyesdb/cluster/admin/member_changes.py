@@ -145,7 +145,9 @@ class MemberAdmin:
             )
         with self._membership.locked_view() as view:
             has_run = name in view.seen
-        if not (has_run or name in self._server.group.nodes()):
+        group = self._server.group
+        nodes = group.nodes()  # "" stands for servers that were down since this one started
+        if not (has_run or name in nodes or ("" in nodes and group.count_former_servers())):
             choices = ", ".join(sorted(self.describe().names()))
             raise RequestError(f"{name!r:.80} is not one of the nodes of this cluster: {choices}")
 
