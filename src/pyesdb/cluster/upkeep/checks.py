@@ -77,8 +77,13 @@ class PeerChecks:
         Servers refuse each other if their secrets or cluster names differ.
         """
         cluster = self.server.cluster
-        refusing = self.server.group.refusing_members()
-        if refusing and not self._follow():
+        group = self.server.group
+        # ask again, because another thread may have begun the new generation meanwhile
+        if (
+            group.refusing_members()
+            and not self._follow()
+            and (refusing := group.refusing_members())
+        ):
             self._report_mismatch(
                 refusing,
                 f"{_format_names(refusing)} and this node have different secrets or cluster names",

@@ -122,7 +122,8 @@ def clean_replicas(node: Node) -> None:
         try:
             clean_replica(node, runtime)
         except PyesdbError as error:  # the next run tries again
-            logger.warning("Store %s still has erased events: %s", runtime.store_id, error)
+            if runtime.end_error is None:  # else the replica has just been moved or deleted
+                logger.warning("Store %s still has erased events: %s", runtime.store_id, error)
     clean_catalog_replica(node)
 
 
