@@ -327,7 +327,8 @@ class Process:
         return self.add_members(self.describe_replicas("*"))
 
     def describe_replicas(self, _pattern: str) -> ClusterState:
-        world, own, this = self.world, self.server.own, self
+        world, own = self.world, self.server.own
+        this: Any = self
         answers: dict[str, Any] = {other.name: other.copies() for other in self._answering()}
         has_leader = world.servers.has_leader(own)
         logs = {}
@@ -344,7 +345,7 @@ class Process:
             names = [name for name in answers if name in hosts or name in copies]
             key = f"shop-{store}", store
             stores.append(compare_replicas(key, copies, names, logs.get(store), "no log", hosts))
-        left = count_stores_left(this, self._replication, answers, logs)  # type: ignore[arg-type]
+        left = count_stores_left(this, self._replication, answers, logs, STORES)
         states = [
             NodeState(name, "", None, "", 0.0, "", left.get(name))
             if name in answers

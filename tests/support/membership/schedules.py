@@ -6,7 +6,9 @@ from contextlib import suppress
 
 from pyesdb.engine.node.directory import MEMBERS_FILE
 from pyesdb.model.errors import PyesdbError
+from tests.support.membership.catalog import STORES
 from tests.support.membership.nodes import Process
+from tests.support.membership.servers import Server
 from tests.support.membership.world import World
 
 MACHINES = "abcdefg"
@@ -120,6 +122,14 @@ class Operator:
             self._note(f"settings files say {world.names()}")
             world.settings |= dict.fromkeys(world.names(), world.names())
 
+    def wake_store(self) -> None:
+        """Give a store a new log, on any servers that accept one."""
+        servers, store, log = self.world.servers, self.random.choice([*STORES]), list[Server]()
+        if servers.leader and servers.has_log(servers.leader, store):
+            with suppress(PyesdbError):
+                servers.fill(log, len(servers.logs[store]))
+                servers.logs[store] = log
+
     def erase(self) -> None:
         if node := self._any_node():
             self.world.erase(node.name)
@@ -194,6 +204,7 @@ class Operator:
             with suppress(PyesdbError):
                 self.random.choice(actions)()
             self.world.tick(self.random.choice([0, 1, 1, 2, 6]))
+            self.wake_store()
             self.erase()
 
     def finish(self) -> None:
@@ -224,6 +235,7 @@ class Operator:
             for _ in range(3):
                 self.random.choice(faults)()
                 world.tick(self.random.choice([0, 1, 5]))
+                self.wake_store()
                 self.erase()
                 for stopped in sorted(world.homes.keys() - world.processes.keys()):
                     world.start(stopped, is_old=stopped in old)
