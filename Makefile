@@ -219,8 +219,8 @@ contract-cluster: $(VENV)/.test nats ## run the contract tests on three nodes (t
 stress: $(VENV)/.test $(VENV)/.demo ## run the stress tests; MINUTES=10; SEED=... repeats a failed run
 	$(BIN)/python -m pytest -m stress --minutes=$(MINUTES) $(SEED:%=--seed=%) --timeout 0 -s
 
-chaos: $(VENV)/.test nats ## inject single and combined faults into three nodes; MINUTES=2, NODES=5, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
-	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(RAFT_GROUP:%=--raft-group=%) $(SLEEPING:%=--sleeping)
+chaos: $(VENV)/.test nats ## inject faults into three nodes, and change their members; MINUTES=2, NODES=5, FAULTS=members, TENANTS=10, SLEEPING=1, RAFT_GROUP=own|shared; SEED=... repeats a run
+	$(BIN)/python -m tests.support.chaos --minutes=$(if $(filter file,$(origin MINUTES)),2,$(MINUTES)) $(SEED:%=--seed=%) $(NODES:%=--nodes=%) $(FAULTS:%=--faults=%) $(TENANTS:%=--tenants=%) $(RAFT_GROUP:%=--raft-group=%) $(SLEEPING:%=--sleeping)
 
 bench: .venv-bench/.made ## benchmark against similar products; fails if a ratio is 20 % worse than the recorded ratio; BENCH=--quick
 	.venv-bench/bin/python -m benchmarks $(BENCH)

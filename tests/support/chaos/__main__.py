@@ -18,12 +18,15 @@ from tests.support.chaos.combined import COMBINED, stall_and_kill
 from tests.support.chaos.faults import APART, FAULTS, change_python
 from tests.support.chaos.history import Broken
 from tests.support.chaos.machines import Machines, missing
+from tests.support.chaos.members import CHANGES, SPARES
 from tests.support.chaos.run import run
 from tests.support.chaos.take_over import TAKE_OVER
+from tests.support.chaos.tenants import STORES
 from tests.support.cluster.stalled_disk import can_stall_disks
 from tests.support.machine.plugin import other_pythons
 
 PYTHONS = "3.11", "3.12", "3.13", "3.14"
+MEMBERS = "members"
 
 
 def _has_other_pythons() -> bool:
@@ -40,7 +43,12 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=2)
     parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**6))
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--faults", default=",".join([TAKE_OVER, *FAULTS, *COMBINED]))
+    parser.add_argument("--tenants", type=int, default=STORES)
+    parser.add_argument(
+        "--faults",
+        default=",".join([TAKE_OVER, *FAULTS, *COMBINED, MEMBERS]),
+        help=f"`{MEMBERS}` stands for {', '.join(CHANGES)}",
+    )
     parser.add_argument(
         "--sleeping", action="store_true", help="stores sleep and wake all the time"
     )
@@ -48,7 +56,12 @@ def main() -> int:
     given = parser.parse_args()
     if given.sleeping:
         os.environ["PYESDB_MAX_AWAKE_STORES"] = "0"
-    minutes, seed, count, faults = given.minutes, given.seed, given.nodes, given.faults.split(",")
+    minutes, seed, count = given.minutes, given.seed, given.nodes
+    words = given.faults.split(",")
+    faults = [name for word in words for name in (CHANGES if word == MEMBERS else [word])]
+    if unknown := set(faults) - {TAKE_OVER, *FAULTS, *COMBINED, *CHANGES}:
+        parser.error(f"there is no fault {min(unknown)!r}")
+    names = ascii_lowercase[: count + (SPARES if CHANGES.keys() & faults else 0)]
     lacking = missing()
     if lacking:
         faults = [name for name in faults if FAULTS.get(name) not in APART]
@@ -70,7 +83,7 @@ def main() -> int:
         f"SEED={seed} {options} RAFT_GROUP={given.raft_group} FAULTS={','.join(faults)} in {folder}"
     )
     try:
-        with nullcontext() if lacking else Machines(ascii_lowercase[:count]) as machines:
+        with nullcontext() if lacking else Machines(names) as machines:
             run(
                 folder,
                 seed,
@@ -79,6 +92,7 @@ def main() -> int:
                 faults,
                 count=count,
                 machines=machines,
+                tenants=given.tenants,
                 raft_group=given.raft_group,
             )
     except (Broken, TimeoutError) as error:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from random import Random
-from signal import SIGCONT, SIGKILL, SIGSTOP
+from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM
 
 from pyesdb import PyesdbError
 from pyesdb.engine.sqlite import pages
@@ -34,8 +34,15 @@ def kill_node(nodes: Nodes, random: Random) -> str:
 def kill_log(nodes: Nodes, random: Random) -> str:
     """Its node goes on, and starts it again."""
     name = random.choice(nodes.names)
-    nodes.kill_log(name)
+    nodes.end_logs([name])
     return f"killed the nats-server of {name}"
+
+
+def restart_two_logs(nodes: Nodes, random: Random) -> str:
+    """Of three nats-servers, only one keeps running. All nodes keep running."""
+    names, number = random.sample(nodes.names, 2), random.choice([SIGKILL, SIGTERM])
+    nodes.end_logs(names, number)
+    return f"ended the nats-servers of {' and '.join(names)} at once, with {number.name}"
 
 
 def kill_leader(nodes: Nodes, random: Random) -> str:
@@ -245,7 +252,8 @@ def delete_log(nodes: Nodes, random: Random, name: str = "") -> str:
 def cut_off(nodes: Nodes, random: Random) -> str:
     """As a broken cable: programs do not reach the node, either."""
     name, seconds = random.choice(nodes.names), random.uniform(1, 30)
-    nodes.cut_off(name, seconds)
+    with nodes.cutting_off(name):
+        time.sleep(seconds)
     return f"cut off {name} for {seconds:.0f} s"
 
 
@@ -253,7 +261,8 @@ def separate(nodes: Nodes, random: Random) -> str:
     """Both still reach the third node, and are reached by programs."""
     one, other = random.sample(nodes.names, 2)
     seconds = random.uniform(1, 30)
-    nodes.separate(one, other, seconds)
+    with nodes.separating([one], [other]):
+        time.sleep(seconds)
     return f"separated {one} from {other} for {seconds:.0f} s"
 
 
@@ -267,7 +276,7 @@ def fill_disk(nodes: Nodes, random: Random) -> str:
 APART = cut_off, separate, fill_disk
 """They need a network and disks for the nodes (machines.py)."""
 KILLS = kill_node, kill_log, kill_leader, kill_follower, kill_two, kill_all, kill_copying
-RESTARTS = restart_all, change_python, shorten_logs
+RESTARTS = restart_all, restart_two_logs, change_python, shorten_logs
 DAMAGES = damage_store, damage_log, cut_log, damage_entries, damage_shared_stream, delete_log
 FAULTS: dict[str, Fault] = {
     fault.__name__: fault for fault in (*KILLS, pause, *RESTARTS, *DAMAGES, *APART)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import selectors
+import shutil
 import signal
 import subprocess
 import sys
@@ -12,15 +13,18 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from itertools import product
 from pathlib import Path
+from signal import Signals
 from typing import Any, TypeVar
 
 import pyesdb
-from pyesdb.cluster.dev import LocalCluster, LocalNode
-from pyesdb.cluster.members import Cluster, Member, check_members
+from pyesdb.cluster.dev import NAME, LocalCluster, LocalNode
+from pyesdb.cluster.members import Cluster, Member, check_members, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import find_server_pid
+from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
 from pyesdb.model.results import CopyState, Problem, ReplicatedStore
@@ -38,8 +42,8 @@ _ASK = "import sys; from urllib.request import urlopen; print(urlopen(sys.argv[1
 class Wrapped(LocalCluster):
     """Its nodes may differ in how they are started. With `machines` they are in a network."""
 
-    def __init__(self, folder: Path, count: int, machines: Machines | None) -> None:
-        super().__init__(folder, count)
+    def __init__(self, folder: Path, count: int, machines: Machines | None, spares: int) -> None:
+        super().__init__(folder, count + spares)
         self.machines = machines
         self.pythons: dict[str, str] = {}
         self.hurried: defaultdict[str, set[str]] = defaultdict(set)
@@ -50,6 +54,15 @@ class Wrapped(LocalCluster):
             self.members = check_members(
                 [Member(member.name, machines.host(member.name)) for member in self.members]
             )
+        self.places = {member.name: member for member in self.members}
+        """The addresses of the members and of the spare machines."""
+        self.members = self.members[:count]
+        self.options = {member.name: self.members for member in self.members}
+        """The `--nodes` of each node. Like a settings file, it ignores later changes."""
+
+    def start_node(self, name: str) -> LocalNode:
+        secret = (self.folder / "secret").read_text("utf-8")
+        return self._start(cluster_of(NAME, name, self.options[name], secret))
 
     def _start(self, cluster: Cluster) -> LocalNode:
         name = cluster.node
@@ -65,13 +78,18 @@ class Wrapped(LocalCluster):
 
 
 class Nodes:
-    """All nodes. `folder` has their directories and logs. Without `machines` all use loopback."""
+    """All nodes. `folder` has their directories and logs. Without `machines` all use loopback.
 
-    def __init__(self, folder: Path, count: int = 3, machines: Machines | None = None) -> None:
+    `spares` is the number of further machines, on which nodes can be added.
+    """
+
+    def __init__(
+        self, folder: Path, count: int = 3, machines: Machines | None = None, spares: int = 0
+    ) -> None:
         self.folder = folder
         self.machines = machines
         self._majority = count // 2 + 1
-        self._cluster = Wrapped(folder.resolve(), count, machines)
+        self._cluster = Wrapped(folder.resolve(), count, machines, spares)
         self._mutex = threading.Lock()
         self._healthy: set[str] = set()
         self.shared_streams: set[str] = set()
@@ -81,7 +99,50 @@ class Nodes:
 
     @property
     def names(self) -> list[str]:
+        """The machines that are in use. Between two faults, these are the members."""
         return [member.name for member in self._cluster.members]
+
+    @property
+    def spares(self) -> list[str]:
+        """The machines that have no node."""
+        return sorted(self._cluster.places.keys() - self.names)
+
+    def install(self, names: Sequence[str]) -> str:
+        """Put spare machines into use, without starting their nodes. Returns their `--nodes`."""
+        cluster = self._cluster
+        new = [cluster.places[name] for name in names]
+        cluster.members = tuple(sorted([*cluster.members, *new]))
+        cluster.options |= dict.fromkeys(names, cluster.members)
+        return ",".join(map(str, new))
+
+    def uninstall(self, name: str) -> None:
+        """Turn a machine whose node has ended into a spare one."""
+        cluster = self._cluster
+        self.wipe(name)
+        cluster.members = tuple([member for member in cluster.members if member.name != name])
+        self._forget(name)
+        self._changed(name, healthy=False)
+
+    def wipe(self, name: str) -> None:
+        """Empty the directory of a node that has ended. The directory may be a mount point."""
+        if self.is_launched(name):
+            self._node(name).process.wait(START_S)
+            stop_orphaned_server(self.data(name) / "log")
+        self._cluster.taking_over.discard(name)
+        for path in list(self.data(name).glob("*")):
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+    def is_launched(self, name: str) -> bool:
+        """Whether a node has been started since its machine was put into use."""
+        return any(node.name == name for node in self._cluster.nodes)
+
+    def _forget(self, name: str) -> None:
+        if self.is_launched(name):
+            old = self._node(name)
+            old.process.wait(START_S)
+            if old.process.stdout is not None:
+                old.process.stdout.close()
+            self._cluster.nodes = [node for node in self._cluster.nodes if node is not old]
 
     def start(self) -> None:
         """Start all nodes for the first time."""
@@ -105,16 +166,16 @@ class Nodes:
                 node.process.stdout.close()
 
     def address(self, first: int = 0) -> str:
-        """The address of all nodes, which names another one first.
+        """The address of all machines, which names another one first.
 
         With an even number the client stays there, so that a store is written through all nodes.
         """
         turn = first % len(self.names)
-        url = self._url(self.names[turn:] + self.names[:turn])
+        url = self._url(self.names[turn:] + self.names[:turn] + self.spares)
         return url if first % 2 else f"{url}{'&' if '?' in url else '?'}spread=off"
 
     def _url(self, names: Sequence[str]) -> str:
-        members = {member.name: member for member in self._cluster.members}
+        members = self._cluster.places
         places = [f"{members[name].host}:{members[name].port}" for name in names]
         if self.machines is None:
             return f"pyesdb://{','.join(places)}"
@@ -137,7 +198,7 @@ class Nodes:
 
     def ended(self) -> dict[str, int]:
         """The exit codes of the nodes whose processes have ended."""
-        codes = {name: self._node(name).process.poll() for name in self.names}
+        codes = {node.name: node.process.poll() for node in self._cluster.nodes}
         return {name: code for name, code in codes.items() if code is not None}
 
     def copies(self) -> dict[str, list[CopyState]]:
@@ -231,12 +292,13 @@ class Nodes:
 
     # -- faults
 
-    def signal(self, name: str, number: signal.Signals, *, node: bool, log: bool) -> None:
+    def signal(self, name: str, number: Signals, *, node: bool, log: bool) -> None:
         """Send a signal to the process of a node, or that of its nats-server, or both."""
         if number is not signal.SIGCONT:
             self._changed(name, healthy=False)
         if log and (pid := find_server_pid(self.data(name) / "log")) is not None:
-            os.kill(pid, number)
+            with suppress(ProcessLookupError):  # a removed node stops its server
+                os.kill(pid, number)
         if node:
             self._node(name).process.send_signal(number)
 
@@ -245,17 +307,18 @@ class Nodes:
         self.signal(name, signal.SIGTERM, node=True, log=False)
         self._node(name).process.wait(START_S)
 
-    def kill_log(self, name: str) -> None:
-        """Kill the nats-server of a node, and wait until the node has started it again."""
-        folder = self.data(name) / "log"
-        killed = find_server_pid(folder)
-        self.signal(name, signal.SIGKILL, node=False, log=True)
+    def end_logs(self, names: Sequence[str], number: Signals = Signals.SIGKILL) -> None:
+        """End the nats-servers of nodes, and wait until the nodes have started them again."""
+        ended = {name: find_server_pid(self.data(name) / "log") for name in names}
+        for name in names:
+            self.signal(name, number, node=False, log=True)
         end = time.monotonic() + START_S
-        while find_server_pid(folder) in (None, killed):
-            if time.monotonic() > end:
-                raise TimeoutError(f"{name} has no nats-server after {START_S:.0f} s")
-            time.sleep(0.05)
-        self._changed(name, healthy=True)
+        for name in names:
+            while find_server_pid(self.data(name) / "log") in (None, ended[name]):
+                if time.monotonic() > end:
+                    raise TimeoutError(f"{name} has no nats-server after {START_S:.0f} s")
+                time.sleep(0.05)
+            self._changed(name, healthy=True)
 
     def begin(self, names: Sequence[str]) -> None:
         """Start nodes whose processes have ended, and wait until they are ready."""
@@ -265,11 +328,8 @@ class Nodes:
 
     def launch(self, name: str) -> None:
         """Start a node when its process has ended, without waiting until it is ready."""
-        old = self._node(name)
-        old.process.wait(START_S)
-        if old.process.stdout is not None:
-            old.process.stdout.close()
-        self._cluster.nodes[self.names.index(name)] = self._cluster.start_node(name)
+        self._forget(name)
+        self._cluster.nodes.append(self._cluster.start_node(name))
 
     def wait_until_ready(self, names: Sequence[str]) -> None:
         """Wait for nodes that were launched."""
@@ -279,15 +339,21 @@ class Nodes:
 
     def gets_ready(self, name: str) -> bool:
         """Wait until a node that was launched is ready, or has ended."""
+        if not self.has_started(name, START_S):
+            raise TimeoutError(f"node {name} was not ready within {START_S:.0f} s")
+        output = self._node(name).process.stdout
+        assert output is not None
+        is_ready = bool(output.readline())
+        self._changed(name, healthy=is_ready)
+        return is_ready
+
+    def has_started(self, name: str, timeout_s: float = 0) -> bool:
+        """Whether `gets_ready` would return without waiting."""
         output = self._node(name).process.stdout
         assert output is not None
         with selectors.DefaultSelector() as events:
             events.register(output, selectors.EVENT_READ)
-            if not events.select(START_S):
-                raise TimeoutError(f"node {name} was not ready within {START_S:.0f} s")
-        is_ready = bool(output.readline())
-        self._changed(name, healthy=is_ready)
-        return is_ready
+            return bool(events.select(timeout_s))
 
     def has_ended(self, name: str) -> bool:
         """Whether the process of a node has ended."""
@@ -319,21 +385,25 @@ class Nodes:
         """Whether any node does that."""
         return any(what in found for found in self._cluster.hurried.values())
 
-    def cut_off(self, name: str, seconds: float) -> None:
-        """Unplug a node for a while. Only with `machines`."""
+    @contextmanager
+    def cutting_off(self, name: str) -> Generator[None]:
+        """Unplug a node during a block. Only with `machines`."""
         assert self.machines is not None
         self._changed(name, healthy=False)
         self.machines.cut_off(name)
-        time.sleep(seconds)
+        yield
         self.machines.join(name)
         self._changed(name, healthy=True)
 
-    def separate(self, one: str, other: str, seconds: float) -> None:
-        """Let two nodes not reach each other for a while. Only with `machines`."""
+    @contextmanager
+    def separating(self, some: Sequence[str], others: Sequence[str]) -> Generator[None]:
+        """Let two groups of nodes not reach each other during a block. Only with `machines`."""
         assert self.machines is not None
-        self.machines.separate(one, other)
-        time.sleep(seconds)
-        self.machines.connect(one, other)
+        for one, other in product(some, others):
+            self.machines.separate(one, other)
+        yield
+        for one, other in product(some, others):
+            self.machines.connect(one, other)
 
     def fill_disk(self, name: str, seconds: float) -> None:
         """Leave a node without disk space for a while. Only with `machines`."""
@@ -357,7 +427,7 @@ class Nodes:
     def excusing_pauses(self) -> Generator[None]:
         """Count no majority as healthy during a block, because two nodes have faults."""
         majority = self._majority
-        self._require(len(self.names) + 1)
+        self._require(len(self._cluster.places) + 1)
         yield
         self._require(majority)
 
@@ -393,4 +463,4 @@ class Nodes:
                 self._with_majority.append((self._begin, time.monotonic()))
 
     def _node(self, name: str) -> LocalNode:
-        return self._cluster.nodes[self.names.index(name)]
+        return next(node for node in self._cluster.nodes if node.name == name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from random import Random
 
@@ -23,6 +23,7 @@ from tests.support.chaos.history import (
 )
 from tests.support.chaos.load import CONSUMED, SHARED, Load, as_event
 from tests.support.chaos.machines import Machines
+from tests.support.chaos.members import CHANGES, SPARES, change_members
 from tests.support.chaos.nodes import Nodes
 from tests.support.chaos.take_over import TAKE_OVER, take_over
 from tests.support.chaos.tenants import STORES
@@ -49,17 +50,16 @@ def run(
 
     `raft_group`: "own", "shared", or "both", which gives every second store its own group.
     """
-    random = Random(seed)
-    nodes = Nodes(folder, count, machines)
+    nodes = Nodes(folder, count, machines, SPARES if CHANGES.keys() & faults else 0)
     load = Load(nodes.address, seed, tenants)
     stores = *SHARED, *load.tenants.stores
     if raft_group != "own":
-        for name in nodes.names:
+        for name in (*nodes.names, *nodes.spares):
             nodes.hurry(name, "share")
     try:
         began = time.monotonic()
         if TAKE_OVER in faults:
-            say(take_over(nodes, load, random))
+            say(take_over(nodes, load, Random(seed)))
         else:
             nodes.start()
         say(f"{count} nodes run after {time.monotonic() - began:.1f} s")
@@ -73,7 +73,7 @@ def run(
         running = time.monotonic()
         load.start()
         try:
-            _inject(nodes, load, random, seconds, say, [one for one in faults if one != TAKE_OVER])
+            _inject(nodes, load, seed, seconds, say, [one for one in faults if one != TAKE_OVER])
             healthy = _since(nodes, running)  # until here, programs have tried to write
         finally:
             load.stop()
@@ -91,25 +91,37 @@ def run(
         nodes.stop()
 
 
+def plan(seed: int, faults: Sequence[str]) -> Iterator[tuple[str, Random]]:
+    """Endless rounds of all faults. Each fault has its own random numbers.
+
+    How many numbers a fault draws may depend on timing, which must not change the later faults.
+    """
+    order = Random(seed)
+    while faults:
+        for name in reversed(order.sample(faults, len(faults))):
+            yield name, Random(order.getrandbits(64))
+
+
 def _inject(
     nodes: Nodes,
     load: Load,
-    random: Random,
+    seed: int,
     seconds: float,
     say: Callable[[str], None],
     faults: Sequence[str],
 ) -> None:
     """One fault after the other, each when writes go on after the one before."""
     begin = time.monotonic()
-    left = random.sample(faults, len(faults))  # each once, also if that takes longer
     _wait_for_writes(load)
-    while left or (faults and time.monotonic() < begin + seconds):
-        if not left:
-            left = random.sample(faults, len(faults))
+    for number, (name, random) in enumerate(plan(seed, faults)):
+        if number >= len(faults) and time.monotonic() > begin + seconds:  # each runs at least once
+            break
         nodes.wait_for_logs()
-        fault = (FAULTS | COMBINED)[left.pop()]
         at = time.monotonic()
-        done = fault(nodes, random)
+        if name in CHANGES:
+            done = change_members(name, nodes, load, random, say)
+        else:
+            done = (FAULTS | COMBINED)[name](nodes, random)
         say(f"{at - begin:5.1f} s: {done}; all nodes run after {time.monotonic() - at:.1f} s")
         _wait_for_writes(load)
         if ended := nodes.ended():  # a later fault would restart the node, and hide its crash
@@ -256,6 +268,7 @@ def _difference(copies: dict[str, list[CopyState]]) -> str:
 def _equal_events(nodes: Nodes, store: str) -> list[Event]:
     """The events of a store, which all nodes have."""
     found: dict[str, list[Event]] = {}
+    first = nodes.names[0]
     for name in nodes.names:
         end = time.monotonic() + SETTLE_S
         while problem := _damage(nodes, name, store):  # it was found just now, and will be repaired
@@ -264,9 +277,9 @@ def _equal_events(nodes: Nodes, store: str) -> list[Event]:
             time.sleep(0.2)
         with nodes.open(name) as db:
             found[name] = [as_event(event) for event in db.store(store).read_all()]
-        if found[name] != found["a"]:
-            raise Broken(f"{store}: a and {name} have different events")
-    return found["a"]
+        if found[name] != found[first]:
+            raise Broken(f"{store}: {first} and {name} have different events")
+    return found[first]
 
 
 def _damage(nodes: Nodes, name: str, store: str) -> str:

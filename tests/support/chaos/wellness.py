@@ -1,0 +1,60 @@
+"""Checks what "all is well" promises: all replicas are complete, and any one node may stop."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from pyesdb.cli.commands.cluster_state import _to_document  # pyright: ignore[reportPrivateUsage]
+from pyesdb.cluster.members import REPLICAS
+from pyesdb.model.results import ClusterState
+from tests.support.chaos.history import Broken, Write
+
+_ID = re.compile(rb'\{"id": ?"([a-z0-9_-]+)"\}')
+
+
+def is_well(state: ClusterState) -> bool:
+    """Whether `pyesdb cluster status` would print "all is well"."""
+    return _to_document(state).ok
+
+
+def check_replicas(
+    hosts: Mapping[str, Collection[str]], writes: Iterable[Write], data: Callable[[str], Path]
+) -> None:
+    """Raise Broken unless the file of each host has every acknowledged event of `writes`.
+
+    It reads the files, because a node would forward a read if it lacked the replica.
+    """
+    acknowledged: defaultdict[str, set[str]] = defaultdict(set)
+    for write in writes:
+        if write.outcome == "stored":
+            acknowledged[write.store].add(write.id)
+    for store, ids in acknowledged.items():
+        if len(names := hosts.get(store, ())) < REPLICAS:
+            raise Broken(f"all was well, but {store} has only the hosts {names}")
+        for name in names:
+            file = data(name) / "stores" / store / "store.db"
+            # A checkpoint may move an event while the first pass reads the files.
+            if (missing := ids - _ids_in(file)) and (missing := missing - _ids_in(file)):
+                raise Broken(
+                    f"all was well, but {file} lacks {len(missing)} of {len(ids)} acknowledged "
+                    f"events, such as {min(missing)}"
+                )
+
+
+def _ids_in(file: Path) -> set[str]:
+    ids: set[str] = set()
+    for path in (file.with_name(f"{file.name}-wal"), file):
+        with suppress(FileNotFoundError):
+            ids.update([match.decode() for match in _ID.findall(path.read_bytes())])
+    return ids
+
+
+def stores_without_write(stores: Iterable[str], writes: Iterable[Write], since: float) -> set[str]:
+    """The stores that have acknowledged no append that began after `since`."""
+    return set(stores) - {
+        write.store for write in writes if write.outcome == "stored" and write.begin > since
+    }
