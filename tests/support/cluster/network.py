@@ -88,9 +88,15 @@ class Network:
 
     def stop(self, process: subprocess.Popen[bytes]) -> None:
         """Send SIGTERM, and check that the process exits with 0."""
-        log = self._logs.pop(process)
         process.terminate()
-        assert process.wait() == 0, log.read_text()
+        self.wait_for_exit(process, 0)
+
+    def wait_for_exit(self, process: subprocess.Popen[bytes], code: int) -> str:
+        """Wait until a process exits with `code`, and return its machine's log."""
+        process.wait()
+        said = self._logs.pop(process).read_text()
+        assert process.returncode == code, said
+        return said
 
     def close(self) -> None:
         for process in self._logs:
