@@ -103,7 +103,9 @@ SLEEPING_TESTS = {
 }
 
 PLAIN_FILE = "it reads a store's file or a backup without its key"
+ENCRYPTED_MODULES = {"test_sql_views": PLAIN_FILE}
 ENCRYPTED_TESTS = {
+    "test_frozen_stays_frozen_and_a_template_comes_along": PLAIN_FILE,
     "test_any_sqlite_tool_reads_a_backup": PLAIN_FILE,
     "test_what_is_written_meanwhile_is_not_in_it": PLAIN_FILE,
 }
@@ -144,8 +146,9 @@ def inapplicable(target: str, module: str, test: str, *, stopped: bool = False) 
         return local.CLOCK
     if chosen.sleeping and target.startswith("cluster") and test in SLEEPING_TESTS:
         return SLEEPING_TESTS[test]
-    if chosen.encrypted and target.startswith("cluster") and test in ENCRYPTED_TESTS:
-        return ENCRYPTED_TESTS[test]
+    without_key = ENCRYPTED_MODULES.get(module) or ENCRYPTED_TESTS.get(test)
+    if chosen.encrypted and target.startswith("cluster") and without_key:
+        return without_key
     if IS_WINDOWS and test in WINDOWS_TESTS:
         return WINDOWS_TESTS[test]
     modules, tests = APART.get(target, ({}, {}))
