@@ -346,9 +346,9 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
     opened: list[Any] = []
     read = replica_files._read_file_state
 
-    def noting(found: Any, path: Any, **options: Any) -> Any:
+    def noting(node: Any, found: Any, path: Any, **options: Any) -> Any:
         opened.append(path.parent)
-        return read(found, path, **options)
+        return read(node, found, path, **options)
 
     monkeypatch.setattr(replica_files, "_read_file_state", noting)
     upgraded.open()

@@ -330,7 +330,7 @@ def test_the_option_can_stay_when_the_node_has_lost_its_stores_and_all_logs_are_
     """It waits for new logs like others, and `pyesdb cluster recover` takes it for empty."""
     members = three()
     a, b, c = [cluster_of("shop", name, members, SECRET) for name in "abc"]
-    a = a._replace(take_over=True)
+    a.take_over = True
     connection = replication._connection
     for cluster in (a, b, c):
         serve_presence(connection, cluster, tmp_path / cluster.node)
@@ -338,12 +338,12 @@ def test_the_option_can_stay_when_the_node_has_lost_its_stores_and_all_logs_are_
     with pytest.raises(Unavailable, match="There are stores on a"):  # which may have a wrong path
         find_or_make_catalog(replication, connection, b, 0.1)
     with pytest.raises(pyesdb.InvalidTarget, match="no stores to take over"):
-        join._find_logs(replication, connection, a, tmp_path / "a")
+        join._find_logs(replication, connection, a, tmp_path / "a", None)
     with pyesdb.open(tmp_path / "c"):
         pass
     monkeypatch.setattr(join, "FORMING_S", 0.1)
     with pytest.raises(Unavailable, match=r"There are stores on c, but their logs are missing"):
-        join._find_logs(replication, connection, a, tmp_path / "a")
+        join._find_logs(replication, connection, a, tmp_path / "a", None)
 
 
 def test_a_directory_in_use_is_left_alone(data_dir: Path) -> None:

@@ -233,7 +233,7 @@ def test_a_file_that_has_moved_to_a_newer_id_does_not_count_as_no_replica(nodes:
     [removed] = node.catalog.trash("shop")
     nodes.databases[0].recover_store("shop", as_="market")
     assert node.layout.file("market").exists()
-    assert abandoning._has_replica(node, removed)
+    assert abandoning.has_replica(node, removed)
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from pyesdb.cluster.upkeep.sleeping import is_durable
+from pyesdb.cluster.logs.comparison import is_durable
 from pyesdb.engine.log.catalog_periods import CatalogLog, has_missed_close, period_of
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.sqlite import files
