@@ -109,6 +109,10 @@ class Servers:
             for server in self.reached_by(self.leader):
                 if server not in self.group and server.banned_until <= self.now:
                     self.group.append(server)
+            for log in self.logs.values():  # a removed server may have found no successor
+                if len(log) == 2:
+                    with suppress(Unavailable):
+                        self.fill(log, 3)
 
     # -- logs
 

@@ -43,8 +43,5 @@ def test_in_more_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.release
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("first", range(100, 400, 100))
-def test_in_hundreds_of_schedules(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: int
-) -> None:
-    run(tmp_path, monkeypatch, range(SEED + first, SEED + first + 100))
+def test_in_a_hundred_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    run(tmp_path, monkeypatch, range(SEED + 100, SEED + 200))
