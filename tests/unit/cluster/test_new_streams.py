@@ -85,7 +85,7 @@ def test_only_stuck_requests_let_more_than_a_few_be_in_flight(
         [(0, "ab", None), (1, "ab", None), (2, "ab", 2), (600, "ab", 2)],
         [(0, "ab", None), (2, "ab", 2), (3, "abc", None), (6, "abc", None)],
         [(0, "abc", None), (600, "abc", None), (603, "abc", None)],
-        [(0, "abc", None), (5, "abc", None), (10, "abc", 2), (11, "abc", 2)],
+        [(0, "abc", None), (5, "abc", None), (10, "abc", 2), (600, "abc", 2)],
     ],
     ids=["node is down", "node has returned", "old refusal", "server has no space"],
 )

@@ -24,6 +24,7 @@ class Setting:
         self.node = Mock(running=lambda _: self.runtime)
         self.node.catalog.get.return_value = Mock(incarnation=7)
         self.node.periods.with_streams.return_value = {0: None, 7: None}
+        self.node.replica_keys.missing = set()
         self.logs = Mock()
         self.logs.streams = Mock(
             infos=self._infos, record_of=lambda _: self.record, stream_of=lambda *_: "stream"
@@ -97,4 +98,17 @@ def test_logs_without_a_leader_are_awaited_only_as_long_as_an_election(setting: 
     with pytest.raises(LeaderUnavailable):
         setting.is_finished()
     setting.now = LEADER_S
+    assert not setting.is_finished()
+    setting.now = 2 * LEADER_S
+    assert setting.is_finished()
+
+
+def test_one_check_without_a_leader_does_not_end_a_long_comparison(setting: Setting) -> None:
+    assert not setting.is_finished()
+    setting.now, setting.has_leader = 100 * LEADER_S, False
+    assert not setting.is_finished()
+
+
+def test_a_replica_without_its_key_is_not_awaited(setting: Setting) -> None:
+    setting.node.replica_keys.missing = {7}
     assert setting.is_finished()

@@ -205,7 +205,10 @@ class StreamCreator:
         has_enough_nodes = sum(map(self.is_running, self._placement.active_nodes)) >= count
         first = previous.first if previous else now
         if previous and has_enough_nodes:
-            is_same_cause = previous.has_enough_nodes and now - previous.last < _SERIES_S
+            is_lasting = previous.last - previous.first >= _RUNNING_SERVERS_S  # as on a full disk
+            is_same_cause = previous.has_enough_nodes and (
+                is_lasting or now - previous.last < _SERIES_S
+            )
             first = first if is_same_cause else now
         self._refusals[count] = _Refusals(first, now, has_enough_nodes)
         return now - first >= (_RUNNING_SERVERS_S if has_enough_nodes else _SERVERS_S)

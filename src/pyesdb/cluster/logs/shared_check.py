@@ -117,6 +117,7 @@ class SharedStreamCheck:
 
     def hold_logs_that_missed(self, node: str) -> None:
         """Hold the logs whose roll calls must be repeated, because a node has returned."""
+        del self._roll.timeouts[node]
         last_entry = self._logs.index.last_entry
         checks = list(self._incomplete.items())
         self._logs.hold(

@@ -36,6 +36,8 @@ class _Comparison:
         self.began = time.monotonic()
         self.entries: dict[int, int] | None = None
         """The last entry of each replica that remains to be compared, by incarnation."""
+        self.leaderless_since: dict[int, float] = {}
+        """When each store's log was first found without a leader (monotonic seconds)."""
 
 
 class ReplicaComparison:
@@ -77,7 +79,7 @@ class ReplicaComparison:
         comparison.entries = {
             incarnation: entry
             for incarnation, entry in comparison.entries.items()
-            if not self._is_compared(incarnation, entry, led, is_patient=is_patient)
+            if not self._is_compared(incarnation, entry, led, comparison.leaderless_since)
         }
 
     def _compare_catalog(self, comparison: _Comparison, *, is_patient: bool) -> None:
@@ -103,6 +105,8 @@ class ReplicaComparison:
         record = node.catalog.get(node.catalog.id_of(incarnation))
         if record is None or record.incarnation != incarnation or not record.ready:
             return 0
+        if incarnation in node.replica_keys.missing:  # it cannot start, and so never stops
+            return 0
         runtime = node.running(record.store_id)
         if runtime is not None and (runtime.is_halted or runtime.problem):
             return 0
@@ -112,7 +116,7 @@ class ReplicaComparison:
         return state.entry if state is not None else 0
 
     def _is_compared(
-        self, incarnation: int, entry: int, led: Mapping[str, Any], *, is_patient: bool
+        self, incarnation: int, entry: int, led: Mapping[str, Any], leaderless: dict[int, float]
     ) -> bool:
         """`led` has the info of each stream that has a leader and a majority, by name."""
         streams, shared = self._replication.streams, self._replication.shared
@@ -122,7 +126,9 @@ class ReplicaComparison:
             return True
         info = led.get(streams.stream_of(incarnation, period))
         if info is None:
-            return not is_patient
+            now = time.monotonic()
+            return now - leaderless.setdefault(incarnation, now) >= LEADER_S
+        leaderless.pop(incarnation, None)
         if not is_shared(period.stream):
             return entry <= period.after + info["state"]["last_seq"]
         if not shared.is_indexed_under(period.stream, info):
