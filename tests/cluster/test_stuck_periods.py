@@ -11,13 +11,16 @@ from uuid import uuid4
 import pytest
 
 from pyesdb import NewEvent, Unavailable
+from pyesdb.cluster.admin import lost_shared_streams
 from pyesdb.cluster.admin.erasure import Erasure
 from pyesdb.cluster.logs.comparison import choose_history
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep import stuck_periods
+from pyesdb.cluster.upkeep.trash import TrashScrubber
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.engine.node.saved_periods import SavedPeriod
-from pyesdb.model.administration import SavePeriod
+from pyesdb.model.administration import ListCopies, SavePeriod
 from pyesdb.model.results import CopyState
 from tests.support.cluster import status
 from tests.support.cluster.copies import are_equal
@@ -97,6 +100,9 @@ def test_entries_outlast_their_stream_until_the_key_returns(
         tenants.open()
     return_key(keyed)
     if meanwhile == "removal":
+        for number, logs in enumerate(keyed.replications):
+            TrashScrubber(tenants.node(number), logs.placement, Mock()).check()
+        assert saved_files(keyed.base) == []
         keyed.databases[0].recover_store("shop")
     until(lambda: saved_files(keyed.base) == [])
     wait_for_data(keyed, [0, secret, 2])
@@ -171,6 +177,33 @@ def test_a_minority_without_the_key_saves_nothing_and_is_copied(keyed: Nodes) ->
     return_key(keyed)
     until(lambda: are_equal(keyed, "shop"))
     wait_for_data(keyed, [0, 1])
+
+
+@pytest.mark.encryption
+def test_a_damaged_stream_is_kept_for_a_store_without_its_key(keyed: Nodes, tmp_path: Path) -> None:
+    tenants = Tenants(keyed)
+    lose_entries_and_key(tenants, tmp_path, 1)
+    recovery = tenants.upkeep()._shared
+    recovery._losses[tenants.key] = lost_shared_streams._LostStream()
+    until(lambda: all(are_equal(keyed, store_id) for store_id in ("bank", "mill")))
+    with pytest.raises(Unavailable, match=r"no copy of store shop has\. Give all nodes its key"):
+        recovery._delete_stream(tenants.key)
+
+
+@pytest.mark.encryption
+def test_upkeep_counts_an_open_replica_and_no_missing_file(keyed: Nodes) -> None:
+    del keyed.keys["c"]["shop"]
+    keyed.raise_machine()
+    store = keyed.databases[0].create_store("shop")
+    store.append("s", NewEvent("E", 0))
+    keyed.catch_up()
+    a, _, c = map(node_of, keyed.databases)
+    synced = ListCopies("shop", durable=True)
+    assert list_copies(a, synced)[0].chain
+    del keyed.keys["a"]["shop"]
+    assert not list_copies(a, synced)[0].problem
+    assert list_copies(a, ListCopies("shop"))[0].cause == CopyState.NO_KEY
+    assert list_copies(c, synced) == []
 
 
 def test_a_removed_store_with_damaged_replicas_leaves(

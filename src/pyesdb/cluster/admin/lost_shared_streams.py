@@ -174,12 +174,15 @@ class SharedStreamRecovery:
             ):
                 replicas.setdefault(copy.incarnation, []).append(copy)
             for store, copies in replicas.items():
-                is_stuck = all(copy.problem for copy in copies)  # must not block other stores
+                # A ruined store must not block the others, but a missing key may return.
+                lacks_key = any(copy.cause == CopyState.NO_KEY for copy in copies)
+                is_stuck = not lacks_key and all(copy.problem for copy in copies)
                 last = self._last_readable_entry(store, key, loss.parts)
                 if not is_stuck and all(copy.entry < last for copy in copies):
+                    hint = " Give all nodes its key, or purge the store." if lacks_key else ""
                     raise Unavailable(
-                        f"It has entries that no copy of store {copies[0].store_id} has. If that "
-                        "lasts, `pyesdb cluster recover` accepts their loss."
+                        f"It has entries that no copy of store {copies[0].store_id} has.{hint} If "
+                        "that lasts, `pyesdb cluster recover` accepts their loss."
                     )
         self._replication.streams.delete_stream(key)
         self._records.abandoned.add(key)

@@ -5,12 +5,12 @@ Such a store would keep the stream, and so block the erasures of all its other s
 entries. The key may return, so the entries must not be lost with the stream.
 
 1. If the period is open, a stuck node sends its `Close`, finds that part, and records the end.
-2. Unless a majority of the replicas has the period, each other replica's node saves it
+2. Unless a majority of the replicas has the period, each node that lacks it saves it
    (`node.saved_periods`).
 3. The period is dropped. A replica that resumes applies the saved period, or is copied.
 
 Invariant: a period is dropped only while all of the store's nodes answer, and only if a majority
-of them has synced it, or every node with a replica has synced or saved it.
+of them has synced it, or all of them, and all other nodes with a replica, have synced or saved it.
 """
 
 from __future__ import annotations
@@ -130,12 +130,12 @@ class StuckPeriods:
     ) -> bool:
         """Drop the ended periods, or else end the open one. Returns whether the record changes."""
         ends = record.ended_periods()
-        kept = list(takewhile(lambda old: self._secure(store, old, ends[old], replicas), ends))
-        if kept:
-            own = [period for period in kept if not is_shared(period.stream)]
+        secured = list(takewhile(lambda old: self._secure(store, old, ends[old], replicas), ends))
+        if secured:
+            own = [period for period in secured if not is_shared(period.stream)]
             if not self._replication.streams.delete_periods({store: own}):
                 return False
-            self._write_record(store, replace(record, periods=record.periods[len(kept) :]))
+            self._write_record(store, replace(record, periods=record.periods[len(secured) :]))
             return True
         period = record.current
         if period is None or not is_shared(period.stream):
@@ -170,8 +170,11 @@ class StuckPeriods:
         hosts = self._replication.placement.hosts(store)
         if is_durable(last, hosts, replicas, needs_all=False):
             return True
-        lacking = [name for name, copy in replicas.items() if copy.problem or copy.entry < last]
-        if not lacking or not is_shared(period.stream):
+        complete = [
+            name for name, copy in replicas.items() if copy.entry >= last and not copy.problem
+        ]
+        lacking = {*hosts, *replicas}.difference(complete)
+        if not is_shared(period.stream):
             return False
         return self._ask_to_save(lacking, SavePeriod(store, period.after))
 

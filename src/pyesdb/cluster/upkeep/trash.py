@@ -24,6 +24,7 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.recovery import drafts, purging, unpacking
+from pyesdb.engine.node.replicas import saving
 from pyesdb.engine.node.replicas.files import STEP_S
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -137,6 +138,7 @@ class TrashScrubber:
             raise Unavailable("Its removal is in progress.")
         keys = self._node.replica_keys.of(record)
         keys()  # without the key, a replica can be neither checked nor replaced
+        saving.apply_saved(self._node, record)
         min_entry = last if path.exists() else 0  # any replica is better than none
         with suppress(Corrupt):
             if path.exists() and replica_scrubbing.is_intact(path, keys, self._pause):

@@ -184,7 +184,7 @@ def create_empty_file(node: Context, record: c.Record, key: Key | None = None) -
     if record.machine is not None:
         rows["machine"] = record.machine
     check = record.key if node.replication else None
-    key = node.replica_keys.find(record) if check else key
+    key = node.replica_keys.find(record) if node.replication else key
     make_file(node.layout, {**_read_identity(node, record), **rows}, key, replica_check=check)
     if node.replication:  # so that the first write opens the file only once
         stamp = content_stamp(node.layout.file(record.store_id))
@@ -401,6 +401,7 @@ def _delete_erased(node: Context, erased: c.Record) -> None:
                 if not (node.periods and node.periods.is_on):
                     raise
         node.saved_periods.delete(erased.incarnation)
+        node.replica_keys.missing.discard(erased.incarnation)
         delete_folder(node.layout, trash_folder(node, erased))
 
 

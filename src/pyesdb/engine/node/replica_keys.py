@@ -34,6 +34,8 @@ class ReplicaKeys:
     def find(self, record: Record) -> Key | None:
         """Return a store's key, or None for a plain store. Raises an error for `is_key_error`."""
         if record.key is None:
+            if record.encrypted:  # a replica made from this record would be plain
+                raise AccessDenied(f"The catalog has no key check of store {record.store_id!r}.")
             return None
         try:
             key = self._find_matching(record.store_id, record.key)

@@ -80,12 +80,8 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 
 def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
     """True if a request copies or seals a store whose newest events are only on other nodes."""
-    if not request.REPLICA:
-        return False
-    node, store_id = database.node, getattr(request, request.REPLICA[0])
-    if (replica := node.running(store_id)) is not None:
-        return replica.is_halted
-    return store_id in map(node.catalog.id_of, node.replica_keys.missing.copy())
+    replica = request.REPLICA and database.node.running(getattr(request, request.REPLICA[0]))
+    return replica is not None and replica.is_halted
 
 
 def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> bool:

@@ -188,7 +188,7 @@ def release_replica(node: Context, record: c.Record, deadline: float) -> bool:
 
 def _release(node: Context, replication: Replication, record: c.Record, deadline: float) -> bool:
     replicas = list_copies(node, ListCopies(record.store_id, durable=True, marks=True))
-    if not replicas or replicas[0].cause == CopyState.NO_KEY:  # its last entry is not known
+    if not replicas or replicas[0].cause == CopyState.NO_KEY:  # its history cannot be compared
         return False
     if not replication.is_redundant(replicas[0]):
         return False
@@ -328,9 +328,14 @@ def may_lack_runtime(node: Context, incarnation: int) -> bool:
 
 def _replica_state(node: Context, record: c.Record, request: ListCopies) -> CopyState | None:
     """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
-    if keyless := _keyless_state(node, record, node.layout.file(record.store_id)):
-        return keyless
-    runtime = node.running(record.store_id)
+    runtime, path = node.running(record.store_id), node.layout.file(record.store_id)
+    if keyless := _keyless_state(node, record, path):
+        if not request.durable:  # the status warns, even if the replica is open or not made yet
+            return keyless
+        if runtime is not None and runtime.applier.open and not runtime.is_halted:
+            state = running_state(node, runtime, request)  # so that its log can still be cut
+            return state if state.chain else keyless
+        return keyless if path.exists() else None
     is_idle = runtime is None or not (runtime.open or runtime.is_halted or runtime.problem)
     if is_idle and may_lack_runtime(node, record.incarnation):
         state = idle_state(node, record, durable=request.durable)
@@ -348,7 +353,7 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
 
 
 def _keyless_state(node: Context, record: c.Record, path: Path) -> CopyState | None:
-    """The state of a replica whose key this node lacks, even if it is open or not created yet."""
+    """The state of a replica whose key this node lacks. Its entry is 0 unless it is cached."""
     if record.key is None or node.replication is None:
         return None
     is_assigned = node.replication.keeps(record.incarnation)
@@ -356,7 +361,9 @@ def _keyless_state(node: Context, record: c.Record, path: Path) -> CopyState | N
     if error is None:
         return None
     names = record.store_id, record.incarnation
-    return CopyState(*names, 0, "", str(error), kept=is_assigned, cause=CopyState.NO_KEY)
+    cached = node.file_states.get(record.incarnation, content_stamp(path))
+    entry = cached.entry if cached else 0
+    return CopyState(*names, entry, "", str(error), kept=is_assigned, cause=CopyState.NO_KEY)
 
 
 def idle_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:

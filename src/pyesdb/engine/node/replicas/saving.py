@@ -6,6 +6,7 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_locked
+from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.abandoning import has_replica
 from pyesdb.engine.node.saved_periods import SavedPeriod
@@ -44,13 +45,17 @@ def save_period(node: Context, request: SavePeriod) -> None:
 
 
 def apply_saved(node: Context, record: Record) -> bool:
-    """Apply the saved periods to a replica that has no runtime. Returns whether it got entries."""
+    """Apply the saved periods to a replica that has no runtime, or is in the trash.
+
+    Returns whether the replica has got entries.
+    """
     if not node.saved_periods.of(record.incarnation):
         return False
-    path, keys = node.layout.file(record.store_id), node.replica_keys.of(record)
+    folder = node.layout.folder(record.store_id) if record.exists else trash_folder(node, record)
+    path, keys = folder / "store.db", node.replica_keys.of(record)
 
     def apply() -> bool:
-        if node.running(record.store_id) is not None or not path.exists():
+        if (record.exists and node.running(record.store_id) is not None) or not path.exists():
             return False
         keys()
         applier = Applier(path, "os", record.incarnation, keys=keys, database=node.database)
