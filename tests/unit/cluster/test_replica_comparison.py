@@ -74,7 +74,7 @@ def test_a_busy_replica_is_compared_by_the_entry_that_it_had_at_first(setting: S
     assert not setting.is_finished()
     setting.entry, setting.last = 9, 5
     assert setting.is_finished()
-    setting.comparison.restart()
+    setting.logs.report_reconnects.call_args.args[0]()
     assert not setting.is_finished()
     assert setting.node.system.catch_up.call_count == 1
     assert setting.logs.announce_return.call_count == 2

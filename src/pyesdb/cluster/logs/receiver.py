@@ -60,6 +60,7 @@ class EntryReceiver:
         self._unrecorded: dict[str, int] = {}
         """The last message number of each stream that the local catalog lacks, by stream name."""
         self.entry_listeners: list[Callable[[int], None]] = []
+        self.reconnect_listeners: list[Callable[[], None]] = []
         self._check_at = 0.0
         """When the logs are next checked for missed entries (monotonic seconds)."""
         self._last_check = now_us()
@@ -135,6 +136,8 @@ class EntryReceiver:
         """Repeat the requests that were lost with the connection, and find the missed entries."""
         for log in self.logs.values():
             log.resend()
+        for listener in self.reconnect_listeners:
+            listener()
         self._connection.start(self._poll_streams())
 
     async def _check_periodically(self) -> None:

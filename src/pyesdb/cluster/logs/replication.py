@@ -177,6 +177,10 @@ class Replication:
         """Make roll calls and new streams wait for the nodes whose heartbeats arrive."""
         self._roll_call.is_running = self._new_streams.is_running = is_running
 
+    def report_reconnects(self, on_reconnected: Callable[[], None]) -> None:
+        """Call a function, on the connection's thread, whenever the log server is back."""
+        self._receiver.reconnect_listeners.append(on_reconnected)
+
     def announce_return(self) -> None:
         """Make the other nodes repeat the roll calls that missed this node. Raises Unavailable."""
         self._connection.call(self._roll_call.announce_return(), 3 * API_S)

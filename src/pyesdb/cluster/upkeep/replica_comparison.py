@@ -47,6 +47,7 @@ class ReplicaComparison:
         self._node = node
         self._replication = replication
         self._current = _Comparison(is_first=True)
+        replication.report_reconnects(self.restart)  # too brief, perhaps, to miss heartbeats
 
     @property
     def is_finished(self) -> bool:
