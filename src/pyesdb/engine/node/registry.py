@@ -119,8 +119,8 @@ def _release(node: Node, keys: KeySource | None) -> None:
     with _registry_lock:
         node.closing_handles -= 1
         node.handles -= 1
-        node.keys.drop(keys)
         if node.handles > 0:
+            node.keys.drop(keys)
             for runtime in node.runtimes():  # wakes calls that wait through the closed handle
                 runtime.changes.groups.leave()
                 runtime.changes.notify_all()
@@ -131,7 +131,10 @@ def _release(node: Node, keys: KeySource | None) -> None:
             del _registry[key]
         lock = node.database_lock
         is_last = not any(other.database_lock is lock for other in _registry.values())
-        node.close(DatabaseClosed(), unlock=is_last)
+        try:
+            node.close(DatabaseClosed(), unlock=is_last)
+        finally:  # last, because a replica may open its file until the node has closed
+            node.keys.drop(keys)
         for device, inode, read_only in registry_keys:
             read_only_node = _registry.get((device, inode, True))
             if read_only_node is not None and not read_only:
