@@ -15,7 +15,7 @@ _PARTS = "node", "nats-server", "node and nats-server"
 
 
 class Disturbance(NamedTuple):
-    """It begins `delay` seconds after its step, and lasts for `seconds`."""
+    """It begins `delay` seconds after its step, and lasts for at least `seconds`."""
 
     kind: Kind
     victims: tuple[str, ...]

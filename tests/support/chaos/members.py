@@ -50,6 +50,7 @@ class Change:
         self._disturbed: set[str] = set()
         self._starting: set[str] = set()
         """The nodes that were launched, and are not ready yet."""
+        self._restarted: set[str] = set()
         self.claims = 0
         """How often "all is well" was tested."""
         folders = {name: nodes.data(name) for name in (*nodes.names, *nodes.spares)}
@@ -80,6 +81,7 @@ class Change:
 
     def start(self, names: Collection[str]) -> None:
         """Start nodes, without waiting until they are ready."""
+        self._restarted.update(filter(self.nodes.is_launched, names))
         for name in names:
             self.nodes.launch(name)
         self._down.difference_update(names)
@@ -151,7 +153,9 @@ class Change:
         others = [name for name in names if name not in disturbance.victims]
         witness, stopped = self.random.choice(others), self.random.choice(others)
         self._say(f"         {time.strftime('%X')} {title}: {disturbance}")
-        has_two_faults = any(map(nodes.is_launched, self._down))
+        # A node that is dead, or still restarting, may share a log with the victim.
+        absent = self._down | (self._starting & self._restarted)
+        has_two_faults = any(map(nodes.is_launched, absent))
         with ThreadPoolExecutor(1) as pool:
             done: Future[None] = pool.submit(self._repeat, request)
             time.sleep(disturbance.delay)
@@ -315,8 +319,7 @@ def replace_disk(change: Change) -> str:
     change.kill(name)
     change.nodes.wipe(name)
     change.start([name])
-    with change.nodes.excusing_pauses():  # until it has its logs, a disturbance is a second fault
-        change.step(f"start {name} with an empty directory")
+    change.step(f"start {name} with an empty directory")
     return f"replaced the disk of {name}"
 
 
