@@ -27,7 +27,7 @@ def test_each_node_makes_the_same_catalog_from_its_log(
     create, cluster = Replication.create, cluster_of("shop", "a", three(), SECRET)
 
     def as_in_a_new_cluster(self: Replication, *args: Any) -> Any:
-        if args == ("$system", 0):
+        if args[:3] == ("$system", 0, 0):
             return catalog_log._make_catalog(self, cluster, [])
         return create(self, *args)
 

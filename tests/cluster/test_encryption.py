@@ -85,6 +85,23 @@ def test_encryption_waits_for_the_upgrade(keyed: Nodes) -> None:
     assert encryption.is_encrypted(db, "shop")
 
 
+def test_a_removed_store_without_its_key_is_named(keyed: Nodes) -> None:
+    create(keyed, 0)
+    keyed.databases[0].remove_store("shop")
+    until(lambda: len(list(keyed.base.glob("*/trash/shop.*"))) == 3)
+    keyed.close()
+    shutil.rmtree(next(keyed.base.glob("c/trash/shop.*")))
+    del keyed.keys["c"]["shop"]
+    keyed.open()
+
+    def problem() -> str:
+        return status.of(keyed).describe_replicas("*").nodes[2].problem
+
+    until(lambda: Remedy.GIVE_TRASH_KEY.format(node="c", store="shop") in problem())
+    keyed.databases[0].erase_from_trash("shop")
+    until(lambda: not problem())
+
+
 def test_the_catalog_stays_plain(keyed: Nodes) -> None:
     keyed.close()
     shutil.rmtree(keyed.base / "c")

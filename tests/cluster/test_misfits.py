@@ -17,7 +17,7 @@ from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.configuration import configuration
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.cluster.upkeep.checks import PeerChecks, _is_reachable, is_clock_outvoted
+from pyesdb.cluster.upkeep.checks import PeerChecks, is_clock_outvoted, is_log_port_open
 from pyesdb.embedded.database import node_of
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.runtime.telemetry import clock
@@ -36,7 +36,7 @@ def compared(make: Make, members: tuple[Member, ...], **of_c: str) -> list[PeerC
     servers = [make(members, name, **(of_c if name == "c" else {})) for name in "abc"]
     for server in servers:
         server.start()
-    until(lambda: all(map(_is_reachable, members)))  # else a check takes one for switched off
+    until(lambda: all(map(is_log_port_open, members)))  # else a check takes one for switched off
     return [PeerChecks(server) for server in servers]
 
 

@@ -85,6 +85,7 @@ FOLLOWED = {
         "test_stuck_periods::test_before_the_upgrade_a_removed_store_is_named"
     ),
     Remedy.GIVE_KEY: "test_encryption::test_a_node_without_the_key_halts_and_resumes",
+    Remedy.GIVE_TRASH_KEY: "test_encryption::test_a_removed_store_without_its_key_is_named",
     Remedy.NEW_LOGS: "test_remedies::test_copies_that_all_contradict_their_log_get_new_logs",
     Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
     Remedy.SAVE_AND_REPLACE_ALL: "test_remedies::test_a_node_with_another_catalog_is_saved",
@@ -111,7 +112,8 @@ WRITERS = {
         "_print_status _format_status _upgrade_notes _problem_lines _replica_notes "
         "_summarize_health"
     ),
-    "cluster/admin/status.py": "describe_replicas _replica_count_warnings _describe_stores _node",
+    "cluster/admin/status.py": "describe_replicas _replica_count_warnings _describe_stores _node "
+    "_describe_trash_backlog",
     "cluster/admin/member_status.py": "with_members _joining_node",
     "cluster/membership/view.py": "differences",
     "cluster/members.py": "even_size_warning",

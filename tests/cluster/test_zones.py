@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import threading
 import time
 from collections import Counter
@@ -292,7 +293,7 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
     order = sorted(FIVE, key=at_first[0].__contains__, reverse=True)
     zones = dict(zip(order, "xxyyz", strict=True))
     for server, node in zip(servers, five.all, strict=True):
-        cluster = server.cluster._replace(zone=zones[server.cluster.node])
+        cluster = dataclasses.replace(server.cluster, zone=zones[server.cluster.node])
         ZoneRecorder(cluster, five.placement, node).record()
     five.nodes.catch_up()
     before = five.move_until(spread)

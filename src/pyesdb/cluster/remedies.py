@@ -83,6 +83,10 @@ class Remedy(StrEnum):
         "give node {node} the key of store {store}: its copy then resumes. If the key was deleted "
         "to erase the store, run `pyesdb store remove {store} --purge`"
     )
+    GIVE_TRASH_KEY = (
+        "if that lasts, give node {node} the key of store {store}, or run `pyesdb store erase "
+        "{store}`"
+    )
     KEEP_COPY = "keep this copy, start the other nodes of the store, and check again"
     AWAIT_NEW_LOG = (
         "keep this copy, and run all nodes with this release: the log then begins again after the "

@@ -66,18 +66,21 @@ def pending_removal(
     ]
     has_stores_to_wait_for = bool(reasons)
     reasons += [
-        f"the log server of node {name} is still connected"
+        f"the log server of node {name} is still connected: if that lasts, stop it and its node"
         for name in names
         if name not in left and name in state.guests
     ]
     if state.former_servers:
         reasons.append("a former log server still counts toward the majority")
     reasons += filter(None, [state.problem])
-    if reasons:  # a node that is down holds up every step
+    if reasons:  # a node that is down, or cannot copy a store, holds up every step
         reasons += [
             f"node {node.name} is down"
+            if node.silent_since
+            else f"node {node.name}: {node.problem}"
             for node in state.nodes
-            if node.silent_since and node.state == "active" and node.name not in names
+            if (node.silent_since or node.problem) and node.state == "active"
+            if node.name not in names
         ]
     return [*reasons, *_describe_problems(state.stores if has_stores_to_wait_for else ())]
 

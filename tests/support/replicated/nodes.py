@@ -97,6 +97,9 @@ class Replicated:
     def indexed_since(self, key: str) -> float | None:
         return None
 
+    def fetch_last_entry(self, incarnation: int) -> int:
+        return self.last_entry(incarnation)
+
     def first_entry(self, incarnation: int, record: Any = None) -> int:
         if incarnation in self.logs:
             return self.logs[incarnation].after + 1

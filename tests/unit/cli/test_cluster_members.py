@@ -184,7 +184,7 @@ def test_a_removal_is_complete_when_the_log_server_is_out(
         "node b is down",
         "store orders: on node e, it is damaged",
         "node d is leaving",
-        "the log server of node d is still connected",
+        "the log server of node d is still connected: if that lasts, stop it and its node",
         "a former log server still counts toward the majority",
     ]
     assert "a cluster of 4 nodes" in reasons[-1]

@@ -31,7 +31,7 @@ STILL_IN_BUCKET = "The bucket has the data until the shipper erases it. See `pye
 def pending_erasure_note(store_id: str) -> str:
     """Return the message suffix for a purge that some cluster nodes have not confirmed."""
     return (
-        "a node may still have its data. When all nodes run, check with "
+        "a node may still have its data. When all members run, and no other node, check with "
         f"`pyesdb store erase {store_id} --missing-ok`"
     )
 

@@ -50,6 +50,8 @@ def with_members(state: ClusterState, view: MemberView, seen: Observations) -> C
             and node.left == 0
         ):
             del nodes[node.name]  # drained, stopped and taken out of this node's --nodes
+    if members and not members.find(view.node):
+        del nodes[view.node]  # a warning names it
     if members and (request.add or request.remove) and not request.is_passive:
         asked = ",".join(sorted((members.names() | request.add) - request.remove))
         warnings.append(

@@ -234,8 +234,8 @@ class ClusterAdmin:
             if isinstance(error := copies.get(node.name), PyesdbError):
                 message = f"its copies are not known: {error}"
                 nodes[index] = msgspec.structs.replace(node, problem=node.problem or message)
-            elif count := len(trash.get(node.name, ())):
-                backlog = f"it has not copied {count:,} of the stores in the trash yet"
+            elif trash.get(node.name):
+                backlog = self._describe_trash_backlog(node.name, trash[node.name])
                 nodes[index] = msgspec.structs.replace(node, problem=node.problem or backlog)
         warnings = (
             *stream_problems(stores),
@@ -330,6 +330,18 @@ class ClusterAdmin:
         removed = {copy.incarnation for replicas in copies.values() for copy in replicas}
         ends = {store: self._replication.streams.record_of(store).closed for store in removed}
         return missing_replicas(self._replication.placement, copies, ends)
+
+    def _describe_trash_backlog(self, node: str, incarnations: set[int]) -> str:
+        """Name a removed store that a node has yet to copy; an encrypted one, if there is any."""
+        trash = node_of(self._database).catalog.trash()
+        stores = [store for store in trash if store.incarnation in incarnations]
+        backlog = f"it has not copied {len(incarnations):,} of the stores in the trash yet"
+        if not stores:
+            return backlog
+        store = max(stores, key=lambda store: store.encrypted)
+        backlog += f", such as {store.store_id}"
+        remedy = Remedy.GIVE_TRASH_KEY.format(node=node, store=store.store_id)
+        return f"{backlog}, which is encrypted: {remedy}" if store.encrypted else backlog
 
     def _list_replicas(
         self, others: Sequence[Member], request: ListCopies = _WITH_MARKS

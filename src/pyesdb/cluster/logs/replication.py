@@ -16,6 +16,7 @@ from pyesdb.cluster.logs.roll_call import Question, Returned, RollCall
 from pyesdb.cluster.logs.shared_stream import StreamContext
 from pyesdb.cluster.logs.shared_streams import SharedStreams
 from pyesdb.cluster.logs.stream_check import StreamCheck
+from pyesdb.cluster.logs.stream_info import ask_leader
 from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.logs.streams import StreamManager
 from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
@@ -160,6 +161,14 @@ class Replication:
         if is_shared(record.periods[-1].stream):
             return self.shared.last_entry(incarnation, record.periods[-1])
         return max(record.periods[-1].after, self._receiver.last_entries.get(incarnation, 0))
+
+    def fetch_last_entry(self, incarnation: int) -> int:
+        """See `node.replication.Replication`."""
+        period = self.streams.record_of(incarnation).current
+        if period is None or is_shared(period.stream):
+            return self.last_entry(incarnation)
+        request = ask_leader(self._connection, self.streams.stream_of(incarnation, period))
+        return period.after + int(self._connection.call(request, 2 * API_S)["state"]["last_seq"])
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
         """See `node.replication.Replication`."""

@@ -64,7 +64,8 @@ def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
     if joining and not joining.issubset([node.name for node in nodes]):
         raise ConflictError(
             f"The cluster is still adding {_name_nodes(joining)}, so nothing was changed. Wait "
-            f"until that is done, or cancel it: `pyesdb cluster remove {_words(joining)}`"
+            "until that is done, name all nodes that should join in one command, or cancel it: "
+            f"`pyesdb cluster remove {_words(joining)}`"
         )
     if len(joining) + len(new) > joining_max(members):
         raise RequestError(

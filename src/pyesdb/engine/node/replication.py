@@ -159,6 +159,10 @@ class Replication(Protocol):
         """The newest known entry of a store's log, even without a replica. Never blocks."""
         ...
 
+    def fetch_last_entry(self, incarnation: int) -> int:
+        """Like `last_entry`, but ask the leader of a store's own stream. Raises Unavailable."""
+        ...
+
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
         """From now on, call `on_entry(incarnation)` whenever `last_entry` has changed."""
         ...

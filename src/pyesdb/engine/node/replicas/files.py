@@ -58,6 +58,9 @@ STEP_S = 15.0
 """The timeout of one step on one store."""
 _MOVED_S = 0.01
 """The pause between retries while a file is being moved out of the trash."""
+REPLAY_MAX = 200
+"""A new replica is copied if its log has more entries. Calls would wait for a replay, but other
+nodes answer them during a copy."""
 
 
 def check_here(node: Context, record: c.Record) -> None:
@@ -73,9 +76,9 @@ def check_here(node: Context, record: c.Record) -> None:
 def create_replica(node: Context, record: c.Record, deadline: float) -> None:
     """Create this node's replica of a store that another node has created, unless it exists.
 
-    The replica is built from the log if that still has the first entry, and otherwise copied from
-    another node. A store recovered under another id is always copied, because its record lacks the
-    initial settings.
+    The replica is built from the log if that is complete and short, and otherwise copied from
+    another node. A long log is replayed only if no node provides a copy. A store recovered under
+    another id is always copied, because its record lacks the initial settings.
     """
     if node.replication is None:
         return
@@ -89,16 +92,24 @@ def create_replica(node: Context, record: c.Record, deadline: float) -> None:
     # Catch up first: while the catalog is replaying, a store may wrongly appear empty.
     if node.periods and has_empty_log(node, record):
         node.periods.catch_up_once(STEP_S)
-    can_replay = record.begins is not None and not record.draft
-    if can_replay and node.replication.first_entry(record.incarnation) == 1:
-
-        def make() -> None:
-            if _vacate_if_missing(node, record):
-                reconcile.create_empty_file(node, record)
-
-        run_locked(node, record.store_id, deadline, make)
+    if not _can_replay(node.replication, record):
+        _fetch_replica(node, record, deadline, again=False)
         return
-    _fetch_replica(node, record, deadline, again=False)
+    if node.replication.fetch_last_entry(record.incarnation) > REPLAY_MAX:
+        with suppress(Unavailable):
+            _fetch_replica(node, record, deadline, again=False)
+            return
+
+    def make() -> None:
+        if _vacate_if_missing(node, record):
+            reconcile.create_empty_file(node, record)
+
+    run_locked(node, record.store_id, deadline, make)
+
+
+def _can_replay(replication: Replication, record: c.Record) -> bool:
+    begins_empty = record.begins is not None and not record.draft
+    return begins_empty and replication.first_entry(record.incarnation) == 1
 
 
 def has_empty_log(node: Context, record: c.Record) -> bool:
@@ -114,8 +125,10 @@ def check_replica(node: Context, store_id: str) -> None:
     check_here(node, record)
     if _is_only_misplaced(node, record):
         return
-    can_replay = record.begins is not None and not record.draft
-    if not can_replay or node.replication.first_entry(record.incarnation) > 1:
+    if (
+        not _can_replay(node.replication, record)
+        or node.replication.fetch_last_entry(record.incarnation) > REPLAY_MAX
+    ):
         raise StoreStarting(
             f"This node has no copy of store {store_id!r} yet. Send the call to another node."
         )

@@ -15,6 +15,7 @@ from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.replica_keys import is_key_error
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import saving
+from pyesdb.engine.node.replication import StoreElsewhere
 from pyesdb.engine.sqlite import replace_directory
 from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -200,7 +201,7 @@ class Reconciler:
             if record is not None:
                 self._reconcile(record)
                 self._reconciled[store_id] = record
-        except (StoreNotFound, StoreRemoved):  # the store's record has changed meanwhile
+        except (StoreNotFound, StoreRemoved, StoreElsewhere):  # the catalog has changed meanwhile
             return
         except DatabaseClosed:
             raise
