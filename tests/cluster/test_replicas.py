@@ -93,6 +93,17 @@ def test_a_log_that_does_not_answer_stops_no_other() -> None:
     assert not duty._server.group.emptied  # the other log may be on d
 
 
+def test_a_log_leaves_a_server_that_has_outlived_its_node() -> None:
+    stream = log("dbc")
+    stream["cluster"]["replicas"] = [{"name": f"{name}-1", "current": True} for name in "bc"]
+    duty, _, asked = moving(placed(NO_ZONES, drained="d"), lambda **_: [stream])
+    duty.move()
+    asked.assert_not_called()  # node d manages the logs that its server leads
+    duty.is_running = lambda node: node != "d"
+    duty.move()
+    assert asked.call_args.args[1] == {"peer": "d-1"}
+
+
 def test_the_settings_of_a_node_can_take_over_a_directory_and_look_at_it(tmp_path: Path) -> None:
     pyesdb.open(tmp_path / "data").close()
     TakeOver(tmp_path / "data", {"replicas": 3}).close()

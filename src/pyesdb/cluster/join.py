@@ -203,6 +203,7 @@ def _running(
     leadership = LeadershipTransfer(server, connection, health.heartbeats)
     node.erasure = erasure = Erasure(node, server, replication, peers)
     erasure.check_members = membership.check_agreement
+    moving.is_running = health.heartbeats.is_reachable
     server.knowledge.has_all_leaders = moving.has_all_leaders
     growth = Growth(membership, server, node, overview, recovery)
     members = MemberAdmin(membership, server, placement, node, overview, growth)

@@ -2,7 +2,8 @@
 
 This module moves log replicas off drained nodes, keeps their number in line with the `replicas`
 setting, and spreads them over the zones. A log that was created while nodes were down gains its
-missing replicas when those nodes return. Each node manages the logs that its server leads.
+missing replicas when those nodes return. Each node manages the logs that its server leads, and
+the first running node also manages the logs of servers that have outlived their nodes.
 
 Without zones, JetStream chooses the servers. With zones, the stream's `placement` selects them.
 When `placement` changes, JetStream moves the log, adding new replicas before it removes old ones.
@@ -17,7 +18,7 @@ Invariants:
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any
 from zlib import crc32
 
@@ -56,6 +57,8 @@ class LogMover:
         self._connection = connection
         self._replication = replication
         self._node = node
+        self.is_running: Callable[[str], bool] = lambda _: True
+        """Whether a node's heartbeats arrive. Its nats-server may outlive it."""
         self._settled_until = 0.0
         self._settled_for: tuple[PlacementRules, set[str]] | None = None
         """The placement rules and the running nodes when a check last found nothing to move."""
@@ -75,8 +78,7 @@ class LogMover:
             if has_all:
                 hosts = {name for stream in streams for name in nodes_of(stream)}
                 self._server.group.emptied = drained - hosts
-            own = self._server.server_name
-            led_streams = [info for info in streams if info.get("cluster", {}).get("leader") == own]
+            led_streams = list(filter(self._is_responsible, streams))
             if not all(self._has_right_replica_count(info, running) for info in led_streams):
                 self._node.system.catch_up(API_S)  # this node's catalog may lag
                 rules = self._node.catalog.placement()  # the placement now uses the same rules
@@ -88,6 +90,15 @@ class LogMover:
                 self._settled_until = time.monotonic() + SETTLED_S
         except Unavailable as error:
             logger.debug("The logs are not moved now: %s", error)
+
+    def _is_responsible(self, stream: dict[str, Any]) -> bool:
+        """Whether this node manages a log. The first node stands in for a leader's dead node."""
+        leader: str = stream.get("cluster", {}).get("leader", "")
+        placement = self._replication.placement
+        running = [node for node in placement.nodes if self.is_running(node)]
+        if leader and node_of(leader) not in running:
+            return next(iter(running), "") == placement.own
+        return leader == self._server.server_name
 
     def _is_draining(self, drained: frozenset[str]) -> bool:
         """Whether a drained node may still have logs. Removed nodes stay drained in the catalog."""
