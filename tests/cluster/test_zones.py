@@ -189,6 +189,18 @@ def test_a_drain_waits_for_a_silent_log_but_not_for_a_store_that_is_newer_than_t
     assert count_stores_left(node, replication, {"d": []}, logs, ()) == {"d": 0}
 
 
+@pytest.mark.parametrize(("drained_at", "left"), [(9, 2), (8, 1), (6, 0)])
+def test_a_node_that_is_down_has_no_store_that_is_newer_than_its_drain(
+    drained_at: int, left: int
+) -> None:
+    node, replication = Mock(periods=None), Mock()
+    node.catalog.records.return_value = {"shop": Mock(incarnation=7, ready=True)}
+    node.catalog.nodes.return_value = {"d": Mock(drained=True, position=drained_at)}
+    replication.placement.hosts.return_value = "abc"
+    logs = dict.fromkeys([0, 7], Mock(nodes="abc"))
+    assert count_stores_left(node, replication, {}, logs, {7}, trash={8}) == {"d": left}
+
+
 # -- nodes
 
 

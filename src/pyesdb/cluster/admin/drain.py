@@ -47,6 +47,7 @@ def count_stores_left(
     answers: Mapping[str, list[CopyState] | PyesdbError],
     logs: Mapping[int, LogSize],
     listed: Collection[int],
+    trash: Collection[int] = (),
 ) -> dict[str, int]:
     """Count the stores that still have a store replica or a log replica on each drained node.
 
@@ -55,8 +56,10 @@ def count_stores_left(
     assumed to hold every store that the other nodes have not copied yet. A shared stream
     without an open period counts as a store, because stores may wake into it.
 
-    `listed` are the stores that existed before `logs` was fetched. Newer stores are left out, or a
-    drain would not end while clients keep creating stores.
+    `listed` are the stores that existed before `logs` was fetched. `trash` are the removed stores
+    that some node has yet to copy. Stores that are newer than the list, or than the drain, count
+    only if the node is known to have them. Otherwise a drain would not end while clients create
+    stores.
     """
     records = node.catalog.records().values()
     ready = {store.incarnation for store in records if store.ready}.intersection(listed) | {0}
@@ -74,15 +77,18 @@ def count_stores_left(
         if (host, incarnation) not in present
     }
     counts: dict[str, int] = {}
-    for name in [name for name, state in node.catalog.nodes().items() if state.drained]:
+    for name, record in node.catalog.nodes().items():
+        if not record.drained:
+            continue
         answer = answers.get(name)
         if isinstance(answer, list):
             stores = {copy.incarnation for copy in answer if copy.incarnation}
         else:
-            stores = set(missing)
+            stores = {store for store in missing if store < record.position}
         stores |= {log.incarnation for log in logs.values() if name in log.nodes}
         stores |= ready - logs.keys()
         counts[name] = len(stores) or _count_shared_streams(node, replication, name)
+        counts[name] += sum(store < record.position for store in trash)
     return counts
 
 

@@ -42,6 +42,7 @@ from pyesdb.model.errors import (
     Unavailable,
     WrongExpectedVersion,
 )
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.members import MEMBERS_SINCE, MemberList
 from pyesdb.model.results import ClusterState, ReplicatedStore
 from pyesdb.runtime.telemetry.clock import now_us
@@ -287,7 +288,7 @@ class MemberAdmin:
         elif (began := time.monotonic()) >= self._check_at:
             state = self._overview.describe_replicas("*")
             self._check_at = time.monotonic() + _CHECK_FACTOR * (time.monotonic() - began)
-            if may_leave(state, leaving):
+            if may_leave(state, leaving, max(drains[name].position for name in leaving)):
                 name = min(leaving, key=lambda name: (name in self._connected_nodes(), name))
                 with suppress(ConflictError):  # the previous node's server has yet to be removed
                     self._check_group(members.names() - {name})
@@ -361,8 +362,13 @@ def check_replicas_remain(stores: Sequence[ReplicatedStore], down: Collection[st
             )
 
 
-def may_leave(state: ClusterState, leaving: Collection[str]) -> bool:
-    """Whether the nodes hold nothing any more, and each store is safe without them."""
+def may_leave(
+    state: ClusterState, leaving: Collection[str], drained_at: int = POSITION_MAX
+) -> bool:
+    """Whether the nodes hold nothing any more, and each store is safe without them.
+
+    Stores that were created after the catalog position `drained_at` never depended on them.
+    """
     if state.problem or any(node.left != 0 for node in state.nodes if node.name in leaving):
         return False
     return all(
@@ -371,6 +377,7 @@ def may_leave(state: ClusterState, leaving: Collection[str]) -> bool:
             [host for host in store.hosts if host not in leaving],
         )
         for store in state.stores
+        if store.incarnation < drained_at
     )
 
 

@@ -215,11 +215,8 @@ class ClusterAdmin:
         nodes = [self._node(member, reports.get(member.name)) for member in members]
         placement = self._replication.placement
         own = node_of(self._database)
-        remaining = count_stores_left(own, self._replication, copies, logs, before)
-        remaining = {
-            name: count + len(set[int]().union(*trash.values()))
-            for name, count in remaining.items()
-        }
+        uncopied = set[int]().union(*trash.values())
+        remaining = count_stores_left(own, self._replication, copies, logs, before, uncopied)
         certificates = self._certificates_by_node(reports)
         duplicates = find_duplicates(self._cluster, running, self._peers)
         for index, node in enumerate(nodes):

@@ -11,6 +11,7 @@ because older releases mistake any other event in `$node-<name>` for NodeReturne
 import msgspec
 
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.members import MemberList
 
 PREFIX = "$node-"
@@ -32,6 +33,8 @@ class NodeRecord(msgspec.Struct, frozen=True):
 
     version: int
     drained: bool
+    position: int = POSITION_MAX
+    """Where the catalog recorded this. A drained node gets no store with a higher incarnation."""
 
 
 class ZoneRecord(msgspec.Struct, frozen=True):
@@ -48,4 +51,4 @@ def members_record(event: RecordedEvent) -> MembersRecord:
 
 def next_record(event: RecordedEvent) -> NodeRecord:
     """The state of a node after an event of its stream."""
-    return NodeRecord(event.version, event.type == DRAINED)
+    return NodeRecord(event.version, event.type == DRAINED, event.position)
