@@ -82,7 +82,8 @@ def test_only_the_first_log_waits_for_a_server_that_may_be_starting() -> None:
             servers.count = 2
             with pytest.raises(Unavailable):
                 make(logs, servers, 3)
-            logs._new_streams._refused_since[3] -= 60
+            refusals = logs._new_streams._refusals
+            refusals[3] = refusals[3]._replace(first=refusals[3].first - 60)
             make(logs, servers, 3)
             make(logs, servers, 3)
             servers.count = 3
