@@ -217,7 +217,7 @@ def test_a_node_that_is_left_of_an_earlier_cluster_does_not_end_the_logs(
             ask=lambda _member, request, _wait: recovery.generation_for(request.database)
         )
         GenerationWatch(tmp_path / "a", server, peers, lambda: None).follow()
-        GenerationWatch(tmp_path / "new", server, peers).follow()
+        GenerationWatch(tmp_path / "new", server, peers, lambda: None).follow()
     assert asked == [begins, 2]
 
 

@@ -24,7 +24,7 @@ from pyesdb.cluster.certificates import (
 )
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.process import find_server_pid
-from pyesdb.cluster.upkeep.checks import _is_reachable
+from pyesdb.cluster.upkeep.checks import is_log_port_open
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.wire import certificates
@@ -188,7 +188,7 @@ def test_logs_use_a_renewed_certificate(make: Make, authority: Authority) -> Non
     tls = Tls(*authority.sign("a"), authority.ca)
     server = make(members, tls=tls)
     server.start()
-    until(lambda: _is_reachable(members[0]))  # `start` waits for the monitoring port only
+    until(lambda: is_log_port_open(members[0]))  # `start` waits for the monitoring port only
     first = certificate_of_log_port(members[0], tls)
     assert first == ssl.PEM_cert_to_DER_cert(tls.cert.read_text())
     authority.sign("a")
@@ -210,7 +210,9 @@ def test_a_log_server_that_starts_again_does_not_take_a_refused_certificate(
     pid = find_server_pid(server.folder)
     assert pid is not None
     os.kill(pid, signal.SIGKILL)
-    until(lambda: find_server_pid(server.folder) not in (None, pid) and _is_reachable(members[0]))
+    until(
+        lambda: find_server_pid(server.folder) not in (None, pid) and is_log_port_open(members[0])
+    )
     assert certificate_of_log_port(members[0], Tls(*authority.sign("b"), authority.ca)) == first
 
 

@@ -204,7 +204,7 @@ class LocalCluster:
 
 
 def find_removed(folder: Path, names: Collection[str]) -> set[str]:
-    """Return those of a local cluster's nodes that `cluster remove` has removed."""
+    """Return the nodes of a local cluster that `cluster remove` has removed."""
     saved = [read_saved(folder / name) for name in names]
     lists = [each.members for each in saved if each and each.members]
     newest = max(lists, key=lambda members: members.number, default=None)

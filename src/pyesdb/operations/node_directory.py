@@ -23,7 +23,7 @@ def is_node_directory(base: Path) -> bool:
 
 
 def node_files(base: Path) -> tuple[str, ...]:
-    """Return the names that a node uses in this directory, besides those of a database."""
+    """Return the names that a node uses in this directory, besides a database's names."""
     return CLUSTER_FILES if os.path.exists(base / NODE_FILE) or is_node_directory(base) else ()
 
 

@@ -336,7 +336,7 @@ def cancel_addition(change: Change) -> str:
 
 
 def start_unknown_node(change: Change) -> str:
-    """A node starts although nobody has added it. It is stopped and removed."""
+    """A node starts although it was not added. It is stopped and removed."""
     (name,), _ = change.install(1)
     change.start([name])
     change.step(f"start {name}, which is unknown")

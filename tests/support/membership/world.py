@@ -183,7 +183,7 @@ class World:
                 self._in_flight.append((sender, other, body))
 
     def _deliver(self) -> None:
-        """Deliver announcements. Those of one sender to one receiver keep their order."""
+        """Deliver announcements. Between two nodes, they keep their order."""
         messages, self._in_flight, delayed = self._in_flight, [], []
         slow: set[tuple[Process, Process]] = set()
         for sender, receiver, body in messages:
@@ -309,7 +309,7 @@ class World:
         assert len(after.names("active")) >= min(3, len(before.names("active"))), "too few nodes"
         added, dropped = after.names() - before.names(), before.names() - after.names()
         departing = dropped | after.names("leaving")
-        assert added <= self.may_add, f"nobody asked to add {sorted(added)}"
+        assert added <= self.may_add, f"no command or setting added {sorted(added)}"
         assert departing <= self.may_remove, f"nobody asked to remove {sorted(departing)}"
         self.may_remove -= added
         self.may_add -= dropped

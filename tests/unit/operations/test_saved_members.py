@@ -22,7 +22,7 @@ def test_doctor_reports_a_removed_node_and_a_damaged_list(tmp_path: Path) -> Non
         return [
             (finding.level, finding.what)
             for finding in operations.doctor(tmp_path, environ={}).findings
-            if finding.area == "database" and "cannot be opened" not in finding.what
+            if finding.area == "database" and "stores were not checked" not in finding.what
         ]
 
     create_for_node(tmp_path, "database")
