@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 @click.group()
 def cluster() -> None:
-    """Set up, change or inspect a cluster, or try one on this machine.
+    """Set up, change or inspect a cluster, or try one locally.
 
     On several machines, each node is a `pyesdb serve` with a folder from `pyesdb cluster init`.
     """
