@@ -5,17 +5,21 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 import pyesdb
-from pyesdb import NewEvent, select
+from pyesdb import NewEvent, Unavailable, select
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.upkeep import detector
+from pyesdb.engine.node.watching.store_watch import StoreWatch
 from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
 from pyesdb.model.administration import ChangedStores
 from pyesdb.operations import add_token, remove_token
 from pyesdb.platform.inotify import DirectoryWatcher
@@ -72,7 +76,7 @@ def test_writes_of_another_process_wake_the_worker(
     local: Harness, monkeypatch: pytest.MonkeyPatch, *, notices: bool
 ) -> None:
     if not notices:
-        monkeypatch.setattr(DirectoryWatcher, "add", lambda *_: False)
+        monkeypatch.setattr(DirectoryWatcher, "add", lambda *_, **__: False)
     local.db.create_store("t-old").append("s", NewEvent("E"))
     worker = local.worker()
     worker.consumer("notes", select.everything)(local.note)
@@ -98,6 +102,86 @@ def test_a_store_is_reported_again_when_its_lock_is_released(
                 ["default"],
                 [],
             ]
+
+
+def check_until_at_rest(db: Any) -> None:
+    """Run checks until the detector has accounted for all other processes."""
+    watch = node_of(db).watch
+    until(lambda: watch._check() or watch._detector._unchecked == set())
+
+
+@pytest.fixture
+def watched(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    """A database with a watch that checks only when the test says so."""
+    if sys.platform != "linux":
+        pytest.skip("Only Linux reports that a file was closed.")
+    monkeypatch.setattr(StoreWatch, "_run", lambda _: None)
+    with pyesdb.open(data_dir) as db, closing(node_of(db).watch._detector):
+        for store_id in ("t-1", "t-2"):
+            db.create_store(store_id).append("s", NewEvent("E"))
+        report(db)
+        check_until_at_rest(db)
+        yield db
+
+
+def test_own_commits_are_reported_once_and_cause_no_polls(
+    watched: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(detector, "content_stamp", stamps := Mock(wraps=detector.content_stamp))
+    cursor = report(watched)[0]
+    watched.store("t-1").append("s", NewEvent("E"))
+    cursor, _, stores = report(watched, cursor)
+    assert stores == {"t-1": "running"}
+    for _ in range(3):
+        node_of(watched).watch._check()
+    assert (report(watched, cursor)[2], stamps.call_count) == ({}, 0)
+
+
+@pytest.mark.parametrize("has_store_notices", [True, False])
+def test_a_process_that_comes_and_goes_between_two_checks_is_noticed(
+    watched: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch, *, has_store_notices: bool
+) -> None:
+    watch = node_of(watched).watch
+    if not has_store_notices:  # a check polls one store, so the round outlasts the process
+        monkeypatch.setattr(detector, "ROTATION_MAX", 1)
+        watch._detector._notices_above = 100
+        for store_id in ("default", "t-1", "t-2"):
+            watch._detector._notices.discard(store_id)
+            until(lambda id_=store_id: watch._watch_files(id_) or id_ not in watch._detector.busy)
+    cursor = report(watched)[0]
+    subprocess.run([sys.executable, "-c", APPEND, data_dir, "default", "t-1", "t-2"], check=True)
+    watch._check()
+    check_until_at_rest(watched)
+    assert set(report(watched, cursor)[2]) == {"default", "t-1", "t-2"}
+
+
+def test_a_process_that_keeps_the_directory_open_is_noticed(watched: Any, data_dir: Path) -> None:
+    cursor, script = report(watched)[0], APPEND + "    print(flush=True), sys.stdin.read()"
+    command = [sys.executable, "-c", script, data_dir, "t-2"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        assert other.stdout is not None
+        other.stdout.readline()
+        node_of(watched).watch._check()
+        assert "t-2" in report(watched, cursor)[2]
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt(), CommitInDoubtError("", Unavailable())])
+def test_an_own_commit_that_ends_with_an_error_is_reported(
+    watched: Any, monkeypatch: pytest.MonkeyPatch, error: BaseException
+) -> None:
+    store, run_commit = watched.store("t-1"), Applier.run_commit
+
+    def commit_and_fail(applier: Applier) -> None:
+        monkeypatch.setattr(Applier, "run_commit", run_commit)
+        run_commit(applier)
+        raise error
+
+    cursor = report(watched)[0]
+    monkeypatch.setattr(Applier, "run_commit", commit_and_fail)
+    with suppress(KeyboardInterrupt):
+        store.append("s", NewEvent("E"))
+    until(lambda: node_of(watched).runtime("t-1").queue.is_idle)
+    assert (store.version("s"), report(watched, cursor)[2]) == (1, {"t-1": "running"})
 
 
 def test_nothing_is_missed_while_the_connection_is_lost(local: Harness) -> None:
