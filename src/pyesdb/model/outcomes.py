@@ -20,6 +20,16 @@ class Appended(msgspec.Struct, frozen=True, array_like=True, tag="a", gc=False):
     duplicate: bool = False
 
 
+class AppendedAt(Appended, frozen=True, tag="a"):
+    """An append's answer to its caller, with the time of its events (us). It is never recorded.
+
+    With `created`, the events are stored exactly as the command has them. An older client ignores
+    that field, and the answer of an older server has 0.
+    """
+
+    created: int = 0
+
+
 class Done(msgspec.Struct, frozen=True, array_like=True, tag="d"):
     """A command other than an append succeeded; `value` is its result."""
 

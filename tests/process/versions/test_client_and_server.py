@@ -126,6 +126,10 @@ def test_every_kind_of_call(
     assert client("[e.json() for e in shop.read('s', backwards=True, limit=2)]") == [79, 78]
     client("done = shop.append(None, NewEvent('Taken', tags=['gate']))")
     assert client("len(shop.read_all(at_least=done.token).to_list())") == 81
+    client("seen = Decider(initial=tuple, evolve=lambda seen, event: (*seen, event))")
+    client("other = db.store()")
+    client("state = other.handle(seen, 's', lambda _: NewEvent('E')).state")
+    assert client("state == (other.read('s').first(),)") is True
     for call, error in {
         "shop.append('s', NewEvent('E'), expected=3)": "WrongExpectedVersion",
         "shop.append('s', NewEvent('E', 'x' * 2000))": "LimitExceeded",

@@ -1,0 +1,149 @@
+"""`handle` takes two calls, and returns the state that a fresh load would compute."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any
+from uuid import uuid4
+
+import pytest
+
+from pyesdb import Append, Decider, NewEvent, select
+from pyesdb.api.aio.store import AsyncStore
+from pyesdb.api.sync.store import Store
+from pyesdb.engine.store.writing import batch, proposer
+from pyesdb.model.commands import AppendEvents
+from tests.support.contract.shop import Renamed, versioned
+from tests.support.tracing import Traces
+
+EVENTS = Decider(initial=tuple, evolve=lambda events, event: (*events, event))
+"""Two recorded events are equal only if all their fields are."""
+HALL = select.tags("hall") | select.stream("b") & select.event_type("Noted")
+CONSTANT = NewEvent("Constant", tags=["hall"])
+
+
+@pytest.fixture
+def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The names of the methods through which store handles have called their backends."""
+    names: list[str] = []
+
+    def count(kind: type, name: str) -> None:
+        method = getattr(kind, name)
+        monkeypatch.setattr(kind, name, lambda *a, **k: names.append(name) or method(*a, **k))
+
+    for kind in (Store, AsyncStore):
+        for name in ("read", "read_all", "_ask", "_submit"):
+            count(kind, name)
+    return names
+
+
+def omit_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Answer appends as a server of 0.2.0 does."""
+    for module in (batch, proposer):
+        monkeypatch.setattr(module, "with_time", lambda _command, outcome, _created: outcome)
+
+
+def various() -> list[NewEvent]:
+    when = datetime(2020, 1, 2, tzinfo=UTC)
+    return [
+        NewEvent("Plain"),
+        NewEvent("Full", {"n": 1.5}, metadata={"by": "é"}, tags=["z", "hall"], time=when),
+        NewEvent("Binary", bytearray(b"\x00"), content_type="image/png", id=uuid4()),
+        CONSTANT,
+        CONSTANT,
+    ]
+
+
+def interleaved() -> list[Append]:
+    noted = [NewEvent("Noted"), NewEvent("Other")]
+    return [Append("b", noted), Append("s", various()), Append("c", []), Append("b", various())]
+
+
+@pytest.mark.parametrize("target", ["s", HALL], ids=["stream", "selector"])
+@pytest.mark.parametrize("decision", [various, interleaved, list])
+def test_the_state_equals_a_fresh_load_after_two_calls(
+    own_store: Any, calls: list[str], target: Any, decision: Callable[[], list[Any]]
+) -> None:
+    for _ in range(2):
+        own_store.append("elsewhere", NewEvent("Other"))
+        calls.clear()
+        state = own_store.handle(EVENTS, target, lambda _: decision()).state
+        assert calls == ["read" if target == "s" else "read_all", "_submit"]
+        assert state == own_store.state(EVENTS, target).state
+        assert bool(state) == (decision is not list)
+
+
+def test_registered_types_are_decoded_and_upcast(db: Any, own_store: Any, calls: list[str]) -> None:
+    typed = db.store(own_store.id, types=versioned())
+    own_store.append("s", NewEvent("Paid", {"amount": 2}))
+    calls.clear()
+    state = typed.handle(EVENTS, "s", lambda _: [Renamed(5, "EUR"), NewEvent("Unknown")]).state
+    assert calls == ["read", "_submit"]
+    assert state[:2] == (Renamed(200, "CHF"), Renamed(5, "EUR"))
+    assert state == typed.state(EVENTS, "s").state
+
+
+def test_ids_that_an_effect_id_determines_are_in_the_state(own_store: Any) -> None:
+    own_store.append("cause", NewEvent("E"))
+    effect = own_store.read("cause").first().effect_id("react")
+    states = [
+        own_store.handle(EVENTS, "s", lambda _: various(), command_id=effect).state
+        for _ in range(2)
+    ]
+    assert states == [own_store.state(EVENTS, "s").state] * 2
+
+
+@pytest.mark.parametrize("has_time", [True, False])
+def test_events_that_retention_hides_at_once_are_in_the_state(
+    own_store: Any, monkeypatch: pytest.MonkeyPatch, *, has_time: bool
+) -> None:
+    if not has_time:
+        omit_the_time(monkeypatch)
+    own_store.append("s", NewEvent("E"))
+    own_store.set_stream_metadata("s", max_count=1)
+    state = own_store.handle(EVENTS, "s", lambda _: various()).state
+    assert list(state) == own_store.read_all().to_list()
+
+
+def test_the_events_of_a_resent_command_are_read(
+    own_store: Any, calls: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As after a lost connection: the caller gets the answer to the second copy."""
+    submit, submit_async = Store._submit, AsyncStore._submit
+
+    def twice(store: Store, command: AppendEvents, timeout: float) -> Any:
+        submit(store, command, timeout)
+        return submit(store, command, timeout)
+
+    async def twice_async(store: AsyncStore, command: AppendEvents, timeout: float) -> Any:
+        await submit_async(store, command, timeout)
+        return await submit_async(store, command, timeout)
+
+    monkeypatch.setattr(Store, "_submit", twice)
+    monkeypatch.setattr(AsyncStore, "_submit", twice_async)
+    calls.clear()
+    handled = own_store.handle(EVENTS, "s", lambda _: various())
+    assert (handled.result.duplicate, calls[-1]) == (True, "read_all")
+    assert handled.state == own_store.state(EVENTS, "s").state
+
+
+@pytest.mark.parametrize("target", ["s", HALL], ids=["stream", "selector"])
+def test_the_events_are_read_if_the_answer_has_no_time(
+    own_store: Any, calls: list[str], monkeypatch: pytest.MonkeyPatch, target: Any
+) -> None:
+    omit_the_time(monkeypatch)
+    calls.clear()
+    state = own_store.handle(EVENTS, target, lambda _: interleaved()).state
+    assert calls[1:] == ["_submit", "read_all"]
+    assert state == own_store.state(EVENTS, target).state
+
+
+@pytest.mark.slow
+def test_traced_events_are_read(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    traces = Traces(monkeypatch)
+    store = db.create_store("shop", record_traceparent=True)
+    with traces.span():
+        state = store.handle(EVENTS, "s", lambda _: various()).state
+    assert all("traceparent" in event.metadata for event in state)
+    assert state == store.state(EVENTS, "s").state
