@@ -1,18 +1,16 @@
 """Read model operations that need no store: running hooks, reading checkpoints, and `forget`."""
 
-import inspect
 import os
-import socket
-import uuid
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 import pyesdb
 from pyesdb.platform.forks import leak
-from pyesdb.projections.checkpoint import ADD_COLUMNS, Checkpoint, CheckpointRow, Release
-from pyesdb.projections.declaration import NO_YIELD, BaseProjection, Hook
-from pyesdb.projections.errors import ProjectionSuperseded
+from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, new_owner
+from pyesdb.projections.checks import CheckpointChecks
+from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.handlers import HandlerRunner
 from pyesdb.projections.readmodel import ReadModel
 from pyesdb.runtime.concurrency.blocking import run_inline
 
@@ -46,8 +44,9 @@ class ModelAccess:
         self._do = do
         self._run_shielded = run_shielded
         self._process = os.getpid()
-        owner = f"pid {os.getpid()} on {socket.gethostname()} {uuid.uuid4().hex[:12]}"
-        self._checkpoint = Checkpoint(model, declared.name, store_id, owner)
+        self._checkpoint = Checkpoint(model, declared.name, store_id, new_owner())
+        self._checks = CheckpointChecks(declared, store_id)
+        self._handlers = HandlerRunner(declared, model)
         self.stopped = False
 
     @property
@@ -102,7 +101,7 @@ class ModelAccess:
         try:
             row = await checkpoint.read(lock=True)
             if row is not None:
-                self._check_version(row.release)  # a later version may have more tables
+                self._checks.check_version(row.release)  # a later version may have more tables
                 await self._run_reset()
                 await checkpoint.delete()
             committed = await self._shield(model.commit(lambda: self.stopped))
@@ -141,36 +140,13 @@ class ModelAccess:
             return row.owner if row else ""
         return ""
 
-    async def _make_table(self) -> None:
-        await self._checkpoint.make_table()
-        if self._declared.version and not self._checkpoint.records_releases:
-            raise pyesdb.RequestError(
-                f"Projection {self._name!r} has a version, but this database user may not add the "
-                f"columns for it. Run this as the table's owner: {'; '.join(ADD_COLUMNS)}"
-            )
-
-    def _check_version(self, release: Release) -> None:
-        if release.version > self._declared.version:
-            raise ProjectionSuperseded(
-                f"Projection {self._name!r} has version {self._declared.version}, but version "
-                f"{release.version} has run for store {release.store!r}. The read model was not "
-                "changed. To go back, stop the newer release, then rebuild with this one.",
-                projection=self._name,
-                store=self._store_id,
-                version=release.version,
-            )
-
     # -- hooks
-
-    async def _run_setup(self) -> None:
-        if self._declared.setup_hook is not None:
-            await self._run_hook(self._declared.setup_hook, "setup")
 
     async def _try_setup(self) -> Exception | None:
         """Run `setup` in a savepoint. If it fails, undo its changes and return its error."""
         await self._model.execute("SAVEPOINT pyesdb_setup")
         try:
-            await self._run_setup()
+            await self._handlers.run_setup()
         except pyesdb.RequestError:  # the hook is wrong for any tables
             raise
         except Exception as error:
@@ -187,33 +163,4 @@ class ModelAccess:
                 f"Several stores feed projection {self._name!r}: its `reset` must take the "
                 "store's id, and remove only the rows of that store."
             )
-        await self._run_hook(reset, "reset", *([self._store_id] if takes_store else []))
-
-    async def _run_hook(self, hook: Hook, what: str, *args: str) -> None:
-        try:
-            await self._await_result(hook(self._model.tx, *args), what)
-        except Exception as error:
-            if hint := self._model.refusal_hint():
-                text = f"{what} of projection {self._name!r}: {error}: {hint}"
-                raise pyesdb.RequestError(text) from error
-            raise
-        if problem := self._model.transaction_problem():
-            raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {problem}")
-
-    async def _await_result(self, result: Any, what: str) -> None:
-        """Await a handler's result, which must be awaitable exactly if the connection is async."""
-        if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise pyesdb.RequestError(f"A {what} {NO_YIELD}")
-        is_awaitable = hasattr(result, "__await__")
-        if is_awaitable and self._model.blocking:
-            if inspect.iscoroutine(result):
-                result.close()
-            raise pyesdb.RequestError(
-                f"A {what} of this read model must be a plain `def`: its connection is synchronous."
-            )
-        if is_awaitable:
-            await result
-        elif not self._model.blocking:
-            raise pyesdb.RequestError(
-                f"A {what} of this read model must be `async def`: its connection is asynchronous."
-            )
+        await self._handlers.run_hook(reset, "reset", *([self._store_id] if takes_store else []))

@@ -7,8 +7,9 @@ On SQLite, BEGIN, COMMIT and ROLLBACK are sent as statements, because SQLAlchemy
 transaction whose commit failed, and the drivers' own methods differ.
 """
 
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
+from functools import cache
 from typing import Any
 
 import pyesdb
@@ -40,6 +41,7 @@ class AlchemyModel:
         self._engine_begins = False
         """Whether the engine begins SQLite's transactions itself, as SQLAlchemy recommends."""
         self._readers = sqlite.ReaderWarning()
+        self._path = ""
         self._file_identity = sqlite.FileIdentity()
         self._interrupted = False
         """Whether a step was interrupted, so that the state of the connection is unknown."""
@@ -108,7 +110,8 @@ class AlchemyModel:
                     await resolve(connection.commit())
         except SQLAlchemyError:  # a lost connection has no lock any more
             self._interrupted = True
-        if self._interrupted and not connection.closed:
+        has_stale_file = connection is not self._target and self._file_identity.is_replaced()
+        if (self._interrupted or has_stale_file) and not connection.closed:
             await resolve(connection.invalidate())
         if self._key is not None and (connection.invalidated or connection.closed):
             postgres.expect_release(self._key)
@@ -128,27 +131,30 @@ class AlchemyModel:
             raise
         self._interrupted = False
 
-    async def lock(self, name: str, store: str) -> bool:
-        """See `ReadModel.lock`."""
-        if self.dialect is SQLITE:
-            file = (
-                _sqlite_path(self._sync_connection)
-                if self.blocking
-                else await self._connection.run_sync(_sqlite_path)
-            )
-            if not file:  # in memory
-                return True
+    async def find_lock_scope(self) -> str:
+        """See `ReadModel.find_lock_scope`."""
+        if self.dialect is not SQLITE:
+            with self._track_interrupt():
+                return await self._find_schema()
+        file = (
+            _sqlite_path(self._sync_connection)
+            if self.blocking
+            else await self._connection.run_sync(_sqlite_path)
+        )
+        if file:
             refuse_store_file(file)
-            self._file_identity = sqlite.FileIdentity(file)
-            self._file = locks.FileLock(file, locks.lock_key(name, store))
-            if self._file.take():
-                return True
-            self._file = None
-            return False
-        with self._track_interrupt():
-            return await self._lock_session(name, store)
+        self._path = file
+        self._identify_file()
+        return file
 
-    async def _lock_session(self, name: str, store: str) -> bool:
+    def _identify_file(self) -> None:
+        """An engine's connections outlive this model, so each remembers the file that it opened."""
+        identity = sqlite.FileIdentity(self._path)
+        if self._connection is not self._target:
+            identity = self._sync_connection.info.setdefault("pyesdb_file", identity)
+        self._file_identity = identity
+
+    async def _find_schema(self) -> str:
         if await self.fetch(_TRANSACTION_ID) != await self.fetch(_TRANSACTION_ID):
             await resolve(self._connection.rollback())
             raise pyesdb.RequestError(
@@ -156,7 +162,35 @@ class AlchemyModel:
                 "pass an engine without this setting."
             )
         schema = await self.fetch(postgres.SCHEMA)
-        key = postgres.lock_key(schema[0], name, store)
+        await resolve(self._connection.rollback())
+        return str(schema[0])
+
+    async def return_connection(self) -> None:
+        """See `ReadModel.return_connection`."""
+        await self.close()
+
+    async def borrow_connection(self) -> None:
+        """See `ReadModel.borrow_connection`."""
+        if self._connection is None:
+            await self.open(reading=False)
+            if self._path:
+                self._identify_file()
+
+    async def lock(self, name: str, store: str) -> bool:
+        """See `ReadModel.lock`."""
+        scope = await self.find_lock_scope()
+        if self.dialect is not SQLITE:
+            with self._track_interrupt():
+                return await self._lock_session(postgres.lock_key(scope, name, store))
+        if not scope:  # in memory
+            return True
+        self._file = locks.FileLock(scope, locks.lock_key(name, store))
+        if self._file.take():
+            return True
+        self._file = None
+        return False
+
+    async def _lock_session(self, key: int) -> bool:
         is_taken = await postgres.try_lock(self.fetch, key, blocking=self.blocking)
         self._key = key if is_taken else None
         await resolve(self._connection.commit())
@@ -279,6 +313,10 @@ class AlchemyModel:
         """See `ReadModel.fetch`."""
         return (await resolve(self._connection.execute(_text_clause(statement), values))).fetchone()
 
+    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+        """See `ReadModel.fetch_all`."""
+        return (await resolve(self._connection.execute(_text_clause(statement), values))).fetchall()
+
     async def release_connection(self, *, idle: bool) -> None:
         """See `ReadModel.release_connection`. The connection is kept, because it holds the lock."""
 
@@ -322,6 +360,7 @@ def _sqlite_path(connection: Any) -> str:
         cursor.close()
 
 
+@cache
 def _text_clause(statement: str) -> Any:
     from sqlalchemy import text
 

@@ -5,6 +5,9 @@ effects of the handlers are always committed together. `owner` is a fencing toke
 projector writes its own, so a projector that lost its lock unnoticed cannot change anything.
 """
 
+import os
+import socket
+import uuid
 from dataclasses import dataclass
 
 import pyesdb
@@ -83,6 +86,11 @@ class CheckpointRow:
     release: Release
 
 
+def new_owner() -> str:
+    """Return a fencing token that also tells an operator which process wrote it."""
+    return f"pid {os.getpid()} on {socket.gethostname()} {uuid.uuid4().hex[:12]}"
+
+
 class Checkpoint:
     """Reads and writes the checkpoint row for one projection and store, on behalf of one owner."""
 
@@ -110,11 +118,12 @@ class Checkpoint:
         release = Release(self._key["store"], row[4], decode_uses(row[5]))
         return CheckpointRow(History(row[0], row[1]), row[2], row[3], release)
 
-    async def make_table(self) -> None:
+    async def make_table(self, version: int) -> None:
         """Create the table if it is missing, and add missing columns if this user may.
 
         Other projections cannot create tables until this transaction ends, because on PostgreSQL
-        two concurrent CREATE ... IF NOT EXISTS statements conflict.
+        two concurrent CREATE ... IF NOT EXISTS statements conflict. Raises RequestError if the
+        projection has a `version`, and the table has no column for it.
         """
         model = self._model
         if model.dialect.lock_schema:
@@ -125,6 +134,11 @@ class Checkpoint:
             for statement in ADD_COLUMNS:
                 await model.execute(statement)
             self.records_releases = True
+        if version and not self.records_releases:
+            raise pyesdb.RequestError(
+                f"Projection {self._key['name']!r} has a version, but this database user may not "
+                f"add the columns for it. Run this as the table's owner: {'; '.join(ADD_COLUMNS)}"
+            )
 
     async def newest_release(self) -> Release:
         """The release with the highest version among all stores of this projection.

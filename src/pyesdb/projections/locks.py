@@ -2,7 +2,7 @@
 
 A byte is locked with record locks of the operating system, so it is released when its holder dies.
 Record locks belong to a process, which loses them all by closing any descriptor of the file. So a
-process has one descriptor per file, closed with its last lock, and `_open` lists its own locks. A
+process has one descriptor per file, closed with its last user, and `_open` lists its own locks. A
 forked child holds none. The file is never removed, because another process could be about to lock
 it.
 """
@@ -26,7 +26,9 @@ class _OpenLockFile:
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
-        self.owners: dict[int, FileLock] = {}
+        self.owners: dict[int, object] = {}
+        self.keepers: set[object] = set()
+        """The `TransactionLocks` that keep the file open without a lock."""
 
 
 _open: dict[str, _OpenLockFile] = {}
@@ -52,7 +54,7 @@ class FileLock:
         with _mutex:
             file = _open.get(self._path)
             if file is None:
-                file = _open[self._path] = _OpenLockFile(self._open_lock_file())
+                file = _open[self._path] = _OpenLockFile(_open_lock_file(self._database))
             if self._key in file.owners:
                 return False
             file.owners[self._key] = self  # before locking, so that `free` always finds it
@@ -60,12 +62,6 @@ class FileLock:
                 return True
             self._release(file)
             return False
-
-    def _open_lock_file(self) -> int:
-        """Open the lock file with the database's permissions, so that all writers can lock it."""
-        descriptor = os.open(self._path, OPEN_OR_CREATE, 0o600)
-        copy_permissions(self._database, descriptor)
-        return descriptor
 
     def free(self) -> None:
         """Release the lock if it is held. Does nothing in a forked child of the holder."""
@@ -77,9 +73,60 @@ class FileLock:
 
     def _release(self, file: _OpenLockFile) -> None:
         del file.owners[self._key]
-        if not file.owners:
-            del _open[self._path]
-            locks.close(file.descriptor)
+        _close_if_unused(self._path, file)
+
+
+class TransactionLocks:
+    """The locks that a worker takes for one transaction after another. The file stays open."""
+
+    def __init__(self, database: str) -> None:
+        database = os.path.realpath(database)
+        self._path = database + SUFFIX
+        self._keys: list[int] = []
+        inherited.detect_fork()
+        with _mutex:
+            self._file = _open.get(self._path) or _OpenLockFile(_open_lock_file(database))
+            self._file.keepers.add(self)
+            _open[self._path] = self._file
+
+    def take(self, key: int) -> bool:
+        """Try to take the lock that a `FileLock` with this key would take."""
+        file = self._file
+        with _mutex:
+            if file.owners.setdefault(key, self) is not self:
+                return False
+        # without the mutex, because other threads would wait for it during the system call
+        self._keys.append(key)
+        if _try_lock(file.descriptor, key):
+            return True
+        del file.owners[self._keys.pop()]
+        return False
+
+    def free(self) -> None:
+        """Release all locks."""
+        while self._keys:
+            locks.lockf(self._file.descriptor, locks.UNLOCK, 1, self._keys[-1])
+            del self._file.owners[self._keys.pop()]
+
+    def close(self) -> None:
+        """Release all locks, and close the file unless this process has other locks in it."""
+        self.free()
+        with _mutex:
+            self._file.keepers.remove(self)
+            _close_if_unused(self._path, self._file)
+
+
+def _open_lock_file(database: str) -> int:
+    """Open the lock file with the database's permissions, so that all writers can lock it."""
+    descriptor = os.open(database + SUFFIX, OPEN_OR_CREATE, 0o600)
+    copy_permissions(database, descriptor)
+    return descriptor
+
+
+def _close_if_unused(path: str, file: _OpenLockFile) -> None:
+    if not file.owners and not file.keepers:
+        del _open[path]
+        locks.close(file.descriptor)
 
 
 def _try_lock(descriptor: int, key: int) -> bool:

@@ -8,8 +8,9 @@ lock. Then the checkpoint's owner still prevents double effects, and the loser g
 import logging
 import re
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import cache
 from types import ModuleType
 from typing import Any
 
@@ -28,6 +29,7 @@ IN_TRANSACTION = 2
 SCHEMA = "SELECT current_schema()"
 TRY_LOCK = "SELECT pg_try_advisory_lock(:key)"
 UNLOCK = "SELECT pg_advisory_unlock(:key)"
+TRY_TRANSACTION_LOCK = "SELECT pg_try_advisory_xact_lock(:key)"
 
 RELEASE_S = 5.0
 """How long a server may take to notice a closed connection and to release its lock."""
@@ -46,9 +48,9 @@ def driver() -> ModuleType:
     return psycopg
 
 
-def lock_key(schema: object, name: str, store: str) -> int:
+def lock_key(schema: str, name: str, store: str) -> int:
     """Return the key of the advisory lock. Each schema of a database is a separate read model."""
-    return locks.lock_key(str(schema), name, store)
+    return locks.lock_key(schema, name, store)
 
 
 def expect_release(key: int) -> None:
@@ -66,6 +68,7 @@ async def try_lock(fetch: Callable[..., Awaitable[Any]], key: int, *, blocking: 
     return True
 
 
+@cache
 def _to_psycopg(statement: str) -> str:
     """Convert a statement to psycopg's placeholders."""
     return re.sub(r":(\w+)", r"%(\1)s", statement)
@@ -187,10 +190,25 @@ class PostgresModel:
         self._interrupted = False
         return row
 
+    async def find_lock_scope(self) -> str:
+        """See `ReadModel.find_lock_scope`."""
+        return str((await self._run_standalone(SCHEMA))[0])
+
+    async def return_connection(self) -> None:
+        """See `ReadModel.return_connection`."""
+        if not isinstance(self._target, str):
+            await self._release_connection()
+
+    async def borrow_connection(self) -> None:
+        """See `ReadModel.borrow_connection`."""
+        if self._connection is None and self._is_pool:
+            self._connection = await resolve(self._target.getconn())
+        elif self._connection is None:
+            await self.open(reading=False)
+
     async def lock(self, name: str, store: str) -> bool:
         """See `ReadModel.lock`."""
-        schema = await self._run_standalone(SCHEMA)
-        key = lock_key(schema[0], name, store)
+        key = lock_key(await self.find_lock_scope(), name, store)
         if session_key := self._session_key():
             self._key = key
             self._session = session_for(session_key, self._connect)
@@ -199,11 +217,6 @@ class PostgresModel:
         is_taken = await try_lock(self._run_standalone, key, blocking=self.blocking)
         self._key = key if is_taken else None
         return is_taken
-
-    def pool_session(self) -> LockSession | None:
-        """Return the session that holds the locks for a pool, or None for other targets."""
-        key = self._session_key() if self._is_pool else None
-        return session_for(key, self._connect) if key else None
 
     def _session_key(self) -> object:
         """Return the database's key in `sessions`, or None if we cannot open a connection to it."""
@@ -278,6 +291,12 @@ class PostgresModel:
         cursor = plain_cursor(self._connection)
         await resolve(cursor.execute(_to_psycopg(statement), values))
         return await resolve(cursor.fetchone())
+
+    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+        """See `ReadModel.fetch_all`."""
+        cursor = plain_cursor(self._connection)
+        await resolve(cursor.execute(_to_psycopg(statement), values))
+        return await resolve(cursor.fetchall())
 
     def check_file(self) -> None:
         """Do nothing: PostgreSQL has no file to check. See `ReadModel.check_file`."""

@@ -6,23 +6,20 @@ run, the effects of only one are committed.
 """
 
 import logging
-import os
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from dataclasses import dataclass
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 import pyesdb
 from pyesdb.projections.access import ModelAccess, StepRunner
 from pyesdb.projections.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.declaration import BaseProjection
-from pyesdb.projections.errors import ProjectionGap, handler_error
+from pyesdb.projections.origin import Feed, Origin, ProjectionBatch, read_batch
 from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_conflict
-from pyesdb.projections.selections import Absence, find_absence, switch_selection
+from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.status import ProjectionStatus
-from pyesdb.projections.turn import WorkerTurn
 from pyesdb.runtime.concurrency.blocking import run_inline
 from pyesdb.runtime.telemetry.spans import process_span
 
@@ -41,60 +38,10 @@ POLL_S = 0.002, 0.05
 """The initial and maximum intervals at which `wait_for` polls the checkpoint."""
 TRIES = 5
 """A batch that is rolled back by a deadlock or a conflict is tried at most this many times."""
-BATCH_BYTES = 4 << 20
-"""A batch also ends at this many bytes of event data, because it is held in memory."""
-
-
-class Feed(Protocol):
-    """A sync or async follower."""
-
-    @property
-    def position(self) -> int: ...  # noqa: D102
-    @property
-    def caught_up(self) -> bool: ...  # noqa: D102
-    async def get(self, timeout: float) -> pyesdb.RecordedEvent | None: ...  # noqa: D102
-    def stop(self) -> None: ...  # noqa: D102
-
-
-class Origin(Protocol):
-    """A sync or async store."""
-
-    @property
-    def id(self) -> str: ...  # noqa: D102
-    async def history(self) -> History: ...  # noqa: D102
-    async def head(self) -> int: ...  # noqa: D102
-    async def sleep(self, seconds: float) -> None: ...  # noqa: D102
-    def follow(  # noqa: D102
-        self, selector: pyesdb.Selector, after: pyesdb.Cursor
-    ) -> AbstractAsyncContextManager[Feed]: ...
-
-
-class _TurnOrigin:
-    """An `Origin` that does not query what the worker already knows."""
-
-    def __init__(self, origin: Origin, turn: WorkerTurn) -> None:
-        self.id, self.sleep, self.follow = origin.id, origin.sleep, origin.follow
-        self._origin = origin
-        self._turn = turn
-
-    async def history(self) -> History:
-        self._turn.history = self._turn.history or await self._origin.history()
-        return self._turn.history
-
-    async def head(self) -> int:
-        return self._turn.head
 
 
 class _StoppedError(Exception):
     """A run was stopped while it waited for the store's server."""
-
-
-@dataclass(frozen=True)
-class ProjectionBatch:
-    """Selected events, and the last examined position."""
-
-    events: list[pyesdb.RecordedEvent]
-    upto: int
 
 
 class ProjectorCall(ModelAccess):
@@ -109,7 +56,7 @@ class ProjectorCall(ModelAccess):
         run_shielded: StepRunner = run_inline,
     ) -> None:
         super().__init__(declared, origin.id, model, do, run_shielded)
-        self._origin = _TurnOrigin(origin, declared.turn) if declared.turn else origin
+        self._origin = origin
         self._selector = declared.selector()
         self._selection = declared.selection()
         self._previous_release: Release | None = None
@@ -126,14 +73,6 @@ class ProjectorCall(ModelAccess):
         feed = self._feed  # another thread may reset it now
         if feed is not None:
             feed.stop()
-
-    def _stop_if_overdue(self) -> bool:
-        """Whether to give up on a locked read model. A worker needs its thread for other stores."""
-        turn = self._declared.turn
-        if turn is not None and time.monotonic() >= turn.end:
-            turn.is_locked_out = True
-            self.stop()
-        return self.stopped
 
     # -- public operations
 
@@ -173,7 +112,7 @@ class ProjectorCall(ModelAccess):
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
                     await self._shield(self._model.release_connection(idle=wait > IDLE_S))
-                batch = await self._read_next_batch(feed, wait, waits=True)
+                batch = await read_batch(feed, self._declared.batch, wait, _is_unreachable)
                 wait = IDLE_S if batch.upto > self._position else min(wait * 2, IDLE_MAX_S)
                 self._model.check_file()
                 await self._store_batch(batch)
@@ -220,8 +159,10 @@ class ProjectorCall(ModelAccess):
         row = await self._do(self._read_checkpoint())
         history = await self._origin.history()
         if row is not None:
-            self._check_history(row, history)
-        head = await self._check_head(history, 0 if row is None else row.position)
+            self._checks.check_history(row, history)
+        head = await self._checks.check_head(
+            self._origin, history, 0 if row is None else row.position
+        )
         return ProjectionStatus(
             self._name,
             self._origin.id,
@@ -246,7 +187,7 @@ class ProjectorCall(ModelAccess):
         while True:
             row = await self._do(self._read_checkpoint())
             if row is not None:
-                self._check_history(row, self._history)
+                self._checks.check_history(row, self._history)
                 if row.position >= needed:
                     missing = await self._find_first_missing(row.position, position)
                     if missing is None:
@@ -295,7 +236,9 @@ class ProjectorCall(ModelAccess):
         try:
             await self._do(self._open(rebuilding=rebuilding))
             if not rebuilding:  # read the head after the checkpoint, which may just have moved
-                await call_store(lambda: self._check_head(self._history, self._position))
+                await call_store(
+                    lambda: self._checks.check_head(self._origin, self._history, self._position)
+                )
             yield
         finally:
             await self.close()
@@ -306,7 +249,7 @@ class ProjectorCall(ModelAccess):
         has_lock = await self._shield(model.lock(self._name, self._origin.id))
         if not has_lock and not rebuilding:
             raise checkpoint.busy_error("another projector runs it", await self._read_owner())
-        if not await self._shield(model.begin(self._stop_if_overdue)):
+        if not await self._shield(model.begin(lambda: self.stopped)):
             row = await self._select_checkpoint()
             self._position = 0 if row is None else row.position
             return
@@ -321,24 +264,20 @@ class ProjectorCall(ModelAccess):
     async def _set_up_and_take(self, *, rebuilding: bool) -> CheckpointRow | None:
         """Run `setup` and take the checkpoint, in the open transaction. Returns the old row."""
         checkpoint = self._checkpoint
-        row = await checkpoint.read(lock=True) if self._declared.resumes else None
-        needs_setup = row is None
-        if needs_setup:
-            await self._make_table()
-            row = await checkpoint.read(lock=not rebuilding)
+        await checkpoint.make_table(self._declared.version)
+        row = await checkpoint.read(lock=not rebuilding)
         # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
         if rebuilding:
             self._setup_error = await self._try_setup()
         else:
-            self._check_version(release)
-            if needs_setup:
-                await self._run_setup()
+            self._checks.check_version(release)
+            await self._handlers.run_setup()
         if row is None:
             await checkpoint.take_ownership(self._history, None)
             await self._record(release, 0)
         elif not rebuilding:  # a rebuild takes the checkpoint in its own transaction
-            self._check_history(row, self._history)
+            self._checks.check_history(row, self._history)
             await checkpoint.take_ownership(self._history, row)
             self._previous_release = release if checkpoint.records_releases else None
         return row
@@ -350,15 +289,15 @@ class ProjectorCall(ModelAccess):
         any other owner means that locks do not work here.
         """
         model = self._model
-        if not await self._shield(model.begin(self._stop_if_overdue)):
+        if not await self._shield(model.begin(lambda: self.stopped)):
             return True
         try:
             row = await self._checkpoint.read(lock=True)
             if row is None or not row.owner.startswith(REBUILD_PREFIX):
                 await self._shield(model.rollback())
                 return False
-            self._check_history(row, self._history)
-            self._check_version(row.release)
+            self._checks.check_history(row, self._history)
+            self._checks.check_version(row.release)
             await self._checkpoint.take_ownership(self._history, row)
             await self._shield(model.commit(lambda: False))
         except BaseException:
@@ -367,32 +306,6 @@ class ProjectorCall(ModelAccess):
         self._position, self._previous_release = row.position, row.release
         return True
 
-    @property
-    def _label(self) -> str:
-        return f"The checkpoint of projection {self._name!r} of store {self._origin.id!r}"
-
-    def _check_history(self, row: CheckpointRow, history: History) -> None:
-        if row.history != history:
-            raise pyesdb.HistoryChanged(
-                f"{self._label} belongs to another history of the store (it was restored, copied "
-                "or created again): rebuild() the projection."
-            )
-
-    async def _check_head(self, history: History, position: int) -> int:
-        """Return the store's head. Raises HistoryChanged if the checkpoint is past the head."""
-        head = await self._origin.head()
-        if position <= head:
-            return head
-        cursor = pyesdb.Cursor(history.incarnation, position)
-        try:  # a follower can distinguish a lagging node from a store that has lost events
-            async with self._origin.follow(self._selector, cursor):
-                return position
-        except pyesdb.HistoryChanged:
-            raise pyesdb.HistoryChanged(
-                f"{self._label} is at {position}, but the store ends at {head}: the store has lost "
-                "events that were projected, so rebuild() the projection."
-            ) from None
-
     # -- other releases of the projection
 
     async def _take_over_release(self) -> None:
@@ -400,41 +313,17 @@ class ProjectorCall(ModelAccess):
         previous = self._previous_release
         if previous is None:
             return
-        is_new_version = self._declared.version > previous.version
-        if is_new_version or not previous.uses or previous.uses[-1].selection != self._selection:
-            absence = find_absence(previous.uses, self._selection, is_new_version=is_new_version)
-            if absence is not None and absence.after < self._position:
-                await self._check_gap(absence, is_new_version=is_new_version)
+        if not self._checks.is_current(previous):
+            await self._checks.check_gap(
+                self._origin, self._history, previous, 0, self._position, lambda: self.stopped
+            )
             if not self.stopped:  # a stop may have ended the check early
                 await self._do(self._commit_release(previous))
         self._previous_release = None
 
-    async def _check_gap(self, absence: Absence, *, is_new_version: bool) -> None:
-        candidates = absence.candidates(self._selector)
-        if candidates is None:
-            return
-        cursor = pyesdb.Cursor(self._history.incarnation, absence.after)
-        async with self._origin.follow(candidates, cursor) as feed:
-            while feed.position < self._position and not self.stopped:
-                event = await feed.get(0)
-                if event is None:
-                    if feed.position < self._position:  # this node lags
-                        await self._origin.sleep(POLL_S[1])
-                elif event.position <= self._position and absence.has_missed(event):
-                    advice = " A higher version= keeps the other release from skipping more events."
-                    raise ProjectionGap(
-                        f"Another release of projection {self._name!r} has skipped event "
-                        f"{event.position} ({event.type}) of store {self._store_id!r}, which this "
-                        "release handles. Rebuild the projection."
-                        + ("" if is_new_version else advice),
-                        projection=self._name,
-                        store=self._store_id,
-                        position=event.position,
-                    )
-
     async def _commit_release(self, previous: Release) -> None:
         model = self._model
-        if not await self._shield(model.begin(self._stop_if_overdue)):
+        if not await self._shield(model.begin(lambda: self.stopped)):
             return
         try:
             await self._checkpoint.lock_row(self._position)
@@ -462,32 +351,11 @@ class ProjectorCall(ModelAccess):
             finally:
                 self._feed = None
 
-    async def _read_next_batch(
-        self, feed: Feed, timeout: float, *, waits: bool = False
-    ) -> ProjectionBatch:
-        """Wait for a selected event, then add the events that are available already.
-
-        With `waits`, an unreachable server ends the batch instead of raising an error.
-        """
-        events: list[pyesdb.RecordedEvent] = []
-        size = 0
-        try:
-            event = await feed.get(timeout)
-            while event is not None:
-                events.append(event)
-                size += len(event.data)
-                full = len(events) >= self._declared.batch or size >= BATCH_BYTES
-                event = None if full or feed.caught_up else await feed.get(0)
-        except pyesdb.PyesdbError as error:
-            if not (waits and _is_unreachable(error)):
-                raise
-        return ProjectionBatch(events, feed.position)
-
     async def _catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
         head = await self._origin.head()
         async with self._open_feed(self._position) as feed:
             while self._position < head and not self.stopped:
-                batch = await self._read_next_batch(feed, 0)
+                batch = await read_batch(feed, self._declared.batch, 0)
                 await self._store_batch(batch)
                 _report_progress(on_progress, self._position, head)
                 if not batch.events and feed.caught_up:
@@ -507,7 +375,7 @@ class ProjectorCall(ModelAccess):
             while examined < head:
                 if self.stopped:
                     raise self._rebuild_stopped_error()
-                batch = await self._read_next_batch(feed, 0)
+                batch = await read_batch(feed, self._declared.batch, 0)
                 events = [event for event in batch.events if event.position <= head]
                 await self._do(self._handle_replayed(events))
                 examined = batch.upto
@@ -541,11 +409,11 @@ class ProjectorCall(ModelAccess):
 
     async def _try_batch(self, batch: ProjectionBatch) -> None:
         model = self._model
-        if not await self._shield(model.begin(self._stop_if_overdue)):
+        if not await self._shield(model.begin(lambda: self.stopped)):
             return
         try:
             await self._checkpoint.lock_row(self._position)
-            await self._handle(batch.events)
+            await self._handlers.handle(batch.events)
             await self._checkpoint.advance(self._position, batch.upto, self._history)
             committed = await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
@@ -568,6 +436,10 @@ class ProjectorCall(ModelAccess):
             await self._shield(model.rollback())
             raise
 
+    async def _handle_replayed(self, events: list[pyesdb.RecordedEvent]) -> None:
+        with process_span(self._name, events):
+            await self._handlers.handle(events)
+
     async def _empty_tables(self) -> None:
         """Run `reset`, and then `setup` if `setup` has failed on the previous tables."""
         try:
@@ -577,41 +449,7 @@ class ProjectorCall(ModelAccess):
                 raise
             raise self._setup_error from error  # without `setup`, the tables may be missing
         if self._setup_error is not None:
-            await self._run_setup()
-
-    async def _handle_replayed(self, events: list[pyesdb.RecordedEvent]) -> None:
-        with process_span(self._name, events):
-            await self._handle(events)
-
-    async def _handle(self, events: list[pyesdb.RecordedEvent]) -> None:
-        model, declared, tx = self._model, self._declared, self._model.tx
-        for event in events:
-            handler = declared.handler(event.type)
-            if handler is None:
-                continue
-            try:
-                result = handler(tx, event)
-                if not model.blocking or result is not None:
-                    await self._await_result(result, "handler")
-            except Exception as error:
-                self._check_not_forked()
-                # this is not the handler's fault
-                if connection_error := model.connection_error(error):
-                    raise connection_error from (None if connection_error is error else error)
-                raise handler_error(self._name, event, error, model.refusal_hint()) from error
-            self._check_not_forked()
-            if problem := model.transaction_problem():
-                if connection_error := model.connection_error(None):
-                    raise connection_error
-                error = pyesdb.RequestError(problem)
-                raise handler_error(self._name, event, error, "") from error
-
-    def _check_not_forked(self) -> None:
-        if os.getpid() != self._process:
-            raise pyesdb.Forked(
-                f"This process was forked in a handler of projection {self._name!r}, which "
-                "continues in its parent: end the child, or use multiprocessing with 'spawn'."
-            )
+            await self._handlers.run_setup()
 
 
 def _check_wait_arguments(position: object, timeout: object) -> float:

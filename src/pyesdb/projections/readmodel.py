@@ -1,7 +1,7 @@
 """The interface to databases with read models."""
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -75,6 +75,21 @@ class ReadModel(Protocol):
         """Try to become the only projector of this name and store, until `close` or exit."""
         ...
 
+    async def find_lock_scope(self) -> str:
+        """Return the SQLite file ("" in memory) or the PostgreSQL schema to which locks belong.
+
+        Call this outside a transaction. Raises RequestError if no projection can run here.
+        """
+        ...
+
+    async def return_connection(self) -> None:
+        """Between a worker's transactions: give back a connection that the application owns."""
+        ...
+
+    async def borrow_connection(self) -> None:
+        """Undo `return_connection`. Unlike `open`, this does not test the connection."""
+        ...
+
     async def release_connection(self, *, idle: bool) -> None:
         """Release the connection until there is work. `idle`: no events have come for a while."""
         ...
@@ -105,6 +120,10 @@ class ReadModel(Protocol):
 
     async def fetch(self, statement: str, **values: Any) -> Any:
         """Run a query with named parameters, and return its first row or None."""
+        ...
+
+    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+        """Run a query with named parameters, and return its rows."""
         ...
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:

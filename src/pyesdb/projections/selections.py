@@ -5,6 +5,7 @@ checkpoint past the events that only the other handles. This module performs no 
 """
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -49,6 +50,7 @@ Uses = tuple[Use, ...]
 _decode = msgspec.json.Decoder(Uses).decode
 
 
+@lru_cache(maxsize=256)
 def decode_uses(text: str | None) -> Uses:
     """Decode the column `selections`. It is NULL in a row that PyESDB 0.1.0 has created."""
     return _decode(text) if text else ()

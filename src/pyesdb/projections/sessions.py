@@ -28,25 +28,13 @@ def session_for(database_key: object, connect: Callable[[], Awaitable[Any]]) -> 
 
 
 class LockSession:
-    """A session that stays connected only while it holds a lock or `keep` is in effect."""
+    """A session that stays connected only while it holds a lock."""
 
     def __init__(self, database_key: object, connect: Callable[[], Awaitable[Any]]) -> None:
         self._database_key = database_key
         self._connect = connect
         self._connection: Any = None
         self._owners: dict[int, object] = {}
-        self._keepers: set[object] = set()
-
-    def keep(self, keeper: object) -> None:
-        """Stay connected without locks, until `release`. A worker takes a lock for each turn."""
-        with _mutex:
-            self._keepers.add(keeper)
-            _sessions[self._database_key] = self
-
-    async def release(self, keeper: object) -> None:
-        """Undo `keep`."""
-        self._keepers.discard(keeper)
-        await self._close_if_unused()
 
     async def take(self, key: int, owner: object) -> Any:
         """Try to take a lock. Returns the connection that holds it, or None.
@@ -100,7 +88,7 @@ class LockSession:
 
     async def _close_if_unused(self) -> None:
         with _mutex:
-            if self._owners or self._keepers:
+            if self._owners:
                 return
             connection, self._connection = self._connection, None
             _sessions.pop(self._database_key, None)

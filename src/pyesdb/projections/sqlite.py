@@ -13,11 +13,12 @@ file and most files have no permanent reader.
 import logging
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
 import pyesdb
+from pyesdb.platform.files import remove_file
 from pyesdb.projections import inherited, locks
 from pyesdb.projections.readmodel import IN_USE, SQLITE, pause
 from pyesdb.projections.store_files import refuse_store_file
@@ -30,6 +31,14 @@ _BEGIN, _BEGIN_READING = "BEGIN IMMEDIATE /* projection */", "BEGIN /* projectio
 _COMMIT, _ROLLBACK = "COMMIT /* projection */", "ROLLBACK /* projection */"
 # The comments give these statements their own keys in the connection's statement cache. The
 # authorizer does not see a cached statement again.
+
+_SMALL_FOOTPRINT = (
+    "PRAGMA cache_size = -128",
+    "PRAGMA cache_spill = 500",
+    "PRAGMA wal_autocheckpoint = 200",
+)
+"""For files that stay open, possibly thousands: a cache of 128 KB, which grows to 500 changed pages
+during a transaction, and a log of 200 pages."""
 
 FILE = "PRAGMA database_list"
 """Lists database files (third column). A pragma is used because a query would need a lock."""
@@ -76,19 +85,51 @@ class FileIdentity:
         self._file = file
         self._inode = _inode(file) if file else None
 
-    def check(self) -> None:
-        """Raise Ended if the file has been replaced or removed."""
+    def is_replaced(self) -> bool:
+        """Whether the file has been replaced or removed."""
         if not self._file:
-            return
+            return False
         inode = _inode(self._file)
         if self._inode is None:  # SQLite creates the file at its first write
             self._inode = inode
-        if inode != self._inode:
+        return inode != self._inode
+
+    def check(self) -> None:
+        """Raise Ended if the file has been replaced or removed."""
+        if self.is_replaced():
             raise pyesdb.Ended(
                 f"The file of the read model, {self._file!r}, was replaced or removed while a "
                 "projection ran: the committed changes are in the old file. Run the projection "
                 "again to continue from the new file's checkpoint."
             )
+
+
+class WriteAheadLog:
+    """The `-wal` and `-shm` files of an open connection.
+
+    SQLite does not remove them if the database file was replaced, and the next connection would
+    apply the old file's pages to the new file.
+    """
+
+    def __init__(self, file: str) -> None:
+        self._database = FileIdentity(file)
+        self._files = {name: FileIdentity(name) for name in (f"{file}-shm", f"{file}-wal")}
+
+    def _is_orphaned(self) -> bool:
+        return self._database.is_replaced() and not any(
+            identity.is_replaced() for identity in self._files.values()
+        )
+
+    def remove_if_orphaned(self, connection: sqlite3.Connection) -> None:
+        """Complete the old file, which may only have been renamed, and remove its log."""
+        if not self._is_orphaned():
+            return
+        with suppress(sqlite3.Error):
+            connection.execute("PRAGMA wal_checkpoint").fetchall()
+        if self._is_orphaned():  # another process may have begun the new file's log meanwhile
+            for name in self._files:
+                with suppress(OSError):
+                    remove_file(name)
 
 
 def _inode(file: str) -> tuple[int, int] | None:
@@ -105,7 +146,7 @@ class SqliteModel:
     dialect = SQLITE
     blocking = True
 
-    def __init__(self, target: str | sqlite3.Connection) -> None:
+    def __init__(self, target: str | sqlite3.Connection, *, stays_open: bool = False) -> None:
         self._target = target
         self._connection: sqlite3.Connection | None = None
         self._lock: locks.FileLock | None = None
@@ -117,8 +158,11 @@ class SqliteModel:
         self._written: set[str] = set()
         """Attached databases that statements of handlers write to."""
         self._is_set_up = isinstance(target, sqlite3.Connection)
+        self._stays_open = stays_open
+        self._path = ""
         self._readers = ReaderWarning()
         self._file_identity = FileIdentity()
+        self._log: WriteAheadLog | None = None
 
     @property
     def tx(self) -> sqlite3.Connection:
@@ -157,20 +201,42 @@ class SqliteModel:
                 if self._begun and connection.in_transaction:  # an interrupt came between two steps
                     connection.execute(_ROLLBACK)
             elif connection is not None:
+                if self._log is not None:
+                    self._log.remove_if_orphaned(connection)
                 connection.close()
-            self._connection = None
+            self._connection = self._log = None
         finally:
             if self._lock is not None:
                 self._lock.free()
                 self._lock = None
 
+    async def find_lock_scope(self) -> str:
+        """See `ReadModel.find_lock_scope`."""
+        self._path = file = str((await self.fetch(FILE))[2])
+        if file:
+            refuse_store_file(file)
+        # the path may be a symbolic link that is changed while a worker keeps the file open
+        is_named = self._stays_open and isinstance(self._target, str)
+        self._file_identity = FileIdentity(str(self._target) if is_named else file)
+        return file
+
+    async def return_connection(self) -> None:
+        """See `ReadModel.return_connection`."""
+        if isinstance(self._target, sqlite3.Connection):
+            await self.close()
+        else:  # the next transaction may belong to another projection
+            self.tx.row_factory, self.tx.text_factory = None, str
+
+    async def borrow_connection(self) -> None:
+        """See `ReadModel.borrow_connection`."""
+        if self._connection is None:
+            await self.open(reading=False)
+
     async def lock(self, name: str, store: str) -> bool:
         """Lock a byte of a file next to the database. A database in memory needs no lock."""
-        file = (await self.fetch(FILE))[2]
+        file = await self.find_lock_scope()
         if not file:
             return True
-        refuse_store_file(file)
-        self._file_identity = FileIdentity(file)
         self._lock = locks.FileLock(file, locks.lock_key(name, store))
         if self._lock.take():
             return True
@@ -209,11 +275,15 @@ class SqliteModel:
         try:
             self.tx.execute("PRAGMA journal_mode = WAL").fetchall()
             self.tx.execute("PRAGMA synchronous = NORMAL").fetchall()
+            for pragma in _SMALL_FOOTPRINT if self._stays_open else ():
+                self.tx.execute(pragma).fetchall()
+            self.tx.execute("PRAGMA user_version").fetchall()  # reading opens the log
         except sqlite3.DatabaseError as error:
             if not is_busy(error):
                 raise _unusable_error(self._target, error) from error
             self._readers.warn_once()
             raise
+        self._log = WriteAheadLog(self._path)
         self._is_set_up = True
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
@@ -250,6 +320,12 @@ class SqliteModel:
         cursor = self.tx.cursor()
         cursor.row_factory = None  # override any row factory on the caller's connection
         return cursor.execute(statement, values).fetchone()
+
+    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+        """See `ReadModel.fetch_all`."""
+        cursor = self.tx.cursor()
+        cursor.row_factory = None
+        return cursor.execute(statement, values).fetchall()
 
     async def release_connection(self, *, idle: bool) -> None:
         """See `ReadModel.release_connection`: this model keeps its connection."""

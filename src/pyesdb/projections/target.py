@@ -18,8 +18,8 @@ SQLAlchemy engine or connection. The async API takes the async connections, pool
 """
 
 
-def read_model(target: Target, *, is_async: bool) -> ReadModel:
-    """The read model for a target. Raises RequestError."""
+def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> ReadModel:
+    """The read model for a target. `stays_open`: a worker keeps it open. Raises RequestError."""
     if isinstance(target, str) and "://" in target:
         return _model_from_url(target, is_async=is_async)
     if isinstance(target, str | os.PathLike):
@@ -27,7 +27,7 @@ def read_model(target: Target, *, is_async: bool) -> ReadModel:
 
         path = _path(target)
         refuse_store_file(path)
-        return SqliteModel(path)
+        return SqliteModel(path, stays_open=stays_open)
     if isinstance(target, sqlite3.Connection):
         from pyesdb.projections.sqlite import SqliteModel
 

@@ -1,18 +1,529 @@
-"""What a worker and a projector exchange for one short turn; see `BaseProjection.in_turn`."""
+"""A worker's turn: projects the changes of several stores into one read model, for a limited time.
 
+Each store has a next `Step`. Stores with the same step share a transaction.
+
+Invariants:
+- Only the row that a transaction has locked decides which events it handles. What the worker
+  remembers of a checkpoint decides only which events it reads.
+- A row is advanced only if it has the store's history, and this release has been recorded in it.
+- The store is never read while a transaction is open.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, NamedTuple, TypeVar
 
-from pyesdb.projections.checkpoint import History
+import pyesdb
+from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, History, Release, new_owner
+from pyesdb.projections.checkpoint_sets import Move
+from pyesdb.projections.checks import CheckpointChecks
+from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.errors import HandlerFailed
+from pyesdb.projections.handlers import HandlerRunner
+from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
+from pyesdb.projections.open_model import LockedRows, OpenModel
+from pyesdb.projections.origin import BATCH_BYTES, AsyncOrigin, Feed, Origin, SyncOrigin, read_batch
+from pyesdb.projections.projector import TRIES
+from pyesdb.projections.readmodel import is_retryable_conflict
+from pyesdb.projections.selections import switch_selection
+from pyesdb.projections.target import Target
+from pyesdb.runtime.telemetry.spans import process_span
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+Error = Exception | asyncio.CancelledError
+"""A handler raises CancelledError if it awaits a task that was cancelled."""
+
+STORES_MAX = 100
+"""The most stores in one transaction. PostgreSQL's lock table has 64 entries per connection."""
+SEPARATE_S = 60.0
+"""After a deadlock, stores get their own transactions for this long. Handlers that update the same
+rows for different stores would deadlock again and again, and each deadlock takes a second."""
 
 
 @dataclass(slots=True)
-class WorkerTurn:
-    """The worker already knows the store's `head`, and often its `history`, which saves queries."""
+class StoreChange:
+    """What a worker knows about a store when a turn begins."""
 
+    store_id: str
+    history: History
     head: int
-    history: History | None
-    """If None, the projector reads the history, and sets it here."""
-    end: float
-    """When the projector stops waiting for a locked read model (monotonic)."""
-    is_locked_out: bool = False
-    """Whether the projector stopped because the read model was still locked at `end`."""
+    """The store's last position. Another process may have written a later checkpoint."""
+    after: int
+    """`events` has every selected event after this position and up to `head`, and maybe others."""
+    events: Sequence[pyesdb.RecordedEvent]
+    open_store: Callable[[], pyesdb.Store | pyesdb.AsyncStore]
+    """Performs no I/O. The store is read only for a backlog, or to check a checkpoint."""
+
+
+@dataclass(slots=True)
+class StoreProgress:
+    """What a worker remembers of one projection and store between turns."""
+
+    history: History
+    is_set_up: bool = False
+    position: int | None = None
+    """The checkpoint when this release last found it in order."""
+    is_owner: bool = False
+    """Whether this worker wrote `position`. If not, its writer has probably moved it since."""
+    was_busy: bool = False
+    gapless: tuple[Release, int] | None = None
+    """Another release in the checkpoint, and the position up to which it has skipped nothing."""
+    last_served: float = 0.0
+
+
+class Step(Enum):
+    """What a store needs next. The steps from `DONE` on end its turn."""
+
+    TAKE_OVER = auto()
+    """Run `setup`, create the checkpoint, or check another release's checkpoint."""
+    READ_CHECKPOINT = auto()
+    READ_BACKLOG = auto()
+    PROJECT = auto()
+    CHECK_HEAD = auto()
+    """The checkpoint is past the head: the head is outdated, or the store has lost events."""
+    DONE = auto()
+    BUSY = auto()
+    LAGGING = auto()
+    """The node that was read does not have the head yet."""
+    FAILED = auto()
+
+
+_LAST_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.FAILED
+
+
+class _Window(NamedTuple):
+    """The selected events after one position and up to another."""
+
+    after: int
+    upto: int
+    events: Sequence[pyesdb.RecordedEvent]
+
+
+class StoreTurn:
+    """One store's part of a turn."""
+
+    __slots__ = (
+        "_origin",
+        "busy_row",
+        "change",
+        "error",
+        "feed",
+        "is_alone",
+        "progress",
+        "step",
+        "window",
+    )
+
+    def __init__(self, change: StoreChange, progress: StoreProgress) -> None:
+        self.change = change
+        self.progress = progress
+        self.step = Step.TAKE_OVER
+        self.error: Error | None = None
+        self.busy_row: CheckpointRow | None = None
+        """The checkpoint of a busy store, if it exists and could be read."""
+        self.is_alone = False
+        """Whether the store needs its own transaction, because a shared one has failed."""
+        self.window = _Window(change.head, change.head, ())
+        self.feed: Feed | None = None
+        self._origin: Origin | None = None
+
+    @property
+    def origin(self) -> Origin:
+        """The store."""
+        if self._origin is None:
+            store = self.change.open_store()
+            self._origin = (
+                SyncOrigin(store) if isinstance(store, pyesdb.Store) else AsyncOrigin(store)
+            )
+        return self._origin
+
+    def continue_at(self, position: int) -> None:
+        """Choose the next step for a checkpoint at this position."""
+        self.progress.position = position
+        after, upto, events = self.window
+        if position >= self.change.head:
+            self.step = Step.DONE if position == self.change.head else Step.CHECK_HEAD
+        elif after <= position < upto:
+            self.step = Step.PROJECT
+            if position > after:
+                unhandled = [event for event in events if event.position > position]
+                self.window = _Window(position, upto, unhandled)
+        else:
+            self.step = Step.READ_BACKLOG
+
+    def fail(self, error: Error) -> None:
+        """End this store's turn with an error."""
+        self.step, self.error = Step.FAILED, error
+
+
+class WorkerProjection:
+    """A projection in one run of a worker. Raises RequestError if it has no handler."""
+
+    def __init__(self, declared: BaseProjection, on_batch: Callable[[float], None]) -> None:
+        self.declared = declared
+        self.selector = declared.selector()
+        self.selection = declared.selection()
+        self.owner = new_owner()
+        self.on_batch = on_batch
+        """Gets the duration of each transaction that has advanced a checkpoint."""
+        self.separate_until: dict[ModelKey, float] = {}
+        """The read models in which a shared transaction has deadlocked; see `SEPARATE_S`."""
+
+    def handles(self, event: pyesdb.RecordedEvent) -> bool:
+        """Whether a follower would return the event, and the event has a handler."""
+        is_system = event.stream[0] == "$" and event.stream != "$events"
+        return not is_system and self.selection.handles(event)
+
+
+class ProjectionTurn:
+    """Runs the steps of its stores until they are done, or until `turn_s` has passed."""
+
+    def __init__(
+        self,
+        projection: WorkerProjection,
+        models: ModelCache,
+        key: ModelKey,
+        target: Target,
+        turn_s: float,
+    ) -> None:
+        self._projection = projection
+        self._declared = projection.declared
+        self._name = projection.declared.name
+        self._models = models
+        self._key = key
+        self._target = target
+        self._turn_s = turn_s
+        self._end = time.monotonic() + turn_s
+        self._feeds: AsyncExitStack | None = None
+        self._opened: OpenModel | None = None
+        self._has_progressed = False
+        """The time limit applies only after some progress, or a slow store would make none."""
+        self._stopped = False
+
+    def stop(self) -> None:
+        """End the turn after its current batch. Safe in any thread or signal handler."""
+        self._stopped = True
+
+    def _is_overdue(self) -> bool:
+        return self._stopped or time.monotonic() >= self._end
+
+    async def run(self, stores: Sequence[StoreTurn]) -> None:
+        """Leave each store at a last step, or at the step that it needs in its next turn.
+
+        Raises only what must end the worker.
+        """
+        for store in stores:
+            self._plan_first_step(store)
+        try:
+            while pending := [store for store in stores if store.step not in _LAST_STEPS]:
+                if self._stopped or (self._has_progressed and self._is_overdue()):
+                    return
+                if len(pending) > 1:
+                    pending.sort(key=lambda store: store.progress.last_served)
+                await self._run_step(pending)
+        finally:
+            if self._feeds is not None:
+                await self._feeds.aclose()
+
+    def _plan_first_step(self, store: StoreTurn) -> None:
+        change, progress = store.change, store.progress
+        position, head = progress.position, change.head
+        if change.after < head:
+            handles = self._projection.handles
+            events = [e for e in change.events if change.after < e.position <= head and handles(e)]
+            store.window = _Window(change.after, head, events)
+        if not progress.is_set_up:
+            store.step = Step.TAKE_OVER
+        elif progress.was_busy:  # try the lock, before a backlog is read in vain
+            store.step = Step.PROJECT
+        elif position == head:
+            store.step = Step.DONE
+        elif position is not None and position < change.after and progress.is_owner:
+            store.step = Step.READ_BACKLOG
+        else:
+            store.step = Step.PROJECT if change.after < head else Step.READ_CHECKPOINT
+
+    async def _run_step(self, pending: list[StoreTurn]) -> None:
+        """Run the first store's step, together with the stores that can share it."""
+        first, step = pending[0], pending[0].step
+        separate_until = self._projection.separate_until
+        if separate_until and separate_until.get(self._key, 0.0) < time.monotonic():
+            separate_until.pop(self._key, None)
+        if first.is_alone or self._key in separate_until:
+            stores = [first]
+        else:
+            stores = [s for s in pending if s.step is step and not s.is_alone][:STORES_MAX]
+        if step is Step.READ_BACKLOG:
+            stores = await self._read_backlogs(stores)
+        if step in (Step.PROJECT, Step.READ_BACKLOG):
+            await self._project(self._fill_batch(stores))
+        elif step is Step.READ_CHECKPOINT:
+            await self._attempt(stores, self._read_checkpoints(stores))
+        elif step is Step.TAKE_OVER:
+            await self._attempt([first], self._take_over(first))
+        else:
+            await self._attempt([first], self._check_head(first))
+
+    # -- failures
+
+    async def _attempt(self, stores: Sequence[StoreTurn], step: Coroutine[Any, Any, None]) -> None:
+        """Run a step. If it fails, find the store to blame, or separate the stores."""
+        self._opened = None
+        try:
+            await step
+        except (pyesdb.DatabaseClosed, pyesdb.Forked):
+            raise
+        except ModelInUseError:
+            for store in stores:
+                self._leave_busy(store, None)
+        except asyncio.CancelledError as error:
+            if self._declared.is_async and _is_cancelling():
+                raise
+            self._blame(stores, error)
+        except Exception as error:  # noqa: BLE001  (the worker reports it)
+            self._blame(stores, error)
+
+    def _blame(self, stores: Sequence[StoreTurn], error: Error) -> None:
+        self._has_progressed = True
+        if len(stores) == 1 or (self._opened is not None and not self._opened.is_reachable):
+            for store in stores:
+                store.fail(error)
+            return
+        if is_retryable_conflict(error):
+            self._projection.separate_until[self._key] = time.monotonic() + SEPARATE_S
+        elif isinstance(error, HandlerFailed):
+            for store in stores:
+                if store.change.store_id == error.store:
+                    store.fail(error)
+                    return
+        log.info("Projection %r continues store by store: %s", self._name, error)
+        for store in stores:
+            store.is_alone = True
+
+    def _leave_busy(self, store: StoreTurn, row: CheckpointRow | None) -> None:
+        store.step, store.busy_row, store.progress.was_busy = Step.BUSY, row, True
+        store.progress.last_served = time.monotonic()
+        self._has_progressed = True
+
+    # -- checkpoints
+
+    async def _transact(self, transaction: Callable[[OpenModel], Coroutine[Any, Any, T]]) -> T:
+        def start(opened: OpenModel) -> Coroutine[Any, Any, T]:
+            self._opened = opened
+            return transaction(opened)
+
+        return await self._models.use(self._key, self._target, start, self)
+
+    def _accept(self, store: StoreTurn, locked: LockedRows) -> CheckpointRow | None:
+        """Choose a store's next step. Return its checkpoint if this release may continue it."""
+        store_id, progress = store.change.store_id, store.progress
+        row = locked.rows.get(store_id)
+        if store_id in locked.busy:
+            self._leave_busy(store, row)
+            return None
+        progress.was_busy = False
+        progress.is_owner = row is not None and row.owner == self._projection.owner
+        if row is None:
+            progress.is_set_up = False
+        elif row.history == progress.history and (progress.is_owner or self._is_current(row)):
+            store.continue_at(row.position)
+            return row
+        store.step, progress.position = Step.TAKE_OVER, None
+        return None
+
+    def _is_current(self, row: CheckpointRow) -> bool:
+        if self._opened is not None and not self._opened.checkpoints.records_releases:
+            return True
+        return CheckpointChecks(self._declared, row.release.store).is_current(row.release)
+
+    async def _read_checkpoints(self, stores: Sequence[StoreTurn]) -> None:
+        """Read without locks, so as not to disturb another worker that serves these stores."""
+
+        async def read(opened: OpenModel) -> None:
+            store_ids = [store.change.store_id for store in stores]
+            rows = await opened.read(self._name, store_ids, self._is_overdue)
+            for store in stores:
+                self._accept(store, rows)
+
+        await self._transact(read)
+
+    async def _check_head(self, store: StoreTurn) -> None:
+        checks, progress = CheckpointChecks(self._declared, store.change.store_id), store.progress
+        position, progress.position = progress.position or 0, None
+        await checks.check_head(store.origin, progress.history, position)
+        store.step, progress.position, self._has_progressed = Step.DONE, position, True
+
+    # -- taking over
+
+    async def _take_over(self, store: StoreTurn) -> None:
+        """The gap is checked without a lock, so the other release may continue meanwhile.
+
+        Its new events are then checked in a further step.
+        """
+        progress, checks = store.progress, CheckpointChecks(self._declared, store.change.store_id)
+        row = await self._transact(lambda opened: self._set_up_and_take(opened, store, checks))
+        if row is not None:
+            origin, history = store.origin, progress.history
+            await checks.check_head(origin, history, row.position)
+            after = _gapless_position(progress, row)
+            checked = await checks.check_gap(
+                origin, history, row.release, after, row.position, self._is_overdue
+            )
+            progress.gapless, progress.last_served = (row.release, checked), time.monotonic()
+            if checked == row.position:
+                await self._transact(lambda opened: self._set_up_and_take(opened, store, checks))
+            self._has_progressed = True
+        elif store.step is Step.DONE:
+            self._has_progressed = True
+
+    async def _set_up_and_take(
+        self, opened: OpenModel, store: StoreTurn, checks: CheckpointChecks
+    ) -> CheckpointRow | None:
+        """Run `setup`, and record this release. Returns the row if a gap must be checked first."""
+        store_id, progress, declared = store.change.store_id, store.progress, self._declared
+        locked = await opened.lock_store(self._name, store_id, self._is_overdue)
+        checkpoint = Checkpoint(opened.model, self._name, store_id, self._projection.owner)
+        if not locked.busy:
+            if not progress.is_set_up:  # before the row's lock, because this may alter the table
+                await checkpoint.make_table(declared.version)
+            locked = await opened.lock_rows(self._name, [store_id])
+        row = locked.rows.get(store_id)
+        if locked.busy or (row is None and progress.is_set_up):
+            self._accept(store, locked)
+            return None
+        checkpoint.records_releases = opened.checkpoints.records_releases
+        # a new store shares the tables of the other stores, so their release applies
+        release = row.release if row else await checkpoint.newest_release()
+        checks.check_version(release)
+        if not progress.is_set_up:
+            await HandlerRunner(declared, opened.model).run_setup()
+        position, has_gap = 0 if row is None else row.position, False
+        if row is not None:
+            checks.check_history(row, progress.history)
+        is_taking = row is None or not self._is_current(row)
+        if row is not None and is_taking:
+            has_gap = checks.may_have_gap(release, _gapless_position(progress, row), position)
+        if is_taking and not has_gap:
+            await checkpoint.take_ownership(progress.history, row)
+            uses = switch_selection(release.uses, self._projection.selection, position)
+            await checkpoint.record_release(declared.version, uses)
+        if not await opened.commit(lambda: self._stopped):
+            return None
+        progress.is_set_up, progress.was_busy = True, False
+        if has_gap:
+            return row
+        progress.is_owner, progress.gapless = is_taking, None
+        store.continue_at(position)
+        return None
+
+    # -- events
+
+    async def _read_backlogs(self, stores: Sequence[StoreTurn]) -> list[StoreTurn]:
+        """Read until a batch is full, and return the stores that have something to project."""
+        ready: list[StoreTurn] = []
+        room, size = self._declared.batch, 0
+        for store in stores:
+            await self._attempt([store], self._read_backlog(store))
+            if store.step is Step.PROJECT:
+                ready.append(store)
+                room -= len(store.window.events)
+                size += sum(len(event.data) for event in store.window.events)
+            if room <= 0 or size >= BATCH_BYTES or self._is_overdue():
+                break
+        return ready
+
+    async def _read_backlog(self, store: StoreTurn) -> None:
+        """Events past `head` are left for the next change, which then continues without a read."""
+        position, head = store.progress.position or 0, store.change.head
+        feed = store.feed
+        if feed is None or feed.position != position:
+            self._feeds = self._feeds or AsyncExitStack()
+            cursor = pyesdb.Cursor(store.progress.history.incarnation, position)
+            following = store.origin.follow(self._projection.selector, cursor)
+            store.feed = feed = await self._feeds.enter_async_context(following)
+        batch = await read_batch(feed, self._declared.batch, 0)
+        if batch.upto > position:
+            events = [event for event in batch.events if event.position <= head]
+            store.step, store.window = (
+                Step.PROJECT,
+                _Window(position, min(batch.upto, head), events),
+            )
+        else:
+            store.step, self._has_progressed = Step.LAGGING, True
+
+    def _fill_batch(self, stores: Sequence[StoreTurn]) -> Sequence[StoreTurn]:
+        """Return the first stores whose events fit into one batch, but at least one store."""
+        room = self._declared.batch
+        for index, store in enumerate(stores):
+            room -= len(store.window.events)
+            if room < 0:
+                return stores[: index or 1]
+        return stores
+
+    async def _project(self, stores: Sequence[StoreTurn]) -> None:
+        if stores:
+            await self._attempt(stores, self._retry_conflicts(stores))
+
+    async def _retry_conflicts(self, stores: Sequence[StoreTurn]) -> None:
+        for retries_left in reversed(range(TRIES if len(stores) == 1 else 1)):
+            try:
+                await self._transact(lambda opened: self._try_batch(opened, stores))
+            except Exception as error:
+                if not retries_left or self._stopped or not is_retryable_conflict(error):
+                    raise
+                store_id = stores[0].change.store_id
+                log.info("Projection %r of %r is retrying: %s", self._name, store_id, error)
+            else:
+                return
+
+    async def _try_batch(self, opened: OpenModel, stores: Sequence[StoreTurn]) -> None:
+        """Handle the events of the stores that are free, and advance their checkpoints."""
+        store_ids = [store.change.store_id for store in stores]
+        locked = await opened.lock(self._name, store_ids, self._is_overdue)
+        handlers, limit = HandlerRunner(self._declared, opened.model), self._declared.batch
+        start, moves = time.monotonic(), dict[StoreTurn, Move]()
+        for store in stores:
+            if moves and (self._stopped or time.monotonic() >= start + self._turn_s):
+                break
+            row = self._accept(store, locked)
+            if row is None or store.step is not Step.PROJECT:
+                continue
+            _, upto, events = store.window
+            if len(events) > limit:
+                upto, events = events[limit].position - 1, events[:limit]
+            with process_span(self._name, events):
+                await handlers.handle(events)
+            moves[store] = Move(store.change.store_id, row, upto)
+        if not moves:
+            return
+        if not await opened.checkpoints.advance(
+            self._name, self._projection.owner, [*moves.values()]
+        ):
+            checkpoint = Checkpoint(opened.model, self._name, store_ids[0], self._projection.owner)
+            raise checkpoint.busy_error("another projector changed its checkpoint")
+        if await opened.commit(lambda: self._stopped):
+            now = time.monotonic()
+            for store, move in moves.items():
+                store.progress.is_owner, store.progress.last_served = True, now
+                store.is_alone = False
+                store.continue_at(move.after)
+            self._has_progressed = True
+            self._projection.on_batch(now - start)
+
+
+def _gapless_position(progress: StoreProgress, row: CheckpointRow) -> int:
+    """The position up to which the gap of the row's release has been checked."""
+    return progress.gapless[1] if progress.gapless and progress.gapless[0] == row.release else 0
+
+
+def _is_cancelling() -> bool:
+    """Whether this task was cancelled, and not only a task that a handler has awaited."""
+    task = asyncio.current_task()
+    return task is None or task.cancelling() > 0

@@ -19,17 +19,18 @@ from pyesdb.model.errors import (
     RequestError,
 )
 from pyesdb.model.subscriptions import DeliveredEvent, SubscriptionInfo
+from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import fail_current_span, process_span
 from pyesdb.worker.calls import HandlerCaller, Overdue
-from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer
+from pyesdb.worker.declaration import ConsumerPlan, Declaration, Defer, ProjectionPlan
 from pyesdb.worker.deploys import ensure_subscription
 from pyesdb.worker.detaching import ActiveTurn, SlowCallDetacher
 from pyesdb.worker.metrics import RunCounters
 from pyesdb.worker.progress import ProgressQueries
-from pyesdb.worker.projecting import BUSY_S, ProjectionTurns
+from pyesdb.worker.projecting import BUSY_S, ProjectionTurns, StoreChange
 from pyesdb.worker.schedule import Job, Tenant
 from pyesdb.worker.status import Failure
 
@@ -74,7 +75,8 @@ class TurnRunner:
         self._progress = progress
         self.calls = HandlerCaller(is_async=declaration.is_async)
         self.meter = RunCounters(declaration.plans)
-        self._projections = ProjectionTurns(database, self.meter, self.record_failure)
+        self.projections = ProjectionTurns(is_async=declaration.is_async, meter=self.meter)
+        self._locked_out: set[Job] = set()
         self._warned: set[str] = set()
         """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""
         self._consumers: dict[Job, Any] = {}
@@ -90,7 +92,7 @@ class TurnRunner:
         """End the turns after their current event or batch. Safe in a signal handler."""
         self._stopped = True
         self.calls.stop()
-        self._projections.stop()
+        self.projections.stop()
 
     def record_failure(self, job: Job, error: BaseException) -> Failure:
         """Record an error for the worker's status and metrics."""
@@ -103,7 +105,7 @@ class TurnRunner:
 
     def is_blocked(self, job: Job) -> bool:
         """Whether a lock or a failed event keeps the job from catching up."""
-        return job in self._handlers_failed or job in self._projections.blocked
+        return job in self._handlers_failed or job in self._locked_out
 
     async def run(self, turn: ActiveTurn) -> float:
         """Run a turn, and return when the next one is due (monotonic).
@@ -117,6 +119,7 @@ class TurnRunner:
         if tenant.is_removed:
             self._handlers_failed.discard(job)
             await self._close(job)
+            await self.projections.drop_store(tenant.store_id)
             return inf
         try:
             store = tenant.store or self._database.store(
@@ -132,7 +135,7 @@ class TurnRunner:
                 if isinstance(plan, ConsumerPlan):
                     wait_s = await self._consume(turn, plan, store)
                 else:
-                    wait_s = await self._projections.run(job, plan, store, mark, TURN_S)
+                    wait_s = await self._project(job, plan, store, mark)
                 due = time.monotonic() + wait_s
         except BaseException as error:
             if turn.consumer is not None:
@@ -152,6 +155,24 @@ class TurnRunner:
             if job.lagging_turns
             else due
         )
+
+    async def _project(self, job: Job, plan: ProjectionPlan, store: Any, head: int) -> float:
+        source = self._database._backend.identity, (await resolve(store._store())).incarnation
+        known_source, history = job.tenant.history
+        if history is None or source != known_source:
+            info = await resolve(store.info())
+            history = History(info.incarnation, info.created.isoformat())
+            job.tenant.history = source, history
+        change = StoreChange(store.id, history, head, head, (), lambda: store)
+        [result] = await self.projections.run(plan, [change], TURN_S)
+        if not result.blocked:
+            self._locked_out.discard(job)
+            if result.error is not None:
+                raise result.error
+        else:
+            self._locked_out.add(job)
+            job.failure = result.error and self.record_failure(job, result.error)
+        return result.wait_s
 
     # -- consumers
 
@@ -294,7 +315,7 @@ class TurnRunner:
         consumer = self._unfinished.pop(job, None) or self._consumers.pop(job, None)
         if consumer is not None:
             await exit_context(consumer, cause)
-        await self._projections.close(job)
+        self._locked_out.discard(job)
 
     async def release(self, tenant: Tenant) -> None:
         """Before a store is closed: close the consumers that would write to it in the background.
@@ -316,7 +337,6 @@ class TurnRunner:
         for job in [
             *list(self._consumers),
             *list(self._unfinished),
-            *list(self._projections.sessions.values()),
         ]:
             if not job.running:
                 await self._close(job, cause)

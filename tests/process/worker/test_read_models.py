@@ -1,4 +1,4 @@
-"""A worker opens a read model for each turn: what that must not repeat or leave behind."""
+"""A worker keeps read models open between turns: what it must not repeat or leave behind."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent, select
-from pyesdb.projections import Projection
+from pyesdb.projections import Projection, model_cache
 from pyesdb.worker import projecting
 from tests.support.projections.fixtures import Server, postgres  # noqa: F401
 from tests.support.waiting import until
@@ -98,7 +98,7 @@ def test_a_locked_file_does_not_keep_the_only_thread(
 
 
 @pytest.mark.slow
-def test_a_blocked_pool_stops_nothing_else_and_its_lock_session_is_reused(
+def test_a_blocked_pool_stops_nothing_else_and_no_lock_outlives_a_transaction(
     local: Harness,
     postgres: Server,  # noqa: F811
 ) -> None:
@@ -106,7 +106,7 @@ def test_a_blocked_pool_stops_nothing_else_and_its_lock_session_is_reused(
     from psycopg_pool import ConnectionPool
 
     url, locks, holders = postgres.url(postgres.schema()), Projection("locks"), list[set[Any]]()
-    query = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND pid <> pg_backend_pid()"
+    query = "SELECT pid FROM pg_locks WHERE locktype = 'advisory'"
     locks.on("E")(lambda tx, _: holders.append(set(tx.execute(query))))
     worker, file = local.worker(concurrency=4), local.folder / "all.db"
     stores = [local.db.create_store(f"t-{number}") for number in range(6)]
@@ -130,19 +130,21 @@ def test_a_blocked_pool_stops_nothing_else_and_its_lock_session_is_reused(
                     local.until(lambda: len(local.handled) == count and counted(file, store.id)[0])  # noqa: B023
             local.until(lambda: len(holders) == 6)
             [session] = project_one_more()
-            assert project_one_more() == {session}
+            assert not admin.execute(query).fetchall()
             admin.execute("SELECT pg_terminate_backend(%s)", session)
             sessions = "SELECT 1 FROM pg_stat_activity WHERE pid = %s"
             until(lambda: not admin.execute(sessions, session).fetchall())
-            [session] = project_one_more()
+            assert len(project_one_more() - {session}) == 1
             assert 'failures_total{name="locks"} 0' in worker.metrics()
-        until(lambda: not admin.execute(sessions, session).fetchall())
 
 
 @pytest.mark.slow
-def test_idle_stores_with_their_own_pools_keep_few_connections(
+@pytest.mark.parametrize("pooled", [True, False])
+def test_idle_stores_with_their_own_targets_keep_few_connections(
     local: Harness,
     postgres: Server,  # noqa: F811
+    *,
+    pooled: bool,
 ) -> None:
     import psycopg
     from psycopg_pool import NullConnectionPool
@@ -155,9 +157,11 @@ def test_idle_stores_with_their_own_pools_keep_few_connections(
     with ExitStack() as stack, psycopg.connect(url, autocommit=True) as admin:
         for number in range(10):
             pool = NullConnectionPool(url, kwargs={"application_name": name}, open=True)
-            pools[f"t-{number}"] = stack.enter_context(pool)
+            address = f"{url}&application_name={name}&connect_timeout={60 + number}"
+            pools[f"t-{number}"] = stack.enter_context(pool) if pooled else address
             local.db.create_store(f"t-{number}").append("s", NewEvent("E"))
         with local.running(worker):
             local.until(lambda: len(handled) == 10 and not worker.status().busy)
-            local.until(lambda: admin.execute(query, [name]).rowcount == projecting.SESSIONS_MAX)
+            kept = 0 if pooled else model_cache.CONNECTIONS_MAX
+            local.until(lambda: admin.execute(query, [name]).rowcount == kept)
         until(lambda: not admin.execute(query, [name]).rowcount)

@@ -677,9 +677,7 @@ def test_handlers_get_events_as_they_are_read(lite: Kit) -> None:
 
 
 def test_large_events_make_small_batches(lite: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
-    from pyesdb.projections import projector
-
-    monkeypatch.setattr(projector, "BATCH_BYTES", 1000)
+    monkeypatch.setattr("pyesdb.projections.origin.BATCH_BYTES", 1000)
     steps: list[int] = []
     lite.append("a", *range(100))  # 9 or 10 bytes each
     lite.projection().catch_up(

@@ -57,7 +57,7 @@ def test_a_lower_version_changes_nothing_until_it_rebuilds(kit: Kit) -> None:
     kit.append("a", 10, type="Added")
     unversioned = kit.projection()
     unversioned.setup(kit.hook(WRONG))  # it must not run
-    for projection in old, old.resuming(), unversioned:
+    for projection in old, unversioned:
         with pytest.raises(ProjectionSuperseded) as caught:
             kit.catch_up(projection)
         assert caught.value.version == 2
@@ -115,7 +115,7 @@ def test_a_wider_projection_reports_the_event_that_it_has_missed(kit: Kit) -> No
         kit.catch_up(projection)
     kit.append("a", 1, 1, type="Added")
     kit.catch_up(old)
-    assert [gap_of(kit, new), gap_of(kit, new.resuming())] == [5, 5]
+    assert [gap_of(kit, new), gap_of(kit, new)] == [5, 5]
     kit.catch_up(old)
     kit.rebuild(new)
     kit.catch_up(new)

@@ -1,0 +1,124 @@
+"""Checks a checkpoint against the store and the projection's release, before it is continued."""
+
+from collections.abc import Callable
+
+import pyesdb
+from pyesdb.projections.checkpoint import CheckpointRow, History, Release
+from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.errors import ProjectionGap, ProjectionSuperseded
+from pyesdb.projections.origin import Origin
+from pyesdb.projections.selections import Absence, find_absence
+
+LAGGING_S = 0.05
+"""The pause while a node lacks events that were already projected."""
+
+
+class CheckpointChecks:
+    """The checks for one projection and store. They change nothing."""
+
+    def __init__(self, declared: BaseProjection, store_id: str) -> None:
+        self._declared = declared
+        self._name = declared.name
+        self._store_id = store_id
+
+    @property
+    def _label(self) -> str:
+        return f"The checkpoint of projection {self._name!r} of store {self._store_id!r}"
+
+    def check_history(self, row: CheckpointRow, history: History) -> None:
+        """Raise HistoryChanged if the checkpoint belongs to another history."""
+        if row.history != history:
+            raise pyesdb.HistoryChanged(
+                f"{self._label} belongs to another history of the store (it was restored, copied "
+                "or created again): rebuild() the projection."
+            )
+
+    async def check_head(self, origin: Origin, history: History, position: int) -> int:
+        """Return the store's head. Raises HistoryChanged if the checkpoint is past the head."""
+        head = await origin.head()
+        if position <= head:
+            return head
+        cursor = pyesdb.Cursor(history.incarnation, position)
+        try:  # a follower can distinguish a lagging node from a store that has lost events
+            async with origin.follow(pyesdb.select.everything, cursor):
+                return position
+        except pyesdb.HistoryChanged:
+            raise pyesdb.HistoryChanged(
+                f"{self._label} is at {position}, but the store ends at {head}: the store has lost "
+                "events that were projected, so rebuild() the projection."
+            ) from None
+
+    def check_version(self, release: Release) -> None:
+        """Raise ProjectionSuperseded if a higher version has run."""
+        if release.version > self._declared.version:
+            raise ProjectionSuperseded(
+                f"Projection {self._name!r} has version {self._declared.version}, but version "
+                f"{release.version} has run for store {release.store!r}. The read model was not "
+                "changed. To go back, stop the newer release, then rebuild with this one.",
+                projection=self._name,
+                store=self._store_id,
+                version=release.version,
+            )
+
+    def is_current(self, release: Release) -> bool:
+        """Whether the release that ran last has this projection's version and selection."""
+        return (
+            release.version == self._declared.version
+            and bool(release.uses)
+            and release.uses[-1].selection == self._declared.selection()
+        )
+
+    def _find_absence(self, previous: Release) -> Absence | None:
+        is_new_version = self._declared.version > previous.version
+        selection = self._declared.selection()
+        return find_absence(previous.uses, selection, is_new_version=is_new_version)
+
+    def may_have_gap(self, previous: Release, after: int, upto: int) -> bool:
+        """Whether other releases may have skipped an event between these positions."""
+        absence = self._find_absence(previous)
+        return (
+            absence is not None
+            and max(after, absence.after) < upto
+            and absence.candidates(self._declared.selector()) is not None
+        )
+
+    async def check_gap(
+        self,
+        origin: Origin,
+        history: History,
+        previous: Release,
+        after: int,
+        upto: int,
+        stopped: Callable[[], bool],
+    ) -> int:
+        """Raise ProjectionGap if another release has skipped an event between these positions.
+
+        Returns the last checked position, which is `upto` unless the check was stopped.
+        """
+        absence = self._find_absence(previous)
+        candidates = absence and absence.candidates(self._declared.selector())
+        if absence is None or candidates is None or max(after, absence.after) >= upto:
+            return upto
+        cursor = pyesdb.Cursor(history.incarnation, max(after, absence.after))
+        async with origin.follow(candidates, cursor) as feed:
+            while feed.position < upto:
+                event = await feed.get(0)
+                if event is None:
+                    if feed.position < upto:
+                        await origin.sleep(LAGGING_S)
+                elif event.position <= upto and absence.has_missed(event):
+                    raise self._gap_error(event, previous)
+                if stopped():
+                    break
+            return min(feed.position, upto)
+
+    def _gap_error(self, event: pyesdb.RecordedEvent, previous: Release) -> ProjectionGap:
+        advice = " A higher version= keeps the other release from skipping more events."
+        return ProjectionGap(
+            f"Another release of projection {self._name!r} has skipped event {event.position} "
+            f"({event.type}) of store {self._store_id!r}, which this release handles. Rebuild the "
+            "projection." + ("" if self._declared.version > previous.version else advice),
+            projection=self._name,
+            store=self._store_id,
+            position=event.position,
+        )

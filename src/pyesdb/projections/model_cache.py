@@ -1,0 +1,262 @@
+"""The read models that a worker keeps open, within a budget of memory, descriptors and connections.
+
+Opening and closing a SQLite file costs several syncs, and far more CPU than a small transaction.
+"""
+
+import logging
+import os
+import sqlite3
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine, Hashable
+from math import inf
+from typing import Any, Literal, NamedTuple, TypeVar
+
+from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.forks import leak
+from pyesdb.platform.resources import descriptor_limit, memory_limit
+from pyesdb.projections import sqlite
+from pyesdb.projections.declaration import Stoppable
+from pyesdb.projections.open_model import OpenModel
+from pyesdb.projections.steps import SERVER_S, ShieldedSteps, ThreadedSteps
+from pyesdb.projections.target import Target
+from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+IDLE_S = 30.0
+"""A read model is closed when it has had no transaction for this long."""
+FILE_DESCRIPTORS, FILE_BYTES = 4, 384 << 10
+"""The cost of an open SQLite read model. It has a database, a log, an index and a lock file."""
+FILES_MAX = 20_000
+"""Each open file maps memory, and Linux allows 65,530 mappings."""
+CONNECTIONS_MAX = 8
+"""At most this many connections to PostgreSQL stay idle, because each store may have an address."""
+TRANSACTIONS_MAX = 4
+"""More concurrent transactions in PostgreSQL would only make the batches smaller."""
+CLOSING_S = 0.1
+"""One call of `close_idle` ends after this time, so that its thread is free for other work."""
+_THREADS_MAX = 1_000
+"""Never reached: the worker's `concurrency` limits the transactions."""
+
+
+class ModelKey(NamedTuple):
+    """Identifies a target without opening it."""
+
+    identity: Hashable
+    kind: Literal["path", "sqlite", "postgres"]
+    """A SQLite file that is opened here, the application's SQLite object, or PostgreSQL."""
+    transactions_max: int = 1
+    """How many transactions can usefully run at once."""
+
+
+def to_key(target: Target) -> ModelKey:
+    """Return the key of a target. An invalid target is reported when it is opened."""
+    if isinstance(target, str) and "://" in target:
+        return ModelKey(target, "postgres", TRANSACTIONS_MAX)
+    if isinstance(target, str):
+        return ModelKey(target, "path")
+    if hasattr(target, "__fspath__"):
+        return ModelKey(os.fspath(target), "path")
+    dialect = getattr(getattr(target, "dialect", None), "name", "")
+    if dialect == "sqlite" or isinstance(target, sqlite3.Connection):
+        return ModelKey(id(target), "sqlite")
+    connections = getattr(target, "max_size", None) or TRANSACTIONS_MAX
+    return ModelKey(id(target), "postgres", min(connections, TRANSACTIONS_MAX))
+
+
+def files_max() -> int:
+    """How many idle SQLite read models may stay open, given the limits of this process.
+
+    They get a quarter of the memory, and a quarter of the descriptors, or up to half of a high
+    limit. The rest is for the stores, the sockets and the application.
+    """
+    limit = descriptor_limit()
+    descriptors = max(limit // 4, limit // 2 - 1024)
+    return min(FILES_MAX, descriptors // FILE_DESCRIPTORS, memory_limit() // 4 // FILE_BYTES)
+
+
+class ModelInUseError(Exception):
+    """Another transaction of this worker still uses the only connection to a SQLite file."""
+
+
+class _Entry:
+    """An open read model, and the transactions that use it or wait for it."""
+
+    __slots__ = ("is_dropped", "key", "mutex", "opened", "users")
+
+    def __init__(self, key: ModelKey, opened: OpenModel) -> None:
+        self.key = key
+        self.opened = opened
+        self.mutex = new_lock()
+        self.users = 0
+        self.is_dropped = False
+
+
+class _IdleEntries:
+    """The entries without a user, the least recently used first, and when each is closed."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        self.close_times = OrderedDict[_Entry, float]()
+
+    def first(self) -> tuple[_Entry, float] | None:
+        return next(iter(self.close_times.items()), None)
+
+
+class ModelCache:
+    """Thread-safe. All projections share one connection to a path, because SQLite has one writer.
+
+    In a forked child it touches no connection, because the parent continues to use them.
+    """
+
+    def __init__(self, *, is_async: bool) -> None:
+        self._is_async = is_async
+        self._process = os.getpid()
+        self._mutex = new_lock()
+        self._entries: dict[ModelKey, list[_Entry]] = {}
+        self._files, self._connections = _IdleEntries(files_max()), _IdleEntries(CONNECTIONS_MAX)
+        self._threads = ShrinkingPool(_THREADS_MAX, "pyesdb-projection")
+
+    def _idle(self, key: ModelKey) -> _IdleEntries:
+        return self._connections if key.kind == "postgres" else self._files
+
+    def _is_forked(self) -> bool:
+        if os.getpid() == self._process:
+            return False
+        leak(self)
+        return True
+
+    async def use(
+        self,
+        key: ModelKey,
+        target: Target,
+        transaction: Callable[[OpenModel], Coroutine[Any, Any, T]],
+        caller: Stoppable,
+    ) -> T:
+        """Run one transaction, on a thread if it would block the event loop.
+
+        `caller` is stopped if it is cancelled meanwhile. Raises ModelInUseError.
+        """
+        entry = self._acquire(key, target)
+        try:
+            return await self._run(key, self._transact(entry, transaction), caller)
+        finally:
+            if not self._is_forked() and (surplus := self._release(entry)) is not None:
+                await self._close(surplus)
+
+    async def _run(
+        self, key: ModelKey, step: Coroutine[Any, Any, T], caller: Stoppable | None
+    ) -> T:
+        if not self._is_async or key.kind == "postgres":
+            return await step
+        # if aiosqlite is cancelled in a statement, it locks SQLite until it is garbage-collected
+        steps = ThreadedSteps(self._threads) if key.kind == "path" else ShieldedSteps(SERVER_S)
+        steps.work = caller
+        return await steps(step)
+
+    async def _transact(
+        self, entry: _Entry, transaction: Callable[[OpenModel], Coroutine[Any, Any, T]]
+    ) -> T:
+        if not entry.mutex.acquire(timeout=sqlite.BUSY_S):  # only a path has several users
+            raise ModelInUseError
+        try:
+            result = await transaction(entry.opened)
+            await entry.opened.end()
+        except BaseException:
+            if not self._is_forked():
+                await self._disconnect(entry)
+            raise
+        finally:
+            entry.mutex.release()
+        return result
+
+    async def _disconnect(self, entry: _Entry) -> None:
+        step = entry.opened.close()
+        try:
+            await (
+                ShieldedSteps(SERVER_S)(step)
+                if self._is_async and entry.key.kind != "path"
+                else step
+            )
+        except Exception as error:  # noqa: BLE001  (it must not hide the error of a transaction)
+            log.warning("A read model could not be closed: %s", error)
+
+    def _acquire(self, key: ModelKey, target: Target) -> _Entry:
+        with self._mutex:
+            entries = self._entries.setdefault(key, [])
+            for entry in entries:
+                if key.kind == "path" or not entry.users:
+                    self._idle(key).close_times.pop(entry, None)
+                    break
+            else:
+                entry = _Entry(key, OpenModel(target, is_async=self._is_async))
+                entries.append(entry)
+            entry.users += 1
+            return entry
+
+    def _release(self, entry: _Entry) -> _Entry | None:
+        """End a use. Return an entry that must be closed now."""
+        with self._mutex:
+            entry.users -= 1
+            if entry.users:
+                return None
+            if entry.is_dropped:
+                return self._remove(entry)
+            idle = self._idle(entry.key)
+            idle.close_times[entry] = time.monotonic() + IDLE_S
+            if len(idle.close_times) > idle.limit:
+                return self._remove(next(iter(idle.close_times)))
+            return None
+
+    def _remove(self, entry: _Entry) -> _Entry:
+        self._idle(entry.key).close_times.pop(entry, None)
+        entries = self._entries[entry.key]
+        entries.remove(entry)
+        if not entries:
+            del self._entries[entry.key]
+        return entry
+
+    async def _close(self, entry: _Entry) -> None:
+        await self._run(entry.key, self._disconnect(entry), None)
+
+    def _remove_first(self, is_due: Callable[[float], bool]) -> _Entry | None:
+        with self._mutex:
+            for idle in self._connections, self._files:
+                if (first := idle.first()) and is_due(first[1]):
+                    return self._remove(first[0])
+            return None
+
+    async def drop(self, key: ModelKey) -> None:
+        """Close a read model now, or after its running transactions."""
+        with self._mutex:
+            entries = list(self._entries.get(key, ()))
+            for entry in entries:
+                entry.is_dropped = True
+            unused = [self._remove(entry) for entry in entries if not entry.users]
+        for entry in unused:
+            await self._close(entry)
+
+    def next_close_time(self) -> float:
+        """When `close_idle` has work (monotonic), or inf."""
+        with self._mutex:
+            firsts = self._files.first(), self._connections.first()
+        return min((first[1] for first in firsts if first), default=inf)
+
+    async def close_idle(self) -> None:
+        """Close read models that have been idle for `IDLE_S`. Some may remain for the next call."""
+        now = time.monotonic()
+        while entry := self._remove_first(lambda close_time: close_time <= now):
+            await self._close(entry)
+            if time.monotonic() >= now + CLOSING_S:
+                return
+
+    async def close(self) -> None:
+        """Close all read models. Call this after the last transaction."""
+        if self._is_forked():
+            return
+        while entry := self._remove_first(lambda _: True):
+            await self._close(entry)
+        self._threads.shutdown(wait=False)

@@ -1,0 +1,193 @@
+"""A read model that a worker keeps open, and the locks of its transactions.
+
+Invariant: no lock outlives a transaction. So projectors outside the worker, and other workers, can
+take any checkpoint between two transactions.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import NamedTuple, TypeVar
+
+from pyesdb.projections import locks, postgres
+from pyesdb.projections.checkpoint_sets import CheckpointSet, Rows
+from pyesdb.projections.readmodel import SQLITE, ReadModel
+from pyesdb.projections.sqlite import is_busy
+from pyesdb.projections.target import Target, read_model
+
+T = TypeVar("T")
+Stopped = Callable[[], bool]
+
+
+class LockedRows(NamedTuple):
+    """The checkpoints that exist, and the stores that this transaction must leave alone."""
+
+    rows: Rows
+    busy: frozenset[str]
+
+
+class OpenModel:
+    """One connection, or one user of a pool or an engine. It connects when it is first needed.
+
+    After a transaction, call `end`. After an error, call `close`.
+    """
+
+    def __init__(self, target: Target, *, is_async: bool) -> None:
+        self._target = target
+        self._is_async = is_async
+        self._model: ReadModel | None = None
+        self._checkpoints: CheckpointSet | None = None
+        self._scope = ""
+        self._locks: locks.TransactionLocks | None = None
+        self._in_transaction = False
+        self._has_timed_out = False
+        self.is_reachable = True
+        """False if the last attempt to connect has failed, which no store is to blame for."""
+
+    @property
+    def model(self) -> ReadModel:
+        """The read model, once a transaction has begun."""
+        if self._model is None:
+            raise RuntimeError("The read model is not open.")
+        return self._model
+
+    @property
+    def checkpoints(self) -> CheckpointSet:
+        """The checkpoints, once a transaction has begun."""
+        self._checkpoints = self._checkpoints or CheckpointSet(self.model)
+        return self._checkpoints
+
+    async def _connect(self) -> None:
+        self.is_reachable = False
+        if self._model is not None:
+            await self._model.borrow_connection()
+        else:
+            self._model = model = read_model(self._target, is_async=self._is_async, stays_open=True)
+            await model.open(reading=False)
+            self._scope = await model.find_lock_scope()
+            if model.dialect is SQLITE and self._scope:
+                self._locks = locks.TransactionLocks(self._scope)
+        self.is_reachable = True
+
+    async def _start(self, first_step: Callable[[], Awaitable[T]]) -> T:
+        """Connect, and run the first statements of a transaction.
+
+        Since the last transaction, the file may have been replaced, the connection lost, or the
+        table dropped. The step then fails, and is repeated on a new connection.
+        """
+        if self._model is not None:
+            await self._connect()
+            with suppress(Exception):
+                return await first_step()
+            await self.close()
+        await self._connect()
+        return await first_step()
+
+    async def _begin(self, stopped: Stopped, *, reading: bool = False) -> bool:
+        self._in_transaction = await self.model.begin(stopped, reading=reading)
+        self._has_timed_out |= not self._in_transaction
+        return self._in_transaction
+
+    def _lock_bytes(self, name: str, store_ids: Sequence[str]) -> Sequence[str]:
+        """Return the stores whose lock in a SQLite read model was free."""
+        if (file := self._locks) is None:
+            return store_ids
+        return [store_id for store_id in store_ids if file.take(locks.lock_key(name, store_id))]
+
+    async def read(self, name: str, store_ids: Sequence[str], stopped: Stopped) -> LockedRows:
+        """Read checkpoints without a lock. All stores are busy if a writer blocks the readers."""
+
+        async def read_rows() -> LockedRows:
+            rows = await self._read_unlocked(name, store_ids, stopped)
+            return LockedRows(rows or {}, frozenset(store_ids if rows is None else ()))
+
+        return await self._start(read_rows)
+
+    async def _read_unlocked(
+        self, name: str, store_ids: Sequence[str], stopped: Stopped
+    ) -> Rows | None:
+        try:
+            await self._begin(stopped, reading=True)
+            return await self.checkpoints.read(name, store_ids)
+        except Exception as error:
+            if not is_busy(getattr(error, "orig", error)):  # SQLAlchemy wraps the driver's error
+                raise
+            return None
+
+    async def lock(self, name: str, store_ids: Sequence[str], stopped: Stopped) -> LockedRows:
+        """Begin a transaction, and lock the checkpoints that are free. It waits for no store."""
+
+        async def lock_rows() -> LockedRows:
+            free = self._lock_bytes(name, store_ids)
+            if not free or not await self._begin(stopped):
+                rows = await self._read_unlocked(name, store_ids, stopped)
+                return LockedRows(rows or {}, frozenset(store_ids))
+            rows, busy = await self.lock_rows(name, store_ids)
+            return LockedRows(rows, busy.union(set(store_ids).difference(free)))
+
+        return await self._start(lock_rows)
+
+    async def lock_rows(self, name: str, store_ids: Sequence[str]) -> LockedRows:
+        """Lock the checkpoints that are free, in the open transaction."""
+        if self.model.dialect is SQLITE:  # the transaction has locked the whole file
+            return LockedRows(await self.checkpoints.read(name, store_ids), frozenset())
+        rows = await self.checkpoints.try_lock(self._scope, name, store_ids)
+        skipped = [store_id for store_id in store_ids if store_id not in rows]
+        busy_rows = await self.checkpoints.read(name, skipped) if skipped else {}
+        return LockedRows(rows | busy_rows, frozenset(busy_rows))
+
+    async def lock_store(self, name: str, store_id: str, stopped: Stopped) -> LockedRows:
+        """Begin a transaction with the lock of one store, whose checkpoint may be missing.
+
+        The row is not locked yet, and is returned only if the store is busy.
+        """
+
+        async def take_lock() -> LockedRows:
+            model, store_ids = self.model, [store_id]
+            if not self._lock_bytes(name, store_ids) or not await self._begin(stopped):
+                rows = await self._read_unlocked(name, store_ids, stopped)
+                return LockedRows(rows or {}, frozenset(store_ids))
+            if model.dialect is not SQLITE:
+                key = postgres.lock_key(self._scope, name, store_id)
+                if not (await model.fetch(postgres.TRY_TRANSACTION_LOCK, key=key))[0]:
+                    rows = await self.checkpoints.read(name, store_ids)
+                    return LockedRows(rows, frozenset(store_ids))
+            return LockedRows({}, frozenset())
+
+        return await self._start(take_lock)
+
+    async def commit(self, stopped: Stopped) -> bool:
+        """See `ReadModel.commit`."""
+        is_committed = await self.model.commit(stopped)
+        self._in_transaction = False
+        return is_committed
+
+    async def end(self) -> None:
+        """Roll back unless committed, release the locks, and return a borrowed connection."""
+        if self._has_timed_out:  # a handler's unfinished query can lock out its own connection
+            await self.close()
+        elif self._model is not None:
+            await self._roll_back()
+            if self._locks is not None:
+                self._locks.free()
+            await self._model.return_connection()
+
+    async def _roll_back(self) -> None:
+        if self._in_transaction:
+            self._in_transaction = False
+            await self.model.rollback()
+
+    async def close(self) -> None:
+        """Roll back and disconnect. The next transaction connects again."""
+        if self._model is None:
+            return
+        model, file = self._model, self._locks
+        try:
+            await self._roll_back()
+        finally:
+            self._model = self._checkpoints = self._locks = None
+            self._has_timed_out = False
+            try:
+                await model.close()
+            finally:
+                if file is not None:
+                    file.close()

@@ -1,0 +1,67 @@
+"""Runs steps in a read model for the async API, so that a cancellation leaves no lock behind."""
+
+import asyncio
+from collections.abc import Coroutine
+from concurrent.futures import Executor
+from typing import Any, TypeVar
+
+from pyesdb.projections.declaration import Stoppable
+from pyesdb.runtime.concurrency.blocking import finish
+from pyesdb.runtime.concurrency.gil import run_in_executor
+
+T = TypeVar("T")
+SERVER_S = 10.0
+"""How long a cancelled task waits for a server to end a transaction before it disconnects."""
+
+
+class ShieldedSteps:
+    """Finishes steps even if the caller is cancelled.
+
+    The next step needs their result, and a driver that is interrupted in a step may keep a lock.
+    """
+
+    def __init__(self, longest_s: float | None = None) -> None:
+        self.work: Stoppable | None = None
+        self._longest_s = longest_s
+
+    def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
+        """Start a step."""
+        return asyncio.ensure_future(step)
+
+    async def __call__(self, step: Coroutine[Any, Any, T]) -> T:
+        """Run a step to completion."""
+        future = self.start(step)
+        try:
+            return await asyncio.shield(future)
+        except asyncio.CancelledError:
+            if self.work is not None:
+                self.work.stop()  # the step may wait for another writer
+            await self._wait_until_done(future)
+            raise
+
+    async def _wait_until_done(self, future: "asyncio.Future[Any]") -> None:
+        loop = asyncio.get_running_loop()
+        end = None if self._longest_s is None else loop.time() + self._longest_s
+        while not future.done():
+            remaining_s = None if end is None else end - loop.time()
+            if remaining_s is not None and remaining_s <= 0:  # the server does not answer
+                future.cancel()
+                remaining_s = None
+            try:
+                await asyncio.wait({future}, timeout=remaining_s)
+            except asyncio.CancelledError:
+                continue
+        if not future.cancelled():
+            future.exception()  # mark the error as retrieved, so that asyncio does not log it
+
+
+class ThreadedSteps(ShieldedSteps):
+    """Runs blocking steps on the threads of an executor."""
+
+    def __init__(self, threads: Executor) -> None:
+        super().__init__()
+        self._threads = threads
+
+    def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
+        """See `ShieldedSteps.start`."""
+        return run_in_executor(asyncio.get_running_loop(), self._threads, lambda: finish(step))
