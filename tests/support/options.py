@@ -51,6 +51,9 @@ class Options:
         "encrypt all stores of in-process nodes; needs `make encryption`",
         action="store_true",
     )
+    seaweedfs: bool = _option(
+        False, "test buckets against SeaweedFS instead of MinIO", action="store_true"
+    )
     require: Sequence[str] = _repeated(OPTIONAL, "fail, and do not skip, if the machine lacks this")
     seed: str = _option("", "repeat the random choices of the run that printed this seed")
     minutes: float = _option(10.0, "how long the tests marked `stress` run (10)", type=float)

@@ -42,6 +42,18 @@ _LIKELY_AS_URL = (
 _ON_A_DRIVE = r"(?i)[a-z]:[/\\](?!.*pyesdb_[\w-]{43})[^:]*\Z"
 """Matches an absolute path of Windows, unless an address or a token was joined to it."""
 _SCHEME = r"(?i)([a-z][a-z0-9+.:-]{1,30}):/"
+_BUCKET = (
+    r"(?i)[a-z][\w+.-]+:(?!\d\d)"  # rclone's `remote:path` and an ARN, but no drive and no time
+    r"|(?:s3|gs|az|file);?//"
+    r"|[\w.-]*\b(?:amazonaws|googleapis|cloudflarestorage|backblazeb2)\.com(?:/|\Z)"
+    r"|[\w.-]*\.core\.windows\.net(?:/|\Z)"
+)
+"""Matches a bucket as other programs write it, and a URL without its colon."""
+
+
+def looks_like_a_bucket(path: str) -> bool:
+    """True if a path for backups is more likely a bucket. An existing directory is accepted."""
+    return bool(re.match(_BUCKET, re.sub(_WRAPPING, "", path))) and not os.path.isdir(path)
 
 
 def looks_like_an_address(path: str) -> bool:

@@ -70,6 +70,17 @@ class RestoredStore(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
+class PlannedStore(msgspec.Struct, frozen=True):
+    """A store that a restore would create."""
+
+    store_id: str
+    reached: datetime
+    """The store would have its state of this time."""
+    bytes: int
+    """How much the restore would read. For a time before the last change, it may read less."""
+    warnings: tuple[str, ...] = ()
+
+
 class BucketAddress(msgspec.Struct, frozen=True):
     """A parsed bucket URL. For `file://`, `prefix` is the directory."""
 

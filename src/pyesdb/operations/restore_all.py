@@ -3,10 +3,10 @@
 Invariant: nothing that the target has is changed, so an interrupted restore can be repeated.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -14,7 +14,9 @@ import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.engine.sqlite.archive import Manifest
+from pyesdb.engine.node.backups.backup import is_same_template
+from pyesdb.engine.node.backups.restore import unlinked_warning
+from pyesdb.engine.sqlite.archive import Manifest, read_manifest
 from pyesdb.model.administration import RestoreCatalog, RestoreExpiringTokens
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest, any_expires
 from pyesdb.model.durations import to_datetime
@@ -24,6 +26,7 @@ from pyesdb.operations.access import ALL_EXPIRED
 from pyesdb.operations.backup_files import backups_in, ids_in, try_read_manifest
 from pyesdb.operations.catalog_record import CatalogRecord
 from pyesdb.operations.erased_backups import is_erased
+from pyesdb.operations.taken_ids import ExistingStore, WantedStore, describe_existing, find_existing
 from pyesdb.runtime.telemetry.clock import now_us
 
 _REQUEST_BYTES = 48 << 10
@@ -48,8 +51,8 @@ class CatalogRestore:
         self._target = catalog_record.summarize(db)
         self.outcome = Outcome()
         self.record: CatalogRecord | None = None
-        self._linkable: set[str] = set()
-        """The templates that the target has with the recorded settings."""
+        self._linkable: dict[str, dict[str, Any]] = {}
+        """The templates that the target has with the recorded settings, and those settings."""
         # The first token ends the connection to a server that requires no token.
         is_open = self._target is not None and not self._target.guarded
         self._tokens_last = is_open and not isinstance(self._backend, EmbeddedDatabase)
@@ -96,7 +99,7 @@ class CatalogRestore:
             elif name not in after or not _has_same_effect(dict(after[name]), settings):
                 self._warn_name_taken("template", name)
                 continue
-            self._linkable.add(name)
+            self._linkable[name] = settings
 
     def _restore_tokens(self, summary: CatalogSummary) -> None:
         if not summary.guarded:
@@ -153,23 +156,54 @@ class CatalogRestore:
             f"The {kind} {name} is not restored, because this database has or had one of that name."
         )
 
+    def check_unused(self, wanted: WantedStore) -> None:
+        """Raise StoreAlreadyExists if a store's id is taken. Call this before its download."""
+        if existing := find_existing(self._db, wanted):
+            self._refuse(wanted, existing)
+
+    def _refuse(self, wanted: WantedStore, existing: ExistingStore) -> NoReturn:
+        if existing.is_as_restored:  # the earlier run may have ended before this step
+            self._link_template(wanted)
+        raise existing.error from None
+
     def restore_store(
         self, path: Path, on_progress: Callable[[int, int], None] | None
     ) -> pyesdb.Store:
         """Restore a backup, and reassign the store's template."""
-        store = self._db.restore_backup(path, on_progress=on_progress)
-        saved = try_read_manifest(path)
-        if saved is None or self.record is None or saved.database != self.record.database:
-            return store
-        if saved.template in self._linkable:
-            try:
-                self._db.update_store(store.id, template=saved.template, **_reset_inherited(saved))
-            except pyesdb.InvalidConfig as error:
-                self.outcome.warnings.append(
-                    f"The store {store.id} has the values of the template {saved.template} as its "
-                    f"own settings: {error}"
-                )
+        wanted = self._describe(read_manifest(path))
+        self.check_unused(wanted)
+        try:
+            store = self._db.restore_backup(path, on_progress=on_progress)
+        except pyesdb.StoreAlreadyExists as error:
+            existing = describe_existing(self._db, wanted)
+            if existing.error.left_out and wanted.store_id == self._backend.default:
+                error.left_out = True  # its message says why the default store is not replaced
+                raise
+            self._refuse(wanted, existing)
+        self._link_template(wanted)
         return store
+
+    def _describe(self, manifest: Manifest) -> WantedStore:
+        return WantedStore.of(manifest)
+
+    def _link_template(self, wanted: WantedStore) -> None:
+        """Let a store follow its template, unless that would change the settings of its backup."""
+        name, warnings = wanted.settings["template"], self.outcome.warnings
+        if name not in self._linkable:
+            return
+        if not is_same_template(wanted.settings, self._linkable[name]):
+            if unlinked_warning(name) not in warnings:
+                warnings.append(unlinked_warning(name))
+            return
+        try:
+            self._db.update_store(
+                wanted.store_id, template=name, **_reset_inherited(wanted.settings)
+            )
+        except pyesdb.InvalidConfig as error:
+            warnings.append(
+                f"The store {wanted.store_id} has the values of the template {name} as its own "
+                f"settings: {error}"
+            )
 
 
 class Restore(CatalogRestore):
@@ -184,6 +218,12 @@ class Restore(CatalogRestore):
         for store_id in ids_in(directory):
             self._choose(backups_in(directory, store_id))
         self.record = self._newest_record(directory)
+
+    def _describe(self, manifest: Manifest) -> WantedStore:
+        wanted = super()._describe(manifest)
+        if self.record is not None and manifest.database == self.record.database:
+            return wanted
+        return wanted._replace(settings={"template": None})  # the record has other templates
 
     def _choose(self, backups: list[Path]) -> None:
         if not backups:
@@ -248,11 +288,11 @@ def _has_same_effect(actual: dict[str, Any], recorded: dict[str, Any]) -> bool:
     )
 
 
-def _reset_inherited(manifest: Manifest) -> dict[str, Any]:
+def _reset_inherited(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Build a settings update that clears the values inherited from a store's template."""
-    names = set(manifest.template_settings) - set(manifest.settings)
+    names = set(settings["template_settings"]) - set(settings["settings"])
     for name in CLUSTER_SINCE:
-        layers = getattr(manifest, name)
+        layers = settings.get(name, ())
         if "template_settings" in layers and "settings" not in layers:
             names.add(name)
     return dict.fromkeys(names)

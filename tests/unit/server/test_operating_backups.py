@@ -99,7 +99,8 @@ def test_everything_is_restored_into_an_empty_directory(
 
     again = run_here("store", "restore", "--from", "backups", "--data", "new")
     assert (again.code, again.out) == (4, "")  # nothing is overwritten
-    assert again.err.count("StoreAlreadyExists") == len(expected)
+    (line,) = again.err.splitlines()
+    assert line.startswith("StoreAlreadyExists: An earlier run has already restored 6 stores")
 
 
 def test_a_damaged_backup_hides_no_other(tmp_path: Path) -> None:

@@ -51,7 +51,8 @@ ON_ITS_STORE = {
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
         "Redaction",
-        "ListBackupWindows", "RestoreToTime", "EraseBackups", "FinishBackupErasure",
+        "ListBackupWindows", "RestoreToTime", "PlanRestoreToTime",
+        "EraseBackups", "FinishBackupErasure",
     },
 }  # fmt: skip
 """The requests and jobs that each right adds. They are written here a second time on purpose."""

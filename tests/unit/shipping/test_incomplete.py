@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from datetime import timedelta
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -152,6 +153,7 @@ def test_a_clock_that_was_ahead_gets_a_warning_and_stops_no_fold(site: Site) -> 
     site.clock.move(days=-3)
     time = site.write("acme", "d")
     assert not site.objects("pack.*")
-    (warning,) = operations.restore_store(site.db, "acme", at=time, as_="copy").warnings
+    (warning,) = site.warnings("acme", time - timedelta(seconds=1))
     assert "clock" in warning
+    assert (site.restored("acme", time), site.warnings("acme", time)) == (list("abcd"), ())
     assert site.restored("acme") == list("abcd")

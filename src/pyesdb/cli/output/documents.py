@@ -434,14 +434,20 @@ class Backup(Document, kw_only=True):
 
 
 class Restored(Document):
-    """A store created from a backup."""
+    """A store created from a backup.
+
+    Under --dry-run it has only `store`, `reached`, `dry_run` and the `bytes` that a restore reads.
+    The store "$system" then stands for the templates and access tokens.
+    """
 
     store: str
-    incarnation: int
-    status: Status
-    events: int
-    position: int
+    incarnation: int | UnsetType = UNSET
+    status: Status | UnsetType = UNSET
+    events: int | UnsetType = UNSET
+    position: int | UnsetType = UNSET
     reached: datetime | UnsetType = UNSET
+    dry_run: bool | UnsetType = UNSET
+    bytes: int | UnsetType = UNSET
 
 
 class BackupState(Document):

@@ -18,7 +18,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.errors import DiskFull, StoreRemoved
 from pyesdb.platform.files import remove_file
-from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.clock import is_future, now_us
 
 EVERY_US = 7 * 86_400_000_000
 """A changed store gets a new base after this time, or after the backup window if shorter."""
@@ -43,7 +43,7 @@ class BaseOrder(NamedTuple):
 def is_due(span: Span, now: int, window_us: int) -> bool:
     """Whether a span's entries have outgrown its newest base, or that base is too old."""
     base = span.bases[-1]
-    is_old = now - base.point.time >= min(EVERY_US, window_us)
+    is_old = now - base.time >= min(EVERY_US, window_us) or is_future(base.time)
     is_outgrown = span.size > max(base.size, ENTRIES_MIN_BYTES)
     return span.end.seq > base.point.seq and (is_old or is_outgrown)
 
@@ -61,7 +61,8 @@ def write_base(
     """Upload a base backup. It takes effect once a pack records the returned change."""
     record, key = order.store.record, order.store.read_key()
     with drafts.new_draft(node) as draft, typed_errors(draft.folder):
-        time = max(_back_up(node, order, draft.file, check_running), order.after + 1)
+        now, store_time = _back_up(node, order, draft.file, check_running)
+        time = max(now, store_time, order.after + 1)
         size = draft.file.stat().st_size
         manifest = archive.read_manifest(draft.file)
         if manifest.incarnation != record.incarnation or key != order.store.read_key():
@@ -69,22 +70,24 @@ def write_base(
         span = order.span or objects.span_id(order.erasure, time, session)
         name = objects.base_name(record.incarnation, span, manifest.seq, time)
         _upload(bucket, name, draft.file, check_running)
-    point = Point(manifest.seq, bytes.fromhex(manifest.chain), time)
-    base = Base(name, point, size)
+    chain = bytes.fromhex(manifest.chain)
+    base = Base(name, Point(manifest.seq, chain, time), size, now if is_future(time) else 0)
     if order.span:
         return base, Change(record.incarnation, span=span, base=base)
-    new_span = Span(span, key, [base], point)
+    new_span = Span(span, key, [base], Point(manifest.seq, chain, base.time))
     return base, Change(record.incarnation, erasure=order.erasure, new_span=new_span)
 
 
-def _back_up(node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None]) -> int:
-    """Write a backup. Returns a time just after its snapshot, and so after all entries in it."""
-    store_id, times = order.store.record.store_id, list[int]()
+def _back_up(
+    node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None]
+) -> tuple[int, int]:
+    """Write a backup. Returns the machine's and the store's time just after its snapshot."""
+    store_id, times = order.store.record.store_id, list[tuple[int, int]]()
 
     def on_progress(_: int, __: int) -> None:
         check_running()
         if not times:
-            times.append(max(now_us(), runtime.peek(progress.state).clock))
+            times.append((now_us(), runtime.peek(progress.state).clock))
 
     with node.open_stores.visit(store_id, keep_if_used=False):
         runtime = node.runtime(store_id)

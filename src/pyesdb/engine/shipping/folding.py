@@ -4,14 +4,19 @@ Invariant: nothing is deleted before an index that does not need it is stored. O
 only one creates that index.
 """
 
-from collections.abc import Callable, Iterable
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryFile
+from typing import IO
 
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import Bucket
 from pyesdb.engine.shipping.objects import Index, StoreObject
+from pyesdb.engine.shipping.parallel import map_ahead
 from pyesdb.engine.shipping.view import BucketView, EntrySpool
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -20,22 +25,20 @@ ORPHAN_US = 2 * 86_400_000_000
 """Unindexed objects are deleted only at this age, because a pack may yet refer to them."""
 _SWEEP_EVERY = 24
 """Every nth fold lists all objects, to find the uploads of crashed shippers."""
+_UPLOADS = 4
+"""How many objects a fold uploads at the same time. Each may keep three parts in memory."""
 
 
 def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[[], None]) -> None:
     """Fold all packs, and expire what is older than the window."""
     began = now_us()
+    _finish_previous_fold(bucket)
     with TemporaryFile(dir=scratch) as file:
         spool = EntrySpool(file)
         view = BucketView(bucket, spool).refresh()
         index = view.index
-        for (incarnation, span_id), after in spool.after.items():
-            check_running()
-            if span := index.stores[incarnation].find(span_id):
-                with TemporaryFile(dir=scratch) as entries:
-                    entries.writelines(spool.frames(incarnation, span_id))
-                    name = objects.entries_name(incarnation, span_id, after, span.end.seq)
-                    bucket.upload(name, entries)
+        entries = _sort_entries(index, spool, scratch, check_running)
+        deque(map_ahead(partial(_upload_and_close, bucket), entries, _UPLOADS), maxlen=0)
     for name in view.lost:
         logger.error("The backup object %s is missing or damaged. Its stores get new bases.", name)
     expired = {key for key, history in index.stores.items() if history.expire(began - window_us)}
@@ -48,10 +51,43 @@ def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[
         erased = {key for key, history in newer.stores.items() if history.erasure}
         _sweep(bucket, newer, erased.intersection(key for key, _ in spool.after), began)
         return
-    _sweep(bucket, index, None if index.number % _SWEEP_EVERY == 0 else index.to_sweep, began)
     bucket.upload(name + objects.COPY, BytesIO(content))
-    # Delete these objects last, because their presence marks the fold as unfinished.
-    bucket.delete(
+    _sweep(bucket, index, None if index.number % _SWEEP_EVERY == 0 else index.to_sweep, began)
+    _delete_replaced(view, index)
+
+
+def _finish_previous_fold(bucket: Bucket) -> None:
+    """Repeat the last fold's deletions. While they are refused, no fold adds further objects."""
+    view = BucketView(bucket).read_index()
+    if is_interrupted(view):
+        # No object counts as an orphan, because packs after this index may refer to it.
+        _sweep(bucket, view.index, view.index.to_sweep, now=0)
+        _delete_replaced(view, view.index)
+
+
+def _sort_entries(
+    index: Index, spool: EntrySpool, scratch: Path, check_running: Callable[[], None]
+) -> Iterator[tuple[str, IO[bytes]]]:
+    """Yield the name of each span's new object, and an open temporary file with its content."""
+    for (incarnation, span_id), after in spool.after.items():
+        check_running()
+        if span := index.stores[incarnation].find(span_id):
+            with ExitStack() as on_error:
+                file = on_error.enter_context(TemporaryFile(dir=scratch))
+                file.writelines(spool.frames(incarnation, span_id))
+                on_error.pop_all()
+            yield objects.entries_name(incarnation, span_id, after, span.end.seq), file
+
+
+def _upload_and_close(bucket: Bucket, entries: tuple[str, IO[bytes]]) -> None:
+    name, file = entries
+    with file:
+        bucket.upload(name, file)
+
+
+def _delete_replaced(view: BucketView, index: Index) -> None:
+    """Delete the packs and earlier indexes. This is a fold's last step: they mark it unfinished."""
+    view.bucket.delete(
         sorted(name for name in view.names if _is_replaced(name, index.number, index.packs))
     )
 

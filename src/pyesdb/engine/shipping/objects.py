@@ -54,6 +54,8 @@ class Pack(msgspec.Struct, frozen=True):
 
     It is 0 if the round has further packs.
     """
+    idle_until: int = 0
+    """Like `complete_until`, for the writer's previous pack. Idle rounds write no pack."""
 
 
 class Index(msgspec.Struct):
@@ -101,6 +103,11 @@ def index_name(number: int) -> str:
 def pack_name(node: str, number: int) -> str:
     """The name of a node's pack."""
     return f"{LOG}/pack.{node}.{number:012}"
+
+
+def probe_name(node: str) -> str:
+    """The name of the object with which a node tries the bucket."""
+    return f"{LOG}/probe.{node}"
 
 
 def span_id(erasure: int, time: int, session: str) -> str:

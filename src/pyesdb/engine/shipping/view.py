@@ -10,10 +10,11 @@ from array import array
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import IO
 
 from pyesdb.engine.shipping import objects
-from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError
+from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError, read_ahead
 from pyesdb.engine.shipping.history import History, Part, Span
 from pyesdb.engine.shipping.objects import Index, Pack
 from pyesdb.model.continuous_backup import BackupWindow
@@ -68,6 +69,8 @@ class BucketView:
         """Increases whenever a span may have lost entries."""
         self.names: set[str] = set()
         """The packs and indexes at the last `refresh`."""
+        self._downloads: dict[str, Iterator[Iterator[bytes]]] = {}
+        """By node: the packs that the running `refresh` has not applied yet."""
         self._reset(Index(objects.VERSION))
 
     def _reset(self, index: Index) -> None:
@@ -103,13 +106,29 @@ class BucketView:
             )
         return self
 
+    def read_index(self) -> "BucketView":
+        """Read the newest index, and none of the packs after it."""
+        while True:
+            with suppress(_FoldedError):
+                self._reset(self._read_index(self._list_objects()))
+                return self
+
     def _refresh(self) -> None:
         number = self._list_objects()
         if number != self.index.number or not self._applied <= self.names:
             self._reset(self._read_index(number))
-        packs = filter(None, map(objects.PACK_NAME.fullmatch, self.names))
-        for last, node in sorted((int(match[2]), match[1]) for match in packs):
-            self._apply_up_to(node, last)
+        matches = filter(None, map(objects.PACK_NAME.fullmatch, self.names))
+        packs = sorted((int(match[2]), match[1]) for match in matches)
+        size = None if self._spool else _HEADER_BYTES
+        for node, last in {node: last for last, node in packs}.items():
+            numbers = range(self.index.packs.get(node, 0) + 1, last + 1)
+            names = map(partial(objects.pack_name, node), numbers)
+            self._downloads[node] = read_ahead(self.bucket, names, size)
+        try:
+            for last, node in packs:
+                self._apply_up_to(node, last)
+        finally:
+            self._downloads.clear()
 
     def _list_objects(self) -> int:
         """List the packs and indexes. Returns the number of the newest index, or 0."""
@@ -129,7 +148,7 @@ class BucketView:
         while (number := self.index.packs.get(node, 0) + 1) <= last:
             name = objects.pack_name(node, number)
             try:
-                pack, frames = self._read_pack(name)
+                pack, frames = self._read_pack(node, name)
                 if pack.seen.get(node, 0) != number - 1:
                     raise DamagedObjectError(name)
             except DamagedObjectError:
@@ -147,8 +166,9 @@ class BucketView:
         if self._list_objects() != self.index.number:
             raise _FoldedError
 
-    def _read_pack(self, name: str) -> tuple[Pack, bytes]:
-        data = b"".join(self.bucket.read(name, None if self._spool else _HEADER_BYTES))
+    def _read_pack(self, node: str, name: str) -> tuple[Pack, bytes]:
+        chunks = next(self._downloads.get(node, iter(())), None)  # None: it was not listed
+        data = b"".join(chunks or self.bucket.read(name, None if self._spool else _HEADER_BYTES))
         if (size := objects.frame_size(data)) > len(data):
             data = b"".join(self.bucket.read(name, size))
         return objects.decode(name, data, Pack), data[size:]
@@ -164,7 +184,17 @@ class BucketView:
         self.generation += 1
         for history in self.index.stores.values():
             if history.spans and history.descriptions and history.exists_at(None):
+                self._record_idle_time(history, history.spans[-1], node)
                 history.spans[-1].lost = history.spans[-1].lost or name
+
+    def _record_idle_time(self, history: History, span: Span, node: str) -> None:
+        """Extend a span to the last complete round, before a pack of `node` puts it in doubt.
+
+        Later rounds prove nothing about the span, because they count as complete despite its gap.
+        """
+        if span is history.spans[-1] and not (span.has_gap or span.lost):
+            complete = self.index.complete_until
+            span.idle_until = min(complete.get(history.node, 0), complete.get(node, 0))
 
     def apply(self, node: str, pack: Pack, frames: bytes = b"") -> None:
         """Apply the next pack of a node."""
@@ -173,29 +203,35 @@ class BucketView:
         name = objects.pack_name(node, index.packs[node])
         self._applied.add(name)
         index.time, self.oldest = max(index.time, pack.time), self.oldest or pack.time
-        index.complete_until[node] = max(index.complete_until.get(node, 0), pack.complete_until)
+        earlier = index.complete_until.get(node, 0), pack.idle_until
+        # A time after the pack's own time is from a clock that was ahead.
+        index.complete_until[node] = max([0, *(time for time in earlier if time <= pack.time)])
         if pack.catalog and (not index.catalog or pack.catalog.position >= index.catalog.position):
             index.catalog = pack.catalog
         for part in pack.parts:
-            self._apply_part(name, part, frames[offset : offset + part.stored])
+            self._apply_part(node, name, part, frames[offset : offset + part.stored])
             index.stores[part.incarnation].node = node
             offset += part.stored
         self.size += offset
         for change in pack.changes:
             history = index.stores.setdefault(change.incarnation, History())
             erasure = history.erasure
+            if change.has_gap and (span := history.find(change.span)):
+                self._record_idle_time(history, span, node)
             history.apply(change)
             if change.new_span:
                 history.node = node
             if erasure != history.erasure or (erasure and not history.spans):
                 self.erased.add(change.incarnation)
+        index.complete_until[node] = max(index.complete_until[node], pack.complete_until)
 
-    def _apply_part(self, name: str, part: Part, frame: bytes) -> None:
+    def _apply_part(self, node: str, name: str, part: Part, frame: bytes) -> None:
         history = self.index.stores.setdefault(part.incarnation, History())
         span = history.find(part.span)
         if span is None and history.erasure:  # from a node that had not seen the erasure yet
             self.erased.add(part.incarnation)
         if self._spool and span and part.stored and not objects.is_intact(frame):
+            self._record_idle_time(history, span, node)
             span.lost = span.lost or name
         elif history.extend(part) and self._spool:
             self._spool.add(part, frame)

@@ -74,6 +74,8 @@ class Manifest(msgspec.Struct, frozen=True):
     to. They are kept apart, because older releases refuse to restore an unknown setting."""
     raft_group: dict[str, str] = {}
     """Like `replicas`. Each cluster-only setting has such a field."""
+    source: str = ""
+    """For a backup that was rebuilt from a bucket to a given time: its database and that time."""
 
 
 class FileDigest:

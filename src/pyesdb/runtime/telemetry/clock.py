@@ -12,6 +12,11 @@ def now_us() -> int:
     return source() // 1000
 
 
+def is_future(time_us: int) -> bool:
+    """Whether a time is over a minute ahead, which is more than working clocks differ."""
+    return time_us > source() // 1000 + 60_000_000
+
+
 def set_source(new: Callable[[], int] | None) -> Callable[[], int]:
     """Read the time from `new` (nanoseconds since 1970 UTC). None restores the system clock.
 

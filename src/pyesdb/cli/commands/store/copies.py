@@ -1,8 +1,8 @@
 """`pyesdb store ...`: backup, restore, copy."""
 
 import time
-from collections.abc import Generator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.backup import as_of_suffix, at_option, database_id_option, report_problems
+from pyesdb.cli.commands.backup import as_of_suffix, at_option, database_id_option
 from pyesdb.cli.failures import FailureReporter, report_warning
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.selection import build_selector, selection_options
@@ -29,10 +29,13 @@ from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Backup, Copied, Restored
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.continuous_backup import RestoredStore, is_bucket_url
+from pyesdb.model.error_text import named
+from pyesdb.model.names import SYSTEM
 
 if TYPE_CHECKING:
     from pyesdb.operations import BackedUp
     from pyesdb.operations.restore_all import Outcome
+    from pyesdb.operations.restore_plan import RestorePlan
 
 KEEP = 7
 _PATH = click.Path(dir_okay=False)
@@ -183,6 +186,11 @@ class _BackupSource(click.Path):
 @click.option("--store", "store_id", metavar="ID", help="Restore only this store from the bucket.")
 @at_option
 @database_id_option
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Only print what would be restored, to which time, and how many bytes that reads.",
+)
 @database_options
 def restore(
     path: str | None,
@@ -191,6 +199,7 @@ def restore(
     store_id: str | None,
     at: datetime | None,
     database_id: str | None,
+    dry_run: bool,
 ) -> int:
     """Create a store from a backup, after verifying it. Nothing is overwritten.
 
@@ -204,7 +213,10 @@ def restore(
 
     is_bucket = store_id is not None if directory is None else is_bucket_url(directory)
     if is_bucket and path is None:
-        return _restore_from_bucket(directory, store_id, as_, at, database_id)
+        if store_id is None and as_ is not None:
+            raise click.UsageError("--as needs --store.")
+        run = _plan_from_bucket if dry_run else _restore_from_bucket
+        return run(directory, store_id, as_, at, database_id)
     if (store_id, at, database_id) != (None, None, None):
         raise click.UsageError(
             "--store, --at and --database need a continuous backup. Specify --from URL or --store "
@@ -212,6 +224,10 @@ def restore(
         )
     if (path is None) == (directory is None) or (directory is not None and as_ is not None):
         raise click.UsageError("Specify PATH, or --from DIRECTORY without --as.")
+    if directory is not None:
+        _check_has_backups(Path(directory))
+    if dry_run:
+        return _plan_from_files(path, directory, as_)
     if directory is None:
         check_backup(path or "", as_)
         with database(create=True) as db:
@@ -229,8 +245,7 @@ def _restore_from_bucket(
     from pyesdb.engine.shipping.replay import choose_database
 
     if store_id is None:
-        if url is None or as_ is not None:
-            raise click.UsageError("--as needs --store.")
+        assert url is not None
         source = choose_database(url, source)  # first, so that a wrong URL creates no directory
         with database(create=True) as db, progress("restoring") as bar:
 
@@ -241,7 +256,9 @@ def _restore_from_bucket(
                 db, url, at=at, database=source, on_progress=bar.at, on_store=on_store
             )
         _print_catalog(report.catalog, report.written)
-        return report_problems(report)
+        for warning in dict.fromkeys(text for store in report.stores for text in store.warnings):
+            report_warning(warning, RuntimeWarning, as_json=current().json)
+        return _report_errors(report.errors)
     if url is not None:
         source = choose_database(url, source)
     with database(create=url is not None) as db:
@@ -255,16 +272,20 @@ def _restore_from_bucket(
     return exits.OK
 
 
-def _restore_everything(directory: Path) -> int:
+def _check_has_backups(directory: Path) -> None:
     from pyesdb.operations.backup_files import backups_in, ids_in
-    from pyesdb.operations.restore_all import Restore
 
     if not any(backups_in(directory, store_id) for store_id in ids_in(directory)):
         raise click.UsageError(
             f"{directory} has no backups. Specify the directory that was passed as --dir to `store "
             "backup`."
         )
-    failures = FailureReporter()
+
+
+def _restore_everything(directory: Path) -> int:
+    from pyesdb.operations.restore_all import Restore
+
+    errors: dict[str, pyesdb.PyesdbError] = {}
     with database(create=True) as db:
         work = Restore(db, directory)
         try:
@@ -275,11 +296,81 @@ def _restore_everything(directory: Path) -> int:
                         store = work.restore_store(path, bar.at)
                     _print_restored(store)
                 except pyesdb.PyesdbError as error:
-                    failures.add(error)
+                    errors[path.parent.name] = error
             work.finish()
         finally:  # even after an error, the operator must see which tokens are valid again
             _print_catalog(work.outcome, work.record and work.record.written)
+            code = _report_errors(errors)
+    return code
+
+
+def _report_errors(errors: Mapping[str, pyesdb.PyesdbError]) -> int:
+    """Print the errors by store, and return the exit code. Finished stores share one line."""
+    finished = {
+        store_id: error
+        for store_id, error in errors.items()
+        if isinstance(error, pyesdb.StoreAlreadyExists) and not error.left_out
+    }
+    failures, as_json = FailureReporter(), current().json
+    for store_id, error in errors.items():
+        if store_id not in finished:  # these come first, so that they decide the exit code
+            failures.add(error, store_id if as_json else "")
+    for store_id, error in finished.items() if as_json else ():
+        failures.add(error, store_id)
+    if finished and not as_json:
+        names = ", ".join(list(finished)[:5]) + (", ..." if len(finished) > 5 else "")
+        text = f"An earlier run has already restored {formats.plural(len(finished), 'store')}: "
+        failures.add(pyesdb.StoreAlreadyExists(text + named("already_restored", names)))
     return failures.code
+
+
+@contextmanager
+def _open_target() -> Generator[pyesdb.Database | None]:
+    """Open the database of a dry run. Yields None if the restore would create it."""
+    with ExitStack() as stack:
+        db = None
+        with suppress(pyesdb.DatabaseNotFound):
+            db = stack.enter_context(database(read_only=True))
+        yield db
+
+
+def _plan_from_bucket(
+    url: str | None, store_id: str | None, as_: str | None, at: datetime | None, source: str | None
+) -> int:
+    from pyesdb.operations.restore_plan import RestorePlan, plan_database, plan_store
+
+    with database(read_only=True) if url is None else _open_target() as db:
+        if store_id is None:
+            return _print_plan(plan_database(db, url or "", at=at, database=source))
+        store = plan_store(db, store_id, at=at, as_=as_, url=url, database=source)
+    return _print_plan(RestorePlan([store]))
+
+
+def _plan_from_files(path: str | None, directory: str | None, as_: str | None) -> int:
+    from pyesdb.operations.restore_plan import RestorePlan, plan_directory, plan_file
+
+    with _open_target() as db:
+        if directory is not None:
+            return _print_plan(plan_directory(db, Path(directory)))
+        return _print_plan(RestorePlan([plan_file(db, Path(path or ""), as_)]))
+
+
+def _print_plan(plan: "RestorePlan") -> int:
+    for store in plan.stores:
+        subject = "templates and access tokens" if store.store_id == SYSTEM else store.store_id
+        show.print_result(
+            f"{subject} would be restored as of {store.reached.isoformat(timespec='seconds')}"
+            + ("" if store.store_id == SYSTEM else f", from {store.bytes:,} bytes"),
+            Restored(store=store.store_id, reached=store.reached, dry_run=True, bytes=store.bytes),
+        )
+    if not current().json:
+        stores = formats.plural(sum(store.store_id != SYSTEM for store in plan.stores), "store")
+        size = sum(store.bytes for store in plan.stores)
+        click.echo(f"Dry run: restoring {stores} reads up to {size:,} bytes. Nothing was changed.")
+    warnings = [*plan.warnings, *(text for store in plan.stores for text in store.warnings)]
+    for warning in dict.fromkeys(warnings):
+        report_warning(warning, RuntimeWarning, as_json=current().json)
+    return _report_errors(plan.errors)
 
 
 def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
@@ -320,6 +411,7 @@ def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -
             incarnation=info.incarnation,
             status=info.status,
             reached=(rebuilt and rebuilt.reached) or UNSET,
+            bytes=UNSET,
         ),
     )
 

@@ -1,0 +1,104 @@
+"""Explains a failed request to a cloud: its cause, and the remedy.
+
+The cloud library reports the cause only as text. A message takes nothing but status and code from
+that text, because a response may quote credentials.
+"""
+
+import re
+
+from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError, Unavailable
+
+_NO_KEY = r"/latest/api/token|/computeMetadata/v1/|/metadata/identity/oauth2/"
+_WRONG_KEY = "InvalidAccessKeyId|SignatureDoesNotMatch|InvalidTokenId|InvalidToken|ExpiredToken"
+_CAUSES = {
+    _NO_KEY: (
+        "needs credentials. The environment has none, and the machine's role did not provide any. "
+        "Set the variables for the credentials, or check the role."
+    ),
+    r"InvalidCertificate\(\s*(NotValidForName|Expired|NotValidYet)": (
+        "has a TLS certificate for another name, or for another time. Check the endpoint's host "
+        "name, the certificate's dates and this machine's clock."
+    ),
+    r"InvalidCertificate\(": (
+        "has a TLS certificate that this machine does not trust. Install the certificate of its "
+        "authority, or name that file in SSL_CERT_FILE."
+    ),
+    r"InvalidMessage\(|AlertReceived\(": (
+        "fails the TLS handshake. If the server has no TLS, begin its endpoint with http://."
+    ),
+    r"HTTP request (to an HTTPS server|was sent to HTTPS port)": (
+        "needs TLS. Begin its endpoint with https://."
+    ),
+    r"BareRedirect|<Code>(PermanentRedirect|AuthorizationHeaderMalformed)<": (
+        "is in another region. Add region=NAME to the URL, or correct it."
+    ),
+    r"<Code>(NoSuchBucket|ContainerNotFound)<": (
+        "does not exist{reason}. Check the URL, or create the bucket."
+    ),
+    r"<Code>RequestTimeTooSkewed<": (
+        "refuses the time of the request{reason}. Correct this machine's clock."
+    ),
+    r"<Code>(InvalidObjectState|BlobArchived)<": (
+        "has archived an object{reason}. Retrieve it from the archive, and remove the lifecycle "
+        "rule that has moved it there."
+    ),
+    rf"<Code>({_WRONG_KEY})<": (
+        "does not accept the credentials{reason}. Check the key, its secret and the session token."
+    ),
+    r"status code: 507|<Code>\w*(QuotaExceeded|StorageFull)<": (
+        "is full{reason}. Raise its quota, or free some space."
+    ),
+    r'"dns error"': (
+        "is unreachable, because its host name is unknown. Check the endpoint and the region."
+    ),
+    r"kind: ConnectionRefused": (
+        "is unreachable, because its server refuses the connection. Check the endpoint's port, and "
+        "that the server runs."
+    ),
+    r"kind: Timeout|source: TimedOut": (
+        "does not answer in time. Check the network, and the server's load."
+    ),
+}
+"""What to say about the bucket, by a pattern in the library's text. The first match counts."""
+
+
+def status_of(error: Exception) -> int:
+    """The HTTP status of a failed request; 0 if there was no answer."""
+    match = re.search(r"status(?: code)?: ([0-9]{3})", str(error))
+    return int(match[1]) if match else 0
+
+
+def is_range_refused(error: Exception) -> bool:
+    """Whether a request for a range has failed where a request for the whole object would work."""
+    pattern = r"source: (NotPartial|NoContentRange|ParseContentRange|UnexpectedRange)"
+    return status_of(error) in (416, 501) or re.search(pattern, str(error)) is not None
+
+
+def explain(error: Exception, label: str, action: str) -> PyesdbError:
+    """Convert an error of the library. `label` names the bucket, and `action` the request."""
+    details, status = str(error), status_of(error)
+    # A refused deletion has the status 200, and a code for each object.
+    match = re.search(r"<Code>(\w+)</Code>|\(code: (\w+)\)", details)
+    code = (match[1] or match[2]) if match else ""
+    facts = " ".join(str(fact) for fact in (status, code) if fact)
+    reason = facts and f" ({facts})"
+    is_denial = type(error).__name__ in ("PermissionDeniedError", "UnauthenticatedError")
+    is_denial |= status in (401, 403) or code == "AccessDenied"
+    for pattern, text in _CAUSES.items():
+        if re.search(pattern, details):
+            kind = AccessDenied if is_denial else Unavailable
+            return kind(label + " " + text.format(reason=reason))
+    if is_denial:
+        return AccessDenied(
+            label + f" denies access{reason}. Check the credentials, and their right to {action}."
+        )
+    if status == 501:
+        return InvalidConfig(label + f" cannot {action}{reason}. Use another server.")
+    if status == 429 or status >= 500:
+        return Unavailable(label + f" is overloaded or failing{reason}. Try again later.")
+    if reason:
+        return Unavailable(
+            label + f" refuses a request to {action}{reason}. Look up that code in the manual of "
+            "its provider."
+        )
+    return Unavailable(label + " is unreachable. Check its endpoint, its region and the network.")

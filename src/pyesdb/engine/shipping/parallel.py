@@ -1,0 +1,70 @@
+"""Runs requests on other threads, so that they overlap, and so that Ctrl-C ends the wait for them.
+
+The cloud library blocks its caller, and ignores signals meanwhile. The threads are not from a pool,
+because the end of the process would wait for a pool.
+"""
+
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import islice
+from typing import Generic, TypeVar
+
+from pyesdb.platform.signals import wait_interruptibly
+from pyesdb.runtime.concurrency.threads import run_on_thread
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class _Call(Generic[R]):
+    """A call that runs on a thread of its own."""
+
+    def __init__(self, function: Callable[[], R]) -> None:
+        self._done = threading.Event()
+        self._results: list[R] = []
+        self._errors: list[BaseException] = []
+        run_on_thread(self._run, function)
+
+    def _run(self, function: Callable[[], R]) -> None:
+        try:
+            self._results.append(function())
+        except BaseException as error:  # noqa: BLE001  (`result` raises it)
+            self._errors.append(error)
+        self._done.set()
+
+    def wait(self) -> None:
+        wait_interruptibly(self._done.wait, None)
+
+    def result(self) -> R:
+        self.wait()
+        if self._errors:
+            raise self._errors.pop()
+        return self._results.pop()
+
+
+def call_interruptibly(function: Callable[[], R]) -> R:
+    """Call a function that ignores signals. After Ctrl-C, it continues in the background."""
+    if threading.current_thread() is threading.main_thread():
+        return _Call(function).result()
+    return function()
+
+
+def map_ahead(function: Callable[[T], R], items: Iterable[T], width: int) -> Iterator[R]:
+    """Like `map`, while the calls for the next `width` items run at the same time.
+
+    An error is raised only when all calls have ended, so that no upload follows a failure.
+    """
+    calls = (_Call(partial(function, item)) for item in items)
+    running = deque[_Call[R]]()
+    try:
+        while True:
+            running.extend(islice(calls, width - len(running)))
+            if not running:
+                return
+            yield running.popleft().result()
+    except Exception:
+        for call in running:
+            call.wait()
+        raise

@@ -1,0 +1,76 @@
+"""Tries each kind of request that a backup needs, before the backup relies on it.
+
+A server may accept every write, and yet ignore its condition, or refuse to read it back. Without
+the probe, that would show only on the day of the restore.
+"""
+
+from io import BytesIO
+from typing import NamedTuple
+
+from pyesdb.engine.shipping import objects
+from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError
+from pyesdb.model.errors import AccessDenied, InvalidConfig
+
+CANNOT_DELETE = (
+    "The bucket denies deletions. Shipping continues, but nothing expires, nothing can be erased, "
+    "and restores get slower. Grant the right to delete objects."
+)
+KEEPS_DELETED = (
+    "The bucket keeps deleted objects, because it has versioning or Object Lock. Shipping "
+    "continues, but an erasure leaves the data in older versions. Add a rule that expires them."
+)
+_ATTEMPTS = 3
+"""Another shipper's probe may delete the object meanwhile, so one failure proves nothing."""
+
+
+class Findings(NamedTuple):
+    """What limits a bucket that can hold a backup."""
+
+    can_delete: bool
+    keeps_deleted: bool
+    """Whether deleted objects remain as older versions. Soft delete cannot be detected."""
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """The findings as advice for the operator."""
+        texts = {CANNOT_DELETE: not self.can_delete, KEEPS_DELETED: self.keeps_deleted}
+        return tuple(text for text, applies in texts.items() if applies)
+
+
+def probe(bucket: Bucket, node: str) -> Findings:
+    """Write, write again, read, list and delete one object. Raises an error that names the lack.
+
+    The object's name depends only on `node`, so a bucket that denies deletions does not fill up.
+    """
+    name, content = objects.probe_name(node), objects.to_frame(b"probe")
+    version = lack = ""
+    for _ in range(_ATTEMPTS):
+        version = bucket.upload(name, BytesIO(content))
+        if not (lack := _find_lack(bucket, name, content)):
+            break
+    can_delete = _try_delete(bucket, name)
+    if lack:
+        raise InvalidConfig(f"The bucket's server {lack}. Nothing was shipped. Use another server.")
+    return Findings(can_delete, bucket.keeps_version(name, version))
+
+
+def _find_lack(bucket: Bucket, name: str, content: bytes) -> str:
+    if bucket.create(name, content):
+        return "ignores conditional writes (If-None-Match), so two shippers could lose changes"
+    try:
+        is_readable = b"".join(bucket.read(name, 2 * len(content))) == content
+    except DamagedObjectError:
+        is_readable = False
+    if not is_readable:
+        return "does not return an object that it has just stored"
+    if name not in bucket.names(objects.LOG):
+        return "does not list an object that it has just stored"
+    return ""
+
+
+def _try_delete(bucket: Bucket, name: str) -> bool:
+    try:
+        bucket.delete([name])
+    except AccessDenied:
+        return False
+    return True

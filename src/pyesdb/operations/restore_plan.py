@@ -1,0 +1,122 @@
+"""A dry run of a restore: which stores it would create, as of which time, and what it would read.
+
+Nothing is changed, and no backup is verified. `db` is None if the restore would create it.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb.api.sync.database import backend_of
+from pyesdb.engine.shipping import replay
+from pyesdb.engine.shipping.parallel import map_ahead
+from pyesdb.engine.sqlite.archive import read_manifest
+from pyesdb.model import administration as a
+from pyesdb.model.continuous_backup import PlannedStore
+from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.operations import bucket_restore
+from pyesdb.operations.restore_all import Restore
+from pyesdb.operations.taken_ids import WantedStore, find_existing
+
+_LISTINGS = 16
+"""How many stores are listed at the same time."""
+
+
+@dataclass
+class RestorePlan:
+    """What a restore would do. The store "$system" stands for the templates and access tokens."""
+
+    stores: list[PlannedStore] = field(default_factory=list[PlannedStore])
+    errors: dict[str, pyesdb.PyesdbError] = field(default_factory=dict[str, pyesdb.PyesdbError])
+    warnings: list[str] = field(default_factory=list[str])
+
+
+def plan_file(db: pyesdb.Database | None, path: Path, as_: str | None = None) -> PlannedStore:
+    """Plan `Database.restore_backup`. Raises the errors that can be foreseen."""
+    manifest = read_manifest(path)
+    wanted = WantedStore.of(manifest)._replace(store_id=check_store_id(as_ or manifest.store_id))
+    _check_unused(db, wanted)
+    written = datetime.fromisoformat(manifest.created)
+    return PlannedStore(wanted.store_id, written, path.stat().st_size)
+
+
+def plan_directory(db: pyesdb.Database | None, directory: Path) -> RestorePlan:
+    """Plan the restore of a directory of backups."""
+    if db is None:
+        with pyesdb.open(":memory:") as empty:
+            return plan_directory(empty, directory)
+    work = Restore(db, directory)
+    plan = RestorePlan(warnings=work.outcome.warnings)
+    if work.record is not None:
+        plan.stores.append(PlannedStore(SYSTEM, work.record.written, 0))
+    for path in work.backups:
+        with bucket_restore.collect_error(plan.errors, path.parent.name):
+            plan.stores.append(plan_file(db, path))
+    return plan
+
+
+def plan_store(
+    db: pyesdb.Database | None,
+    store_id: str,
+    *,
+    at: datetime | None,
+    as_: str | None,
+    url: str | None,
+    database: str | None,
+) -> PlannedStore:
+    """Plan `restore_store`. Raises the errors that can be foreseen."""
+    target = check_store_id(check_store_id(store_id) if as_ is None else as_)
+    if url is None:
+        assert db is not None, "a database that does not exist has no bucket"
+        bucket_restore.check_no_database(database)
+        return backend_of(db).administer(a.PlanRestoreToTime(store_id, at, as_))
+    time, database = bucket_restore.to_epoch_us(at), replay.choose_database(url, database)
+    with replay.open_source(url, database, None, time) as source:
+        incarnation = source.find(store_id)
+        _check_unused(db, bucket_restore.to_wanted(source, incarnation, target))
+        planned = source.plan(incarnation)
+        return replace(planned, store_id=target, bytes=planned.bytes + source.log_bytes())
+
+
+def plan_database(
+    db: pyesdb.Database | None, url: str, *, at: datetime | None, database: str | None
+) -> RestorePlan:
+    """Plan `restore_database`."""
+    time, database = bucket_restore.to_epoch_us(at), replay.choose_database(url, database)
+    with replay.open_source(url, database, None, time) as source:
+        report = bucket_restore.new_report(source)
+        plan = RestorePlan(
+            [PlannedStore(SYSTEM, report.written, source.log_bytes())], report.errors
+        )
+        missing: dict[str, int] = {}
+        for store_id, incarnation in sorted(source.existing().items()):
+            with bucket_restore.collect_error(plan.errors, store_id):
+                _check_unused(db, bucket_restore.to_wanted(source, incarnation, store_id))
+                missing[store_id] = incarnation
+        for store_id, result in zip(missing, _plan_each(source, missing.values()), strict=True):
+            if isinstance(result, PlannedStore):
+                plan.stores.append(result)
+            else:
+                plan.errors[store_id] = result
+    return plan
+
+
+def _plan_each(
+    source: replay.RestoreSource, incarnations: Iterable[int]
+) -> Iterable[PlannedStore | pyesdb.PyesdbError]:
+    def attempt(incarnation: int) -> PlannedStore | pyesdb.PyesdbError:
+        try:
+            return source.plan(incarnation)
+        except pyesdb.PyesdbError as error:
+            return error
+
+    return map_ahead(attempt, incarnations, _LISTINGS)
+
+
+def _check_unused(db: pyesdb.Database | None, wanted: WantedStore) -> None:
+    if db is not None and (existing := find_existing(db, wanted)):
+        raise existing.error

@@ -1,0 +1,84 @@
+"""Tells a store that an earlier run has restored from any other store that has the wanted id.
+
+The catalog records each restored store's backup in the event that creates the store. So the answer
+is right even after a kill, and through a server.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import pyesdb
+from pyesdb.api.sync.database import backend_of
+from pyesdb.engine.node.backups.backup import settings_in
+from pyesdb.engine.node.backups.restore import ORIGIN
+from pyesdb.engine.node.catalog.catalog import UPDATED
+from pyesdb.engine.sqlite.archive import Manifest
+
+_COMPLETE = pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN
+
+
+class WantedStore(NamedTuple):
+    """A store that a restore is about to create. The fields are as in its backup's manifest."""
+
+    store_id: str
+    incarnation: int
+    chain: str
+    """Empty if only a replay can find the chain."""
+    source: str
+    settings: Mapping[str, Any]
+
+    @classmethod
+    def of(cls, manifest: Manifest) -> "WantedStore":
+        """Describe the store in a backup file."""
+        identity = manifest.store_id, manifest.incarnation, manifest.chain, manifest.source
+        return cls(*identity, settings_in(manifest))
+
+
+class ExistingStore(NamedTuple):
+    """A store that has the wanted id."""
+
+    error: pyesdb.StoreAlreadyExists
+    is_as_restored: bool
+    """Whether the store is the wanted one, and its settings were never changed."""
+
+
+def find_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore | None:
+    """Look for the id before a download. A default store without events may be replaceable."""
+    with suppress(pyesdb.StoreNotFound):
+        db.get_store_status(wanted.store_id)
+        if wanted.store_id != backend_of(db).default or _has_events(db, wanted.store_id):
+            return describe_existing(db, wanted)
+    return None
+
+
+def _has_events(db: pyesdb.Database, store_id: str) -> bool:
+    with suppress(pyesdb.PyesdbError):  # the restore explains what is wrong with the store
+        return db.store_stats(store_id).position > 0
+    return False
+
+
+def describe_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore:
+    """Compare the store that has an id with the wanted store. Raises StoreNotFound."""
+    store_id = wanted.store_id
+    info = db.list_stores(prefix=store_id)[store_id]
+    events = list(db.audit(after=info.incarnation - 1, store_id=store_id))
+    created = [event.json() for event in events if event.position == info.incarnation]
+    origin: dict[str, Any] = created[0].get(ORIGIN, {}) if created else {}
+    is_same_store = origin.get("incarnation") == wanted.incarnation
+    is_same_time = origin.get("chain") == wanted.chain or (
+        bool(wanted.source) and origin.get("source") == wanted.source
+    )
+    if is_same_store and is_same_time and info.status in _COMPLETE:
+        error = pyesdb.StoreAlreadyExists(f"Store {store_id!r} exists: it is already restored.")
+        return ExistingStore(error, all(event.type != UPDATED for event in events))
+    problem = "is not known to come from this backup"
+    if is_same_store:
+        problem = f"is {info.status}" if is_same_time else "was restored to another time"
+    remedy = "" if store_id == backend_of(db).default else ", or remove the store and try again"
+    error = pyesdb.StoreAlreadyExists(
+        f"Store {store_id!r} exists, but {problem}, so its backup was left out. Restore the backup "
+        f"under another id{remedy}.",
+        left_out=True,
+    )
+    return ExistingStore(error, is_as_restored=False)
