@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from math import inf
 from typing import Any
 from unittest.mock import Mock
@@ -20,7 +22,9 @@ from pyesdb.model import queries as q
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import queries
 from pyesdb.server.calls.queries import ClientQueries
+from tests.support.scale.tools import runtime_of, written_stores
 from tests.support.server.tools import serving
+from tests.support.waiting import until
 
 RIGHTS: dict[str, Any] = {"both": {"read", "write"}, "writer": {"write"}}
 
@@ -111,27 +115,88 @@ def test_after_a_slow_query_threads_answer(
     assert len(on_threads) == 2
 
 
-def test_many_queries_do_not_make_one_turn_of_the_loop_long(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """As when all connections of a token have one. None of them is slow by itself."""
-    now = [0.0]
+def answered_in_turns(monkeypatch: pytest.MonkeyPatch, tokens: str) -> list[str]:
+    """Submit a query for each letter at once. Returns the letters that each turn has answered."""
+    now, turns = [0.0], [""]
 
     def ask_at_once(*_: Any) -> int:
-        now[0] += 0.4 * queries.TURN_S
+        now[0] += 0.4 * queries.TURN_S  # not slow by itself
         return 0
 
     runtime, quick = Mock(ask_nowait=ask_at_once), queries.QuickQueries()
+    clients = {token: Mock(share=Mock(must_yield=bool)) for token in tokens}
     monkeypatch.setattr(queries, "perf_counter", lambda: now[0])
 
-    async def turn() -> int:
-        await asyncio.sleep(0)
-        return sum(quick.answer(runtime, q.Head(), Mock()) for _ in range(100))
+    def submit(token: str) -> None:
+        call = Mock(client=clients[token])
+        call.attempt = lambda step, *arguments: step(call, *arguments)
+        call.succeed = lambda *_: turns.append(turns.pop() + token)
+        quick.submit(queries.QuickQuery(call, runtime, q.Head(), Mock()))
 
-    async def turns() -> list[int]:
-        return [await turn(), await turn()]
+    async def run() -> None:
+        for token in tokens:
+            submit(token)
+        for _ in tokens:
+            turns.append("")
+            await asyncio.sleep(0)
 
-    assert asyncio.run(turns()) == [3, 3]
+    asyncio.run(run())
+    return [turn for turn in turns if turn]
+
+
+def test_many_queries_do_not_make_one_turn_of_the_loop_long(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert answered_in_turns(monkeypatch, "a" * 10) == ["aaa", "aaa", "aaa", "a"]
+
+
+def test_tokens_take_turns_in_the_queue(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert answered_in_turns(monkeypatch, "aaaaaaabb") == ["aaa", "aba", "baa"]
+
+
+def test_many_queries_of_one_client_need_no_thread(
+    store: pyesdb.Store, url: str, on_threads: list[object]
+) -> None:
+    async def ask() -> list[Any]:
+        async with pyesdb.open_async(url.format("both")) as db:
+            await (handle := db.store()).version("s")
+            return await asyncio.gather(*(handle.version("s") for _ in range(300)))
+
+    assert (asyncio.run(ask()), on_threads) == ([2] * 300, [])
+
+
+@pytest.mark.parametrize("is_stalled", [False, True])
+def test_a_query_waits_only_briefly_for_the_commit_of_a_quiet_store(
+    database: Any,
+    url: str,
+    on_threads: list[object],
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    is_stalled: bool,
+) -> None:
+    monkeypatch.setattr("pyesdb.engine.node.upkeep.budget.LARGE_MAX", 0)
+    quiet = written_stores(database, 3)[-1]
+    runtime, prepared, may_commit = runtime_of(quiet), threading.Event(), threading.Event()
+    commit, ask = runtime.applier.run_commit, Mock(wraps=runtime.ask_nowait)
+    monkeypatch.setattr(queries, "COMMIT_WAIT_S", 0.01 if is_stalled else inf)
+    with pyesdb.open(url.format("both")) as db, ThreadPoolExecutor(2) as pool:
+        remote = db.store(quiet.id)
+        assert remote.version("s") == 0
+        monkeypatch.setattr(runtime, "ask_nowait", ask)
+        monkeypatch.setattr(
+            runtime.applier, "run_commit", lambda: (prepared.set(), may_commit.wait(), commit())
+        )
+        pool.submit(quiet.append, "s", NewEvent("E"))
+        try:
+            assert prepared.wait(60)
+            version = pool.submit(remote.version, "s")
+            until(lambda: on_threads or ask.call_count > (100 if is_stalled else 1))
+            if is_stalled:
+                assert on_threads
+                assert version.result() == 0
+        finally:
+            may_commit.set()
+        assert is_stalled or (version.result(), on_threads, runtime.readers.peak) == (1, [], 0)
 
 
 def test_a_read_looks_up_only_the_types_of_its_events(store: pyesdb.Store, database: Any) -> None:

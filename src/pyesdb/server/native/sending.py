@@ -77,7 +77,7 @@ class Sender:
     @property
     def is_idle(self) -> bool:
         """See `Reply`."""
-        return self.direct is not None and not self._unread_bytes
+        return self.direct is not None and self._unread_bytes <= PART_BYTES and not self.is_slow
 
     def result(self, call: ClientCall, encoded: bytes, applied: int) -> None:
         """See `Reply`. A long answer is sent in parts, because messages have a size limit."""
