@@ -5,11 +5,9 @@ rounds. Prints a line for each case, and exits with 1 if a goal is missed.
 """
 
 import argparse
-import io
 import os
 import subprocess
 import sys
-import tarfile
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -17,21 +15,11 @@ from pathlib import Path
 from statistics import median, quantiles
 
 from benchmarks.against_process import COMPARISONS, Comparison
-from benchmarks.report import ROOT
+from benchmarks.releases import CURRENT, ROOT, extract
 from benchmarks.rounds import Case, alternate
+from benchmarks.sides import Missing
 
 NOW, THEN = "now", "then"
-
-
-def _extract(commit: str, folder: Path) -> Path:
-    """Extract the source of a commit, and return its folder."""
-    command = ["git", "archive", "--end-of-options", commit, "src"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
-    if done.returncode:
-        raise SystemExit(f"Cannot read commit {commit!r}: {done.stderr.decode().strip()}")
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(folder, filter="data")
-    return folder / "src"
 
 
 @contextmanager
@@ -91,11 +79,14 @@ def main() -> int:
     all_met = True
     with tempfile.TemporaryDirectory(prefix="bench-", dir=given.scratch) as folder:
         scratch = Path(folder).resolve()
-        earlier = _extract(given.commit, scratch)
+        try:
+            earlier = extract(given.commit, scratch)
+        except Missing as reason:
+            raise SystemExit(str(reason)) from None
         for name in given.case or COMPARISONS:
             comparison = COMPARISONS[name]
             with (
-                _started(ROOT.resolve() / "src", name, scratch, given.seconds) as now,
+                _started(CURRENT, name, scratch, given.seconds) as now,
                 _started(earlier, name, scratch, given.seconds) as then,
             ):
                 case = Case(comparison.title, comparison.unit)

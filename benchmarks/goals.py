@@ -13,6 +13,7 @@ from benchmarks import (
     following,
     growth,
     http_api,
+    journey,
     kurrent,
     many_stores,
     reads,
@@ -22,7 +23,6 @@ from benchmarks import (
     sleeping_stores,
     tenants,
     tenants_cluster,
-    tenants_worker,
 )
 from benchmarks.results import Result
 
@@ -242,7 +242,6 @@ def _tenants() -> list[Goal]:
         ("budget", t.MEMORY, t.LITTLE_MEMORY, 512),
         ("descriptors", t.DESCRIPTORS, t.FEW_FILES, 1024),
     ]
-    delay = tenants_worker.DELAY
     return [
         *(
             Goal(f"tenants-{setup}-{key}", row, t.case_name(setup, load), ours, theirs, factor)
@@ -253,7 +252,26 @@ def _tenants() -> list[Goal]:
             Goal(f"tenants-{key}", row, t.case_name(t.SERVER, cost), who, None, most, at_most=True)
             for key, cost, who, most in costs
         ),
-        Goal("tenants-worker", "tenants_worker", delay, t.MANY, None, 1000, at_most=True),
+    ]
+
+
+def _journey() -> list[Goal]:
+    """The goals against the release mean "no worse", with an allowance for noise."""
+    j, row = journey, "journey"
+    return [
+        Goal("journey-many", row, j.MANY, j.OURS, j.PEER, 2.2),
+        Goal("journey-postgres", row, j.MANY, j.POSTGRES, j.PEER, 2.0),
+        Goal("journey-calls", row, j.CALLS, j.OURS, None, 2.2, at_most=True),
+        Goal("journey-syncs", row, j.SYNCS, j.OURS, None, 2.0, at_most=True),
+        Goal("journey-one", row, j.ONE, j.OURS, j.RELEASED, 2.3),
+        Goal("journey-delay", row, j.DELAY, j.OURS, j.PEER, 1.0, at_most=True),
+        Goal("journey-handle", row, j.COMMANDS, j.HANDLING, j.APPENDING, 0.6),
+        Goal("journey-cluster", row, j.CLUSTER, j.OURS, j.APPENDING, 0.4),
+        Goal("journey-workers", row, j.WAITING, j.TWO_WORKERS, j.OURS, 1.7),
+        Goal("journey-quiet", row, j.QUIET, j.BESIDE, j.ALONE, 3.0, at_most=True),
+        Goal("journey-idle-cpu", row, j.IDLE_CPU, j.OURS, j.RELEASED, 1.1, at_most=True),
+        Goal("journey-idle-memory", row, j.IDLE_MEMORY, j.OURS, j.RELEASED, 1.1, at_most=True),
+        Goal("journey-appends", row, j.COMMANDS, j.APPENDING, j.RELEASED, 0.95),
     ]
 
 
@@ -297,6 +315,7 @@ GOALS = [
     Goal("many-resident", "many_stores", many_stores.RESIDENT, "pyesdb", None, 400, at_most=True),
     Goal("many-reopen", "many_stores", many_stores.REOPEN, "pyesdb", None, 5_000, at_most=True),
     *_tenants(),
+    *_journey(),
     *_growth("growth-slices", growth.SLICES),
     *_growth("growth-replay", growth.REPLAY),
     *_growth("growth-single", growth.SINGLE),
@@ -338,7 +357,8 @@ def judge(goal: Goal, result: Result) -> Verdict:
         ratio = results.ratio(case.samples[goal.ours], case.samples[goal.theirs])
     else:  # measured one after the other, so no round of one belongs to a round of the other
         ratio = figure / other
-    return Verdict(goal, case.unit, figure, other, ratio, ratio >= goal.factor)
+    met = ratio <= goal.factor if goal.at_most else ratio >= goal.factor
+    return Verdict(goal, case.unit, figure, other, ratio, met)
 
 
 def verdicts(found: dict[str, Result]) -> list[Verdict]:

@@ -19,11 +19,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
 import pyesdb
 from benchmarks.http_client import HttpClient
@@ -122,10 +123,19 @@ def client(role: str, *urls: str) -> Generator[subprocess.Popen[str]]:
             process.kill()
 
 
-def main(rounds: int = 10, seconds: float = 2) -> int:
-    """Alternate the phases, and print the medians of all rounds. Returns the exit code."""
+class Phases(NamedTuple):
+    """The quiet tenant's median and 99th percentile in each round, in ms."""
+
+    alone: list[list[float]]
+    beside: dict[str, list[list[float]]]
+    """By the kind of the noisy tenant."""
+    used: int
+    """How many stores got events meanwhile."""
+
+
+def measure(folder: Path, rounds: int, seconds: float, roles: Sequence[str]) -> Phases:
+    """Alternate between no noisy tenant and each of these kinds."""
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         url = stack.enter_context(serving(folder))
         db = stack.enter_context(pyesdb.open(url))
         others = [f"tenant-{number}" for number in range(STORES - 2)]
@@ -151,7 +161,7 @@ def main(rounds: int = 10, seconds: float = 2) -> int:
         phase()
         at_first = events()
         alone: list[list[float]] = []
-        beside: dict[str, list[list[float]]] = {"native": [], "http": []}
+        beside: dict[str, list[list[float]]] = {role: [] for role in roles}
         for _ in range(rounds):
             alone.append(phase())
             for role, found in beside.items():
@@ -162,6 +172,13 @@ def main(rounds: int = 10, seconds: float = 2) -> int:
                     assert noisy.poll() is None, "the noisy tenant has failed"
         assert background.poll() is None, "the other tenants have failed"
         used = sum(count > at_first[name] for name, count in events().items())
+    return Phases(alone, beside, used)
+
+
+def main(rounds: int = 10, seconds: float = 2) -> int:
+    """Print the medians of all rounds. Returns the exit code."""
+    with tempfile.TemporaryDirectory() as folder:
+        alone, beside, used = measure(Path(folder), rounds, seconds, ["native", "http"])
     return max(report(role, alone, found, used) for role, found in beside.items())
 
 

@@ -65,6 +65,12 @@ LABELS = {
     "pyesdb 50 own": "PyESDB, 50 stores with own Raft groups",
     "pyesdb 50 shared": "PyESDB, 50 stores in a shared stream",
     "pyesdb 10k stores": "PyESDB, 10,000 stores by Zipf's law",
+    "pyesdb postgres": "PyESDB, one read model in PostgreSQL",
+    "pyesdb 0.2.0": "PyESDB 0.2.0",
+    "pyesdb handle": "PyESDB, handle",
+    "pyesdb two workers": "PyESDB, two workers",
+    "pyesdb alone": "PyESDB, no busy tenant",
+    "pyesdb beside": "PyESDB, beside a busy HTTP tenant",
     "pyesdb backup": "PyESDB, continuous backup",
     "pyesdb small": "PyESDB, small store",
     "pyesdb large": "PyESDB, five times larger store",
@@ -117,12 +123,12 @@ def _number(value: float | None) -> str:
 
 def goal_text(verdict: Verdict) -> str:
     """What was asked for."""
-    goal = verdict.goal
+    goal, sign = verdict.goal, "<=" if verdict.goal.at_most else ">="
     if goal.theirs is None:
         beside = f" (ratio: to {LABELS[goal.beside]})" if goal.beside else ""
-        return f"{'<=' if goal.at_most else '>='} {goal.factor:,.0f}{beside}"
+        return f"{sign} {goal.factor:,g}{beside}"
     other = LABELS[goal.theirs] + (f" at {goal.their_case}" if goal.their_case else "")
-    return f">= {goal.factor:g}x {other}"
+    return f"{sign} {goal.factor:g}x {other}"
 
 
 def outcome_text(verdict: Verdict, why: dict[str, Note], taken: str) -> str:

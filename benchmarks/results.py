@@ -26,7 +26,7 @@ ROWS = (
     "cluster",
     "many_stores",
     "tenants",
-    "tenants_worker",
+    "journey",
     "growth",
     "disk_usage",
     "recovery",

@@ -18,7 +18,6 @@ from benchmarks import (
     sleeping_stores,
     tenants,
     tenants_cluster,
-    tenants_worker,
 )
 from benchmarks.results import Result
 from benchmarks.rounds import Case
@@ -35,7 +34,7 @@ SETUPS = {
     "kurrent": "server",
     "console": "server",
     "tenants": "embedded and server",
-    "tenants_worker": "server",
+    "journey": "server",
     "continuous_backup": "embedded and server",
     "cluster": "cluster",
     "failover": "cluster",
@@ -160,7 +159,6 @@ RATES = [
     *_many("", "server"),
     _spread("server"),
     *_active(tenants.SERVER),
-    Line("one worker for 2,000 stores", "tenants_worker", tenants_worker.RATE, tenants.MANY),
     Line("batches of 100", "server", "100 events"),
     Line("read all", "server", reads.ALL),
     Line("read a stream of ten events", "server", reads.APART),

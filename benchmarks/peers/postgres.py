@@ -124,12 +124,13 @@ def _await(cluster: Cluster, child: subprocess.Popen[bytes], log: Path) -> None:
 
 @contextmanager
 def cluster(folder: Path) -> Iterator[Cluster]:
-    """Make a cluster under `folder`, start it, and stop it at the end."""
+    """Make a cluster under `folder` unless there is one, start it, and stop it at the end."""
     driver()
     account = _account()
     home = folder / "cluster"
-    home.mkdir(mode=0o700)
-    _make(home, account)
+    if not home.exists():
+        home.mkdir(mode=0o700)
+        _make(home, account)
     # Not under `folder`: the path of a socket is short.
     with tempfile.TemporaryDirectory(prefix="bench-pg-") as sockets:
         if account:

@@ -1,0 +1,22 @@
+"""The source of an earlier commit, for processes that run beside the working tree's."""
+
+import io
+import subprocess
+import tarfile
+from pathlib import Path
+
+from benchmarks.sides import Missing
+
+ROOT = Path(__file__).resolve().parent.parent
+CURRENT = ROOT / "src"
+
+
+def extract(commit: str, folder: Path) -> Path:
+    """Extract the source of a commit, and return the folder for PYTHONPATH. Raises Missing."""
+    command = ["git", "archive", "--end-of-options", commit, "src"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        raise Missing(f"Cannot read commit {commit!r}: {done.stderr.decode().strip()}")
+    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+        archive.extractall(folder, filter="data")
+    return folder / "src"
