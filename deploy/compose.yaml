@@ -8,6 +8,10 @@ services:
       dockerfile: deploy/Containerfile
     restart: unless-stopped
     stop_grace_period: 90s  # continuous backup ships a last round
+    # Continuous backup, and the restore after a lost volume. Add the bucket's credentials.
+    # environment:
+    #   PYESDB_BACKUP_TO: s3://bucket/shop
+    #   PYESDB_RESTORE_IF_EMPTY: "true"
     ports:
       - 127.0.0.1:2115:2115
     volumes:
@@ -26,7 +30,7 @@ services:
         - import urllib.request; urllib.request.urlopen("http://127.0.0.1:2115/health/ready")
       interval: 10s
       timeout: 10s
-      start_period: 60s
+      start_period: 24h  # the server listens only after a restore
 
 volumes:
   data:

@@ -35,12 +35,16 @@ spec:
       containers:
         - name: pyesdb
           image: registry.example.com/pyesdb
+          # Continuous backup, and the restore after a lost volume. Add the bucket's credentials.
+          # env:
+          #   - {name: PYESDB_BACKUP_TO, value: "s3://bucket/shop"}
+          #   - {name: PYESDB_RESTORE_IF_EMPTY, value: "true"}
           ports:
             - {name: clients, containerPort: 2115}
           startupProbe:
             httpGet: {path: /health/live, port: clients}
             periodSeconds: 2
-            failureThreshold: 450
+            failureThreshold: 43200  # a day, because the server listens only after a restore
           livenessProbe:
             httpGet: {path: /health/live, port: clients}
             timeoutSeconds: 5

@@ -44,6 +44,11 @@ class Site:
             operations.restore_store(target, store_id, at=at, url=self.url)
             return texts_in(target.store(store_id))
 
+    def purge(self, store_id: str) -> bool:
+        """Purge a store. Returns whether the erasure of its backups is confirmed."""
+        self.db.remove_store(store_id, purge=True, missing_ok=True)
+        return operations.finish_backup_erasure(self.db, store_id)
+
     def warnings(self, store_id: str, at: datetime) -> tuple[str, ...]:
         (store,) = operations.verify_restore(self.url, stores=[store_id], at=at).stores
         return store.warnings
@@ -68,6 +73,16 @@ def site(tmp_path: Path, clock: Clock) -> Iterator[Site]:
 
 def texts_in(store: pyesdb.Store) -> list[str]:
     return [event.data.decode() for event in store.read_all(hidden=False)]
+
+
+def restore_texts(url: str, store_id: str, database: str) -> list[str]:
+    with pyesdb.open(":memory:") as target:
+        operations.restore_store(target, store_id, url=url, database=database)
+        return texts_in(target.store(store_id))
+
+
+def files_in(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
 def bucket_content(bucket: Path) -> bytes:

@@ -27,6 +27,8 @@ KINDS: dict[str, Kind] = {
     "allow_origin": "list of text",
     "insecure": "bool",
     "log": "log format",
+    "database": "text",
+    "admin_token_file": "path",
     "cluster": "text",
     "node": "text",
     "nodes": "text",

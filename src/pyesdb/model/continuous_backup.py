@@ -28,6 +28,12 @@ class BackupStatus(msgspec.Struct, frozen=True):
     """The number of stores with changes that the last round has not shipped."""
     error: str = ""
     """Why shipping fails; "" if it works."""
+    folder: str = ""
+    """The database's id in the bucket, if `take_back` has changed it."""
+    overdue: bool = False
+    """Whether a change has waited longer than both a day and twice the usual interval of rounds."""
+    notices: tuple[str, ...] = ()
+    """What needs attention although shipping works, such as a window that is about to shrink."""
 
     @property
     def warning(self) -> tuple[str, str] | None:

@@ -156,7 +156,7 @@ def _check_database(
 
 
 def _check_backup(db: pyesdb.Database) -> Iterator[Finding]:
-    """Report the shipper's last round. A stopped shipper is only a hint: cron may run it."""
+    """Report the shipper's last round. A stopped shipper is a hint until changes are overdue."""
     status = backup_status(db)
     lag = f"up to {status.lag:,.0f} s behind" if status.lag else "up to date"
     state = f"The bucket {status.url} is {lag}."
@@ -165,6 +165,9 @@ def _check_backup(db: pyesdb.Database) -> Iterator[Finding]:
         yield Finding("backup", "problem" if status.error else "hint", f"{what} {state}", advice)
     elif status.url:
         yield Finding("backup", "ok", state)
+    for notice in status.notices:
+        what, _, advice = notice.rpartition(". ")
+        yield Finding("backup", "hint", f"{what}." if what else advice, advice)
 
 
 def _check_directories(

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.shipping import replay
+from pyesdb.engine.shipping.databases import choose_database
 from pyesdb.engine.shipping.parallel import map_ahead
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.model import administration as a
@@ -74,7 +75,7 @@ def plan_store(
         assert db is not None, "a database that does not exist has no bucket"
         bucket_restore.check_no_database(database)
         return backend_of(db).administer(a.PlanRestoreToTime(store_id, at, as_))
-    time, database = bucket_restore.to_epoch_us(at), replay.choose_database(url, database)
+    time, database = bucket_restore.to_epoch_us(at), choose_database(url, database)
     with replay.open_source(url, database, None, time) as source:
         incarnation = source.find(store_id)
         _check_unused(db, bucket_restore.to_wanted(source, incarnation, target))
@@ -86,7 +87,7 @@ def plan_database(
     db: pyesdb.Database | None, url: str, *, at: datetime | None, database: str | None
 ) -> RestorePlan:
     """Plan `restore_database`."""
-    time, database = bucket_restore.to_epoch_us(at), replay.choose_database(url, database)
+    time, database = bucket_restore.to_epoch_us(at), choose_database(url, database)
     with replay.open_source(url, database, None, time) as source:
         report = bucket_restore.new_report(source)
         plan = RestorePlan(

@@ -134,3 +134,33 @@ def test_erasing_from_the_trash_reports_an_unreachable_bucket(
     site.bucket.touch()
     page = operator.act("/trash/erase?id=acme", typed_name="acme")
     assert "not confirmed" in page.one("#message").text
+
+
+def test_an_erasure_names_the_former_bucket(site: Site, operator: Browser) -> None:
+    former, site.url = site.url, site.bucket.with_name("new").as_uri()
+    site.restart_shipper()
+    site.shipper.ship()
+    site.db.remove_store("acme")
+    page = operator.act("/trash/erase?id=acme", typed_name="acme")
+    assert f"backup erase acme --from {former}" in page.one(".sheet").one(".banner").text
+
+
+def test_pages_warn_of_a_shrinking_window(site: Site, operator: Browser) -> None:
+    site.shipper.close()
+    operations.ship(site.db, site.url, window=3)
+    for address in "/", "/server", TAB:
+        assert "window shrinks to 3s" in operator.get(address).one(".attention").text
+
+
+def test_pages_and_metrics_turn_red_without_a_shipper(
+    site: Site, operator: Browser, port: int
+) -> None:
+    site.shipper.close()
+    site.write("acme", "second", ship=False)
+    site.clock.move(hours=25)
+    token = operations.rotate_token(site.db, "ops")
+    headers = {"Authorization": f"Bearer {token}"}
+    lines = httpx.get(f"http://127.0.0.1:{port}/metrics", headers=headers).text.splitlines()
+    assert "pyesdb_backup_failing 1.0" in lines
+    with browser(port, token) as user:
+        assert "Failing" in user.get("/server").one("#shipping").text

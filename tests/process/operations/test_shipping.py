@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Generator
@@ -15,6 +17,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.engine.node.backups import journals
 from tests.support.cli.fixtures import run_here
 from tests.support.shipping import journal_content, texts_in
 from tests.support.waiting import until
@@ -84,7 +87,7 @@ def test_the_shipper_prints_a_failure_while_it_runs(
 
 
 def test_a_scavenge_lets_the_shipper_of_another_process_run_first(url: str) -> None:
-    with running("backup", "ship", url), pyesdb.open("data") as db:
+    with running("backup", "ship", url, "--every", "1h"), pyesdb.open("data") as db:
         until(lambda: operations.backup_status(db).running)
         assert run_here("backup", "ship", url, "--once", "--data", "data").code == 2
         store = db.store("acme")
@@ -92,6 +95,57 @@ def test_a_scavenge_lets_the_shipper_of_another_process_run_first(url: str) -> N
         store.delete_stream("s")
         assert store.scavenge().erased
         assert b"needle" not in journal_content(Path("data"))
+        db.create_store("purged")
+        db.remove_store("purged", purge=True)
+        assert operations.finish_backup_erasure(db, "purged")
         store.append("t", NewEvent("E", b"last"))
     assert not operations.backup_windows(url, "acme")[0].gaps
     assert restored(url) == ["last"]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="it needs SIGSTOP")
+def test_a_scavenge_keeps_the_journal_until_the_shipper_answers(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with running("backup", "ship", url, "--every", "1h") as shipper, pyesdb.open("data") as db:
+        until(lambda: operations.backup_status(db).running)
+        store = db.store("acme")
+        with monkeypatch.context() as patch:
+            patch.setattr(journals, "WAIT_S", 0.5)
+            shipper.send_signal(signal.SIGSTOP)
+            try:
+                store.append("s", NewEvent("E", b"needle"))
+                before = datetime.now(UTC)
+                store.delete_stream("s")
+                assert not store.scavenge().erased
+            finally:
+                shipper.send_signal(signal.SIGCONT)
+        until(lambda: store.scavenge().erased)
+        assert b"needle" not in journal_content(Path("data"))
+        operations.restore_store(db, "acme", at=before, as_="before")
+        assert texts_in(db.store("before")) == ["needle"]
+
+
+def test_a_server_restores_before_it_serves_and_continues_the_backup(url: str) -> None:
+    options = "--port", "0", "--insecure", "--backup-to", url, "--admin-token-file", "token"
+    expected, tokens = list[str](), set[str]()
+    for text in "abc":
+        with running("serve", *options, "--restore-if-empty") as process:
+            assert process.stdout is not None
+            address = json.loads(process.stdout.readline())["url"]
+            tokens.add(token := Path("token").read_text().strip())
+            with pyesdb.open(address.replace("//", f"//{token}@")) as db:
+                assert texts_in(db.store("acme")) == expected
+                db.store("acme").append("s", NewEvent("E", text.encode()))
+        expected.append(text)
+        shutil.rmtree("data")
+    assert len(tokens) == 1
+
+
+def test_a_server_without_the_option_warns(url: str, capfd: pytest.CaptureFixture[str]) -> None:
+    shutil.rmtree("data")
+    with running("serve", "--port", "0", "--insecure", "--backup-to", url) as process:
+        assert process.stdout is not None
+        page = json.loads(process.stdout.readline())["url"].replace("pyesdb:", "http:")
+        until(lambda: "has started with an empty database" in httpx.get(page).text)
+    assert "--restore-if-empty" in capfd.readouterr().err

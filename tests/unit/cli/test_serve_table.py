@@ -62,7 +62,15 @@ def options_of_serve(*words: str, **variables: str) -> dict[str, Any]:
 
 
 def test_the_table_has_every_lasting_option() -> None:
-    elsewhere = {"--kurrent", "--backup-to", "--take-over", "--config", "--json", "--url"}
+    elsewhere = {
+        "--kurrent",
+        "--backup-to",
+        "--restore-if-empty",
+        "--take-over",
+        "--config",
+        "--json",
+        "--url",
+    }
     assert {option.opts[0] for option in serve.params} - elsewhere == set(map(flag, KINDS))
 
 

@@ -47,11 +47,13 @@ def test_an_erasure_reaches_a_store_that_a_rebuilt_catalog_lacks(
 
 def test_packs_do_not_repeat_many_tokens(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(packing, "REPEATED_TOKENS_MAX", 0)
+    site.shipper.ship()
+    earlier = len(site.objects("pack.*"))
     operations.add_token(site.db, "needle", stores=["acme"], may=["read"])
     for text in "abc":
         site.write("acme", text)
     assert bucket_content(site.bucket).count(b"needle") == 1
-    site.objects("pack.*")[0].unlink()
+    site.objects("pack.*")[earlier].unlink()
     site.write("acme", "d")
     site.write("acme", "e")
     with pyesdb.open(":memory:") as target:

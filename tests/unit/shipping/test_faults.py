@@ -146,7 +146,7 @@ def test_a_restored_database_leaves_the_history_of_its_source_alone(site: Site) 
     with pyesdb.open(":memory:") as target:
         operations.restore_database(target, site.url)
         operations.ship(target, site.url, window=1)
-        assert operations.erase_backups(target, "acme")
+        assert not operations.erase_backups(target, "acme")
     assert bucket_content(folder) == content
     with pytest.raises(pyesdb.RequestError, match=folder.name):
         operations.verify_restore(site.url)

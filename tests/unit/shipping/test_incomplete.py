@@ -104,7 +104,7 @@ def test_a_redaction_inside_a_gap_gets_a_warning(site: Site) -> None:
 def test_repeated_gaps_get_bases_at_growing_intervals(site: Site) -> None:
     site.write("acme", "a")
     node = node_of(site.db)
-    bucket, options = open_bucket(site.url, node.database), Options(10**7, 10**12, "single", bool)
+    bucket, options = open_bucket(site.url, node.database), Options(10**7, "single", bool)
     rounds = RoundRunner(node, BucketView(bucket), options, 0)
     with closing(rounds.stores):
         for _ in range(20):

@@ -329,6 +329,7 @@ class Removed(Document):
     """A store that was removed. `purged`: it cannot be recovered.
 
     `erased`: no file of the database has its data. In a cluster, all nodes have confirmed that.
+    `kept_by_backup`: a bucket may still have its data.
     """
 
     store: str
@@ -458,6 +459,27 @@ class BackupState(Document):
     lag: float
     waiting: int
     error: str
+    folder: str
+    overdue: bool
+    notices: tuple[str, ...]
+
+
+class BackedUpDatabase(Document):
+    """A database with a folder at a URL. `continued_by`: those restored from its last state."""
+
+    database: str
+    stores: tuple[str, ...]
+    written: datetime | None
+    empty: bool
+    finished: bool
+    continued_by: tuple[str, ...]
+
+
+class BackupForgotten(Document):
+    """An earlier backup that purges no longer name."""
+
+    url: str
+    database: str
 
 
 class BackupWindow(Document):

@@ -13,6 +13,7 @@ import msgspec
 
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, History, Part
+from pyesdb.model.backup_folders import Lineage
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.errors import InvalidConfig, NewerFormat
 
@@ -29,10 +30,13 @@ _STORE_OBJECT = re.compile(
 
 
 class CatalogState(msgspec.Struct, frozen=True):
-    """The templates and tokens at a position of the catalog."""
+    """The templates, the tokens and the backup's own records at a position of the catalog."""
 
     position: int
     summary: CatalogSummary
+    window: int = 0
+    """The length of the backup window; 0 if it is not recorded."""
+    lineage: Lineage = Lineage()
 
 
 class Pack(msgspec.Struct, frozen=True):

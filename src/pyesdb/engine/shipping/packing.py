@@ -40,6 +40,8 @@ class PackWriter:
             content = (node.base / RECEIPTS).read_bytes()
             self._receipts = msgspec.json.decode(content, type=dict[str, int])
         self._catalog: CatalogState | None = None
+        self.position = 0
+        """The position of the catalog up to which the current round knows the stores."""
         self.discard()
 
     def discard(self) -> None:
@@ -75,25 +77,44 @@ class PackWriter:
             # Keep the bucket's flag, because a rebuilt catalog forgets that tokens existed.
             guarded = summary.guarded or (stored is not None and stored.summary.guarded)
             self._catalog = CatalogState(position, replace(summary, guarded=guarded, erased={}))
-        return self._catalog
+        state = self._node.catalog.shipping
+        lineage = replace(state.lineage, formers=tuple(f.folder for f in state.formers.values()))
+        if lineage.finished > self.position:  # the bucket does not know the last stores yet
+            lineage = replace(lineage, finished=0)
+        window = state.window.length if state.window else 0
+        return replace(self._catalog, window=window, lineage=lineage)
 
     def _is_newer(self, own: CatalogState) -> bool:
-        """Whether the bucket lacks a change of the templates or tokens."""
+        """Whether the bucket lacks a change of the templates, tokens, window or lineage."""
         stored = self._view.index.catalog
         encode = msgspec.msgpack.encode  # it encodes lists and tuples alike
         return stored is None or (
-            own.position > stored.position and encode(own.summary) != encode(stored.summary)
+            own.position >= stored.position
+            and encode(replace(own, position=stored.position)) != encode(stored)
         )
 
-    def check_only_shipper(self) -> None:
-        """Raise InvalidConfig if another directory has written this node's last pack."""
+    @property
+    def has_written(self) -> bool:
+        """Whether this directory has ever tried to write a pack."""
+        return bool(self._receipts)
+
+    def has_other_shipper(self) -> bool:
+        """Whether another directory has written this node's last pack."""
         index = self._view.index
         session = index.sessions.get(self._name)
         is_new_disk = self._node.replication is not None and not self._receipts
-        if session and not is_new_disk and index.packs[self._name] > self._receipts.get(session, 0):
+        if session and not is_new_disk:
+            return index.packs[self._name] > self._receipts.get(session, 0)
+        return False
+
+    def check_only_shipper(self) -> None:
+        """Raise InvalidConfig if another directory has written this node's last pack."""
+        if self.has_other_shipper():
+            remedy = "run `pyesdb backup ship URL --once --take-back` here, which deletes nothing."
             raise InvalidConfig(
                 "Another copy of this database has backed up to the bucket, so this directory does "
-                "not. Stop the copy that should not run, or back up to a new URL."
+                "not. If this one is the copy, give it a new URL. Otherwise stop the copy, and "
+                + ("use a new URL." if self._node.replication else remedy)
             )
 
     def write(self, complete_until: int = 0) -> None:

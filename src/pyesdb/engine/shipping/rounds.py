@@ -37,7 +37,6 @@ class Options(NamedTuple):
     """The settings of a shipper."""
 
     round_us: int
-    window_us: int
     name: str
     """The name of this node's sequence of packs."""
     is_home: Callable[[int], bool]
@@ -60,7 +59,11 @@ class RoundRunner:
         """Whether the next round reads the bucket even if no store has changed."""
         self.checked = complete_until
         """When the last successful round began."""
-        self._generation = self._position = -1
+        self.window_us = 0
+        """The backup window that applies now. The shipper sets it before each round."""
+        self.position = 0
+        """The position of the catalog that the last successful round has shipped."""
+        self._generation = -1
 
     def run(self, urgent: Collection[int] | None = ()) -> None:
         """Run a round. Ship `urgent` incarnations (None: all) even if this is not their home."""
@@ -69,6 +72,7 @@ class RoundRunner:
             raise Unavailable("This node has no majority, so its replicas may be behind.")
         self.packer.discard()
         self.stores.scan()
+        self.packer.position = self.stores.position
         without_base = {order.store for order in list(self.orders.values()) if not order.span}
         changed = {
             store for store in self.stores.active - without_base if self._detect_change(store)
@@ -89,7 +93,7 @@ class RoundRunner:
             self.packer.write(self._complete_until(waiting, began))
             for store in changed:
                 self._after_shipping(store, began)
-            self._generation, self._position = self._view.generation, self.stores.position
+            self._generation, self.position = self._view.generation, self.stores.position
             self.must_refresh = False
         self.checked = began
 
@@ -103,7 +107,7 @@ class RoundRunner:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
         is_erasing = any(erasure > self._view.erasure_of(key) for key, erasure in erasures.items())
         has_results = bool(self.written or self._gaps_of_unreadable_stores())
-        return is_erasing or has_results or self._position != self.stores.position
+        return is_erasing or has_results or self.position != self.stores.position
 
     def _gaps_of_unreadable_stores(self) -> list[Change]:
         """Return gap markers for unreadable stores, to which other processes may still write."""
@@ -168,7 +172,7 @@ class RoundRunner:
     def _compare_catalog(self) -> set[LocalStore]:
         """Add changed records and erasures to the pack. Returns further stores to ship."""
         is_reloaded = self._generation != self._view.generation
-        if not is_reloaded and self._position == self.stores.position:
+        if not is_reloaded and self.position == self.stores.position:
             return set()
         catalog, known = self._node.catalog, self.stores.all
         purged = {key: PURGED for keys in catalog.purged_by_id().values() for key in keys}
@@ -176,7 +180,7 @@ class RoundRunner:
         for key, erasure in erasures.items():
             if erasure > self._view.erasure_of(key) and not catalog.is_ready(key):
                 self.packer.changes.append(Change(key, erasure=erasure))
-        records, _ = catalog.changed_after(0 if is_reloaded else self._position)
+        records, _ = catalog.changed_after(0 if is_reloaded else self.position)
         ids = {record.store_id for record in records}
         if ids:
             self._record_vanished_stores(erasures)
@@ -322,7 +326,7 @@ class RoundRunner:
     def order_if_due(self, store: LocalStore, now: int) -> None:
         """Order a further base of a store's newest span, if one is due."""
         span = self._usable_span(store)
-        is_due = span is not None and bases.is_due(span, now, self._options.window_us)
+        is_due = span is not None and bases.is_due(span, now, self.window_us)
         if span and is_due and store.state and self._options.is_home(store.record.incarnation):
             self._order_base(store, span.id)
 

@@ -242,7 +242,7 @@ def _restore_from_bucket(
     url: str | None, store_id: str | None, as_: str | None, at: datetime | None, source: str | None
 ) -> int:
     from pyesdb import operations
-    from pyesdb.engine.shipping.replay import choose_database
+    from pyesdb.engine.shipping.databases import choose_database
 
     if store_id is None:
         assert url is not None

@@ -20,9 +20,16 @@ async def backup_status(visit: Visit) -> BackupStatus | None:
     return await visit.handle.administer(a.DescribeBackup()) if visit.may("admin") else None
 
 
-async def finish_erasure(visit: Visit, store_id: str) -> bool:
-    """Wait briefly for the bucket. Returns True if it has no erased data, or there is no bucket."""
-    return await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True
+async def finish_erasure(
+    visit: Visit, store_id: str, back: str, *, erased: str, pending: str
+) -> ActionResult | View:
+    """Wait briefly for the bucket. Show `erased` if no bucket has the data, and else `pending`."""
+    if await attempt(visit.handle.administer(a.FinishBackupErasure(store_id))) is True:
+        return ActionResult(erased, back)
+    obstacles = await attempt(visit.handle.administer(a.ExplainBackupErasure(store_id)))
+    if isinstance(obstacles, list) and obstacles:
+        return View("kept-by-backup.html", done=pending, obstacles=obstacles, back=back)
+    return ActionResult(f"{pending} The bucket has not confirmed the erasure yet.", back)
 
 
 async def _list_backup_windows(visit: Visit) -> list[BackupWindow] | None:
@@ -89,11 +96,13 @@ async def erase_backups(visit: Visit) -> ActionForm:
     """Delete a store's backup history from the bucket."""
     store_id, back = visit.store_id, visit.url("/stores/{store}/backups")
 
-    async def submit(_: Form) -> ActionResult:
+    async def submit(_: Form) -> ActionResult | View:
         await visit.handle.administer(a.EraseBackups(store_id))
-        if await finish_erasure(visit, store_id):
-            return ActionResult(f"The bucket has no earlier data of {store_id}.", back)
-        return ActionResult("The erasure is recorded, but the bucket has not confirmed it.", back)
+        erased, pending = (
+            f"The bucket has no earlier data of {store_id}.",
+            "The erasure is recorded.",
+        )
+        return await finish_erasure(visit, store_id, back, erased=erased, pending=pending)
 
     return ActionForm(
         f"Erase the past of {store_id} from the bucket?",

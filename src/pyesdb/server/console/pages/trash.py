@@ -81,12 +81,11 @@ async def erase_store(visit: Visit) -> ActionForm:
     """Erase one removed store. Other stores that have or had the same id stay."""
     store, back = await _find_in_trash(visit, visit.number("incarnation")), visit.url("/trash")
 
-    async def submit(_: Form) -> ActionResult:
+    async def submit(_: Form) -> ActionResult | View:
         await visit.db.erase_from_trash(store.store_id, incarnation=store.incarnation)
         note = " Each node deletes its files when it is running." if visit.options.nodes else ""
-        if not await finish_erasure(visit, store.store_id):
-            note += " The bucket has not confirmed the erasure yet."
-        return ActionResult(f"Erased the store {store.store_id}.{note}", back)
+        done = f"Erased the store {store.store_id}.{note}"
+        return await finish_erasure(visit, store.store_id, back, erased=done, pending=done)
 
     return ActionForm(
         f"Erase {store.store_id}, which was removed {formats.ago(store.removed)}?",

@@ -1,0 +1,185 @@
+"""The databases that share a URL, and the line of restores among them.
+
+A database *continues* another one if it was restored from that one's last state. If the other one
+has written a pack since, both have data of their own, and only an operator can choose.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.objects import Index
+from pyesdb.engine.shipping.view import BucketView
+from pyesdb.engine.shipping.windows import format_second
+from pyesdb.model.backup_folders import DATABASE_ID, BackedUpDatabase, BackupFolder, Lineage
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.error_text import named
+from pyesdb.model.errors import DatabaseNotFound, PyesdbError, RequestError
+
+_STORES_SHOWN = 3
+
+
+class Folder(NamedTuple):
+    """What the choice of a database needs to know about its folder."""
+
+    summary: BackedUpDatabase
+    written: int
+    lineage: Lineage
+    has_base: bool
+    has_changes: bool
+    """Whether the database has shipped anything besides the first bases of its restored stores."""
+
+
+def list_ids(url: str) -> list[str]:
+    """The ids of the databases at a URL."""
+    return sorted(filter(DATABASE_ID.fullmatch, open_bucket(url).folders()))
+
+
+def choose_database(url: str, wanted: str | None) -> str:
+    """The id of the database to read: `wanted`, or else the only one.
+
+    Raises DatabaseNotFound if there is none, and RequestError with a list if it is unclear.
+    """
+    if not (ids := list_ids(url)):
+        raise no_backup_error(url)
+    if wanted is not None and wanted in ids:
+        return wanted
+    if len(ids) == 1 and wanted is None:
+        return ids[0]
+    problem = "several databases" if wanted is None else f"no database {wanted!r:.60}"
+    raise choice_error(url, problem, read_folders(url))
+
+
+def no_backup_error(url: str) -> DatabaseNotFound:
+    """The error for a URL without any database."""
+    return DatabaseNotFound(
+        "There is no continuous backup at " + named("bucket_url", url) + ". Check the URL."
+    )
+
+
+def iter_folders(url: str, skip: str = "") -> Iterator[Folder]:
+    """Read each database's folder at a URL, except `skip`. Raises Corrupt for a lost index."""
+    for name in list_ids(url):
+        if name != skip:
+            view = BucketView(open_bucket(url, name)).refresh()
+            yield _to_folder(name, view.index, is_damaged=bool(view.lost))
+
+
+def _to_folder(name: str, index: Index, *, is_damaged: bool) -> Folder:
+    lineage = index.catalog.lineage if index.catalog else Lineage()
+    stores = {key: history for key, history in index.stores.items() if history.descriptions}
+    existing = {key: history for key, history in stores.items() if history.exists_at(None)}
+    spans = [span for history in stores.values() for span in history.spans]
+    ids = sorted(history.descriptions[-1].store_id for history in existing.values())
+    is_empty = len(stores) <= 1 and not is_damaged and not any(span.end.seq for span in spans)
+    is_finished = bool(spans)
+    if lineage.ancestors:
+        restored = [history for key, history in existing.items() if key < lineage.finished]
+        is_finished = bool(lineage.finished) and all(history.spans for history in restored)
+    has_changes = any(span.end.seq > span.bases[0].point.seq for span in spans) or any(
+        0 < lineage.finished < key and history.spans for key, history in stores.items()
+    )
+    written = to_datetime(index.time) if index.time else None
+    summary = BackedUpDatabase(name, tuple(ids), written, is_empty, is_finished)
+    return Folder(summary, index.time, lineage, bool(spans), has_changes or is_damaged)
+
+
+def read_folders(url: str, skip: str = "") -> list[Folder]:
+    """Like `iter_folders`, with each database's successors, and the oldest write first."""
+    folders = sorted(iter_folders(url, skip), key=lambda folder: folder.written)
+    return [
+        folder._replace(summary=replace(folder.summary, continued_by=_successors(folder, folders)))
+        for folder in folders
+    ]
+
+
+def _successors(folder: Folder, folders: list[Folder]) -> tuple[str, ...]:
+    name = folder.summary.database
+    return tuple(
+        other.summary.database
+        for other in folders
+        if other is not folder
+        and other.summary.finished
+        and other.lineage.ancestors.get(name, -1) >= folder.written
+    )
+
+
+def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder | None:
+    """The end of the line of restores; None if no database has a base. Raises RequestError.
+
+    `wanted` limits the line to that database, and to those that a server has restored with the
+    same value. So the option can stay in a configuration, and a second disaster loses nothing.
+    """
+    names = {folder.summary.database for folder in folders}
+    line = [
+        folder
+        for folder in folders
+        if wanted in (None, folder.summary.database) or wanted == folder.lineage.chosen
+    ]
+    if wanted is not None and not line:
+        raise choice_error(url, f"no database {wanted!r:.60}", folders)
+    usable = [
+        folder
+        for folder in line
+        if folder.summary.finished
+        or folder.has_changes
+        or folder.summary.database == wanted
+        or names.isdisjoint(folder.lineage.ancestors)
+    ]
+    ends = [folder for folder in usable if not _successors(folder, usable)]
+    with_data = [folder for folder in ends if not folder.summary.empty]
+    if len(with_data) > 1:
+        raise choice_error(url, "several databases with data of their own", folders)
+    if not with_data:  # an empty database may have templates and tokens
+        return next((folder for folder in reversed(ends) if folder.has_base), None)
+    if not (with_data[0].summary.finished or with_data[0].summary.database == wanted):
+        raise choice_error(url, "only an unfinished backup, which lacks stores", folders)
+    return with_data[0]
+
+
+def neighbour_notice(own: BackupFolder, *, is_node: bool) -> str:
+    """The warning for an empty server whose URL has a database with data; "" if it has none."""
+    with suppress(PyesdbError):  # the credentials may reach only the database's own folder
+        others = iter_folders(own.url, skip=own.database)
+        if other := next((folder for folder in others if not folder.summary.empty), None):
+            remedy = "start the server with `--restore-if-empty` on an empty directory"
+            if is_node:
+                remedy = "run `pyesdb store restore --from URL` against this cluster"
+            return (
+                "This server has started with an empty database, but its bucket has the backup of "
+                f"database {describe(other)}. If a disk was lost, {remedy}."
+            )
+    return ""
+
+
+def choice_error(url: str, problem: str, folders: list[Folder]) -> RequestError:
+    """The error that lists the databases at a URL, and asks for one."""
+    choices = "; ".join(map(describe, folders)) or "there is none"
+    return RequestError(
+        f"{url} has {problem}. Specify one by its whole id (--database): {choices}."
+    )
+
+
+def describe(folder: Folder) -> str:
+    """A database's id, with the facts by which an operator recognizes it."""
+    summary = folder.summary
+    written = f"last written {format_second(folder.written)}" if folder.written else ""
+    facts = list_stores(summary), written, state_of(summary)
+    return f"{summary.database} ({', '.join(filter(None, facts))})"
+
+
+def list_stores(summary: BackedUpDatabase) -> str:
+    """The number of a database's stores, and the first ids."""
+    count = len(summary.stores)
+    shown = " ".join(summary.stores[:_STORES_SHOWN]) + " ..." * (count > _STORES_SHOWN)
+    return f"{count:,} store{'s' * (count != 1)}: {shown}" if count else "no stores"
+
+
+def state_of(summary: BackedUpDatabase) -> str:
+    """Why a database is probably not the one to restore; "" if nothing speaks against it."""
+    if summary.continued_by:
+        return f"continued by {summary.continued_by[-1]}"
+    return "empty" if summary.empty else "" if summary.finished else "unfinished"

@@ -1,0 +1,190 @@
+"""Erases a store's past from the bucket, and explains why a bucket may still have it.
+
+Invariant: an erasure is confirmed only if no known folder can restore the erased data.
+"""
+
+import os
+import shlex
+import time
+from contextlib import closing, suppress
+from math import inf
+from pathlib import Path
+
+from pyesdb.engine.node.backups import journals
+from pyesdb.engine.node.backups.events import append_event
+from pyesdb.engine.node.catalog import shipping
+from pyesdb.engine.node.lifecycle.handlers import RequestContext
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.shipping import control, folding, lineage, objects
+from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.history import PURGED, Change
+from pyesdb.engine.shipping.probe import probe
+from pyesdb.engine.shipping.requests import list_windows, requested_erasures
+from pyesdb.engine.shipping.shipper import Shipper
+from pyesdb.engine.shipping.view import BucketView
+from pyesdb.engine.shipping.windows import FOREVER_US
+from pyesdb.model.backup_folders import BackupFolder
+from pyesdb.model.continuous_backup import parse_bucket_url
+from pyesdb.model.errors import PyesdbError, StoreNotFound, Unavailable
+from pyesdb.runtime.telemetry.log import logger
+
+ERASURE_WAIT_S = 45.0
+"""How long a request waits for an erasure, which takes up to three rounds in a cluster."""
+_POLL_S = 0.5
+_ERASER = "_eraser"
+"""The name under which `erase_in_folder` writes its packs, and erasures their probes."""
+
+
+def request_erasure(node: Node, store_id: str) -> None:
+    """Request the erasure of the existing backups for every incarnation of `store_id`."""
+    control.required_url(node)
+    is_copy = control.may_be_copy(node)  # the original may have stores that this catalog lacks
+    if known := node.catalog.incarnations_of(store_id):
+        _record_erasure(node, store_id, known)
+        with suppress(PyesdbError):  # `finish_erasure` reports a failing bucket
+            if not is_copy:
+                _erase_unknown(node, store_id)
+    elif is_copy:
+        raise StoreNotFound(f"The database has no store {store_id!r}. {_copy_obstacle(node)}")
+    elif not (
+        _erase_unknown(node, store_id)
+        or requested_erasures(node, store_id)
+        or _former_copies(node, store_id)
+    ):
+        raise StoreNotFound(f"Neither the database nor its bucket has a store {store_id!r}.")
+
+
+def _erase_unknown(node: Node, store_id: str) -> bool:
+    """Request the erasure of stores that a rebuilt catalog lacks. Returns whether there are any."""
+    stored = [window.incarnation for window in list_windows(node, store_id)]
+    if unknown := [key for key in stored if not node.catalog.id_of(key)]:
+        _record_erasure(node, store_id, unknown)
+    return bool(unknown)
+
+
+def _record_erasure(node: Node, store_id: str, incarnations: list[int]) -> None:
+    append_event(
+        node, shipping.ERASURE_REQUESTED, {"store": store_id, "incarnations": incarnations}
+    )
+
+
+def finish_erasure(context: RequestContext, store_id: str) -> bool:
+    """Wait briefly for the erasures of an id. Returns whether no bucket has the erased data."""
+    node = context.node
+    if control.bucket_url(node) and (erasures := requested_erasures(node, store_id)):
+        try:
+            if control.may_be_copy(node) or not _wait_for_erasures(context, erasures):
+                return False
+        except PyesdbError as error:
+            logger.warning("The bucket may still have erased data of store %s: %s", store_id, error)
+            return False
+    return not list_obstacles(node, store_id)
+
+
+def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> bool:
+    node, deadline = context.node, time.monotonic() + ERASURE_WAIT_S
+    folder = control.own_folder(node)
+    view = BucketView(open_bucket(folder.url, folder.database))
+    if journals.has_shipper(node):
+        journals.flush(node, max(erasures))
+    elif not (node.replication or node.read_only):
+        with closing(Shipper(node, folder.url, is_extra=True)) as own, suppress(Unavailable):
+            own.ship()
+        deadline = -inf
+    while not folding.has_erased(view.refresh(), erasures):
+        if time.monotonic() >= deadline:
+            return False
+        if context.on_progress is not None:
+            context.on_progress(0, 1)  # raises an error if the server stops
+        time.sleep(_POLL_S)
+    return True
+
+
+def list_obstacles(node: Node, store_id: str) -> list[str]:
+    """Why buckets keep the erased data of an id until an operator acts, and what to do."""
+    url, erasures = control.bucket_url(node), requested_erasures(node, store_id)
+    if node.catalog.incarnations_of(store_id) and not erasures:
+        return []
+    obstacles: list[str] = []
+    if url and erasures:
+        is_copy = control.may_be_copy(node)
+        obstacles += [_copy_obstacle(node)] if is_copy else _probe(control.own_folder(node))
+    return obstacles + [
+        f"The earlier backup {folder.url.partition('?')[0].rstrip('/')}/{folder.database} may "
+        f"still have store {id_}. Unless another database still backs up there, run `pyesdb backup "
+        f"erase {id_} --from {folder.as_options()}`. If you have deleted that folder, run `pyesdb "
+        f"backup forget {folder.as_options()}`."
+        for folder, id_ in _former_copies(node, store_id)
+    ]
+
+
+def _probe(folder: BackupFolder) -> list[str]:
+    """Why a deletion in a folder does not erase. The bucket's settings may change at any time."""
+    if parse_bucket_url(folder.url).scheme == "file":  # a probe could write to a mount point
+        return []
+    try:
+        return list(probe(open_bucket(folder.url, folder.database), _ERASER).warnings)
+    except PyesdbError as error:
+        return [str(error)]
+
+
+def _copy_obstacle(node: Node) -> str:
+    url = shlex.quote(control.bucket_url(node))
+    return (
+        "The bucket is not erased, because this directory may be a copy of the one that backs up "
+        f"to it. If it is the original, run `pyesdb backup ship {url} --once`. In a copy, run "
+        "`pyesdb backup stop`."
+    )
+
+
+def _former_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
+    """Like `lineage.former_copies`, but check the folders at the database's own URL.
+
+    For other URLs, this process may lack the credentials, or see another machine's disk.
+    """
+    url, copies = control.bucket_url(node), lineage.former_copies(node, store_id)
+    if not (url and copies) or control.may_be_copy(node):
+        return copies
+    return [
+        (folder, id_)
+        for folder, id_ in copies
+        if not (folder.has_url(url) and _is_gone(node, folder, id_))
+    ]
+
+
+def _is_gone(node: Node, folder: BackupFolder, store_id: str) -> bool:
+    with suppress(PyesdbError):
+        view = BucketView(open_bucket(folder.url, folder.database)).refresh()
+        is_reachable = control.folder_name(node) in open_bucket(folder.url).folders()
+        is_kept = view.windows(store_id) or view.lost or _needs_fold(view)
+        return is_reachable and not (is_kept or _probe(control.own_folder(node)))
+    return False
+
+
+def _needs_fold(view: BucketView) -> bool:
+    return bool(view.erased) or folding.is_interrupted(view)
+
+
+def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
+    """Erase all stores of an id in a folder, without its database. Returns whether that is done.
+
+    It raises the erasure number by one instead of purging, so that a database that still backs up
+    there can upload a new base.
+    """
+    bucket = open_bucket(folder.url, folder.database)
+    view = BucketView(bucket).refresh()
+    keys = [window.incarnation for window in view.windows(store_id)]
+    erasures = {key: min(PURGED, view.erasure_of(key) + 1) for key in keys}
+    if erasures:
+        index, session = view.index, os.urandom(6).hex()
+        changes = [Change(key, erasure=erasure) for key, erasure in erasures.items()]
+        # The pack repeats the last time, because the line of restores compares it.
+        origin = session, index.time, dict(index.packs), index.number
+        pack = objects.Pack(objects.VERSION, *origin, None, changes, [])
+        name = objects.pack_name(_ERASER, index.packs.get(_ERASER, 0) + 1)
+        bucket.create(name, objects.encode(pack))
+    if _needs_fold(view.refresh()) or view.lost:
+        folding.fold(bucket, scratch, FOREVER_US, lambda: None)
+    for obstacle in (obstacles := _probe(folder)):
+        logger.warning("%s", obstacle)
+    return not (_needs_fold(view.refresh()) or obstacles) and folding.has_erased(view, erasures)

@@ -1,0 +1,72 @@
+"""The file in which the shipper reports its last round to the other processes of its directory."""
+
+import os
+from contextlib import suppress
+from functools import partial
+from statistics import median_high
+
+import msgspec
+
+from pyesdb.engine.node.node import Node
+from pyesdb.platform.files import remove_file, replace_file
+from pyesdb.platform.processes import boot_id
+
+_NAME = ".pyesdb.backup"
+
+
+class Report(msgspec.Struct, frozen=True):
+    """The result of the shipper's last round. Times are microseconds since 1970."""
+
+    complete_until: int
+    """The bucket has all changes from before this time."""
+    valid_until: int = 0
+    """When the next round is overdue; 0 if the shipper has stopped."""
+    waiting: int = 0
+    error: str = ""
+    url: str = ""
+    place: str = ""
+    """The directory that was given `url`: see `place_of`."""
+    position: int = 0
+    """The bucket has the catalog up to this position."""
+    recent: dict[int, int] = {}
+    """The last shipped entry of each store that has one from `complete_until` or later."""
+    intervals: tuple[int, ...] = ()
+    """The interval of a running shipper, or the times between the last single runs."""
+    notices: tuple[str, ...] = ()
+
+    @property
+    def usual_interval(self) -> int:
+        """The usual time between two rounds; 0 if it is unknown."""
+        return median_high(self.intervals or (0,))
+
+
+def place_of(node: Node) -> str:
+    """Identify a directory in a way that none of its copies shares.
+
+    A copy of the files has another inode, a mounted snapshot another device, and a cloned machine
+    another boot id. After a reboot, the original counts as a copy until its next round.
+    """
+    status = os.stat(node.base)
+    return f"{boot_id()}:{status.st_dev}:{status.st_ino}"
+
+
+def save_report(node: Node, report: Report) -> None:
+    """Publish a report. If that fails, readers see that the previous report is overdue."""
+    staged = node.base / f"{_NAME}-new"
+    with suppress(OSError):
+        with open(staged, "wb", opener=partial(os.open, mode=0o600)) as file:
+            file.write(msgspec.json.encode(report))
+        replace_file(staged, node.base / _NAME)
+
+
+def read_report(node: Node) -> Report | None:
+    """The last report of a shipper. In a copy of a directory, it is the original's."""
+    try:
+        return msgspec.json.decode((node.base / _NAME).read_bytes(), type=Report)
+    except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
+        return None
+
+
+def remove_report(node: Node) -> None:
+    """Delete the report, if there is one."""
+    remove_file(node.base / _NAME, missing_ok=True)

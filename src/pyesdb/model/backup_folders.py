@@ -1,0 +1,79 @@
+"""The folders of continuous backup, and how restores link them. The bucket stores these structs.
+
+Times are microseconds since 1970.
+"""
+
+import re
+import shlex
+from datetime import datetime
+from urllib.parse import parse_qsl
+
+import msgspec
+
+from pyesdb.model.continuous_backup import parse_bucket_url
+from pyesdb.model.errors import RequestError
+
+DATABASE_ID = re.compile(r"[0-9a-f-]{32,36}")
+
+
+class BackupFolder(msgspec.Struct, frozen=True):
+    """The folder of one database at the URL of a bucket."""
+
+    url: str
+    database: str
+
+    @property
+    def key(self) -> tuple[str, str, str]:
+        """Equal for all spellings of a folder: a final slash and the region do not matter."""
+        path, _, query = self.url.partition("?")
+        options = dict(parse_qsl(query))
+        server = options.get("endpoint") or options.get("account_name", "")
+        return path.rstrip("/"), server.rstrip("/"), self.database
+
+    def has_url(self, url: str) -> bool:
+        """Whether the folder is at that URL."""
+        return BackupFolder(url, self.database).key == self.key
+
+    def as_options(self) -> str:
+        """The URL and the id, as commands take them."""
+        return f"{shlex.quote(self.url)} --database {self.database}"
+
+
+def check_folder(folder: BackupFolder) -> BackupFolder:
+    """Return a valid folder. Raises InvalidConfig for its URL, and RequestError for its id."""
+    parse_bucket_url(folder.url)
+    if not (isinstance(folder.database, str) and DATABASE_ID.fullmatch(folder.database)):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise RequestError(
+            f"{folder.database!r:.60} is not the whole id of a database. `pyesdb backup databases "
+            "URL` lists the ids."
+        )
+    return folder
+
+
+class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Where a database came from."""
+
+    ancestors: dict[str, int] = {}
+    """The databases that it continues, each with the time of its last pack at the restore."""
+    formers: tuple[BackupFolder, ...] = ()
+    """The other folders that may have data of its stores."""
+    chosen: str = ""
+    """The value of `--database` with which a server has restored it."""
+    finished: int = 0
+    """The catalog position at which the restore finished; 0 if it has not finished."""
+
+
+class BackedUpDatabase(msgspec.Struct, frozen=True):
+    """A database that has a folder at the URL of a bucket."""
+
+    database: str
+    stores: tuple[str, ...]
+    """The ids of the stores that existed at the last write."""
+    written: datetime | None
+    """When the folder last received a change."""
+    empty: bool
+    """True if the database has never had more than an unused default store."""
+    finished: bool = True
+    """False if its restore was interrupted, or if its first backup lacks stores."""
+    continued_by: tuple[str, ...] = ()
+    """The finished databases that were restored from its last state, also indirectly."""

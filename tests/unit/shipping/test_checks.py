@@ -1,0 +1,111 @@
+"""Each green claim about the backup turns red when the bucket lacks something."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.engine.shipping import bases
+from tests.support.cli.fixtures import Shell, run_here
+from tests.support.shipping import Site
+
+CHANGES: dict[str, Callable[[pyesdb.Database], object]] = {
+    "append": lambda db: db.store("acme").append("s", NewEvent("E")),
+    "deletion": lambda db: db.store("acme").delete_stream("a"),
+    "store": lambda db: db.create_store("new"),
+    "purge": lambda db: db.remove_store("acme", purge=True),
+    "template": lambda db: db.save_template("gold", max_events=9),
+    "token": lambda db: operations.add_token(db, "new", stores=["*"], may=["read"]),
+}
+
+
+def is_overdue(site: Site) -> bool:
+    return operations.backup_status(site.db).overdue
+
+
+@pytest.fixture
+def stopped(site: Site) -> Site:
+    for text in "ab":
+        site.write("acme", text)
+    site.shipper.close()
+    return site
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_change_is_overdue_after_a_day(stopped: Site, change: str) -> None:
+    stopped.clock.move(days=30)
+    assert not is_overdue(stopped)
+    CHANGES[change](stopped.db)
+    stopped.clock.move(hours=23)
+    assert not is_overdue(stopped)
+    stopped.clock.move(hours=2)
+    assert is_overdue(stopped)
+    operations.ship(stopped.db, stopped.url)
+    assert not operations.backup_status(stopped.db).error
+
+
+def test_all_commands_fail_for_an_overdue_change(stopped: Site) -> None:
+    def failures() -> list[bool]:
+        data = str(stopped.data)
+        commands = [("backup", word, "--data", data) for word in ("status", "test")]
+        return [bool(run_here(*words).code) for words in (*commands, ("doctor", data))]
+
+    CHANGES["append"](stopped.db)
+    assert failures() == [False] * 3
+    stopped.clock.move(hours=25)
+    assert failures() == [True] * 3
+
+
+def test_scavenges_do_not_hide_the_wait(stopped: Site) -> None:
+    for _ in range(3):
+        stopped.write("acme", "c", ship=False)
+        stopped.clock.move(hours=12)
+        stopped.db.store("acme").scavenge()
+    stopped.write("acme", "d", ship=False)
+    assert is_overdue(stopped)
+
+
+def test_a_weekly_job_may_be_late_by_a_week(stopped: Site) -> None:
+    for interval in *[timedelta(days=7)] * 3, timedelta(minutes=5):  # the last run is by hand
+        stopped.clock.move(seconds=interval.total_seconds())
+        operations.ship(stopped.db, stopped.url)
+    stopped.write("acme", "c", ship=False)
+    stopped.clock.move(days=13)
+    assert not is_overdue(stopped)
+    stopped.clock.move(days=2)
+    assert is_overdue(stopped)
+
+
+def test_a_single_run_fails_if_a_further_base_fails(stopped: Site) -> None:
+    def fail(*_: object) -> None:
+        raise pyesdb.DiskFull("A base needs more room.")
+
+    stopped.clock.move(days=8)
+    shell = Shell(stopped.data)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(bases, "write_base", fail)
+        for _ in range(2):
+            assert "more room" in shell("backup", "ship", stopped.url, "--once", code=6).err
+        shell("backup", "status", code=1)
+    shell("backup", "ship", stopped.url, "--once")
+    shell("backup", "status")
+
+
+@pytest.mark.parametrize("has_mount_point", [False, True])
+def test_nothing_is_shipped_to_a_missing_disk(stopped: Site, has_mount_point: bool) -> None:
+    (folder,), shell = stopped.bucket.iterdir(), Shell(stopped.data)
+    stopped.bucket.rename(stopped.bucket.with_name("unmounted"))
+    if has_mount_point:
+        stopped.bucket.mkdir()
+    for _ in range(2):
+        assert "Mount its disk" in shell("backup", "ship", stopped.url, "--once", code=6).err
+    shell("backup", "status", code=1)
+    assert not operations.erase_backups(stopped.db, "acme")
+    assert not folder.exists()
+    folder.mkdir(parents=True)
+    shell("backup", "ship", stopped.url, "--once")
+    assert stopped.restored("acme") == ["a", "b"]

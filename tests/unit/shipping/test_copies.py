@@ -1,0 +1,101 @@
+"""A copy of a directory leaves the original's backup alone, and taking it back deletes nothing."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.engine.shipping import report
+from tests.support.cli.fixtures import Shell
+from tests.support.shipping import Site, bucket_content, files_in, restore_texts
+
+
+@pytest.fixture
+def copy(site: Site, tmp_path: Path) -> Iterator[pyesdb.Database]:
+    """A copy of the site's directory, whose shipper has stopped."""
+    site.write("acme", "needle")
+    site.shipper.close()
+    with pyesdb.open(shutil.copytree(site.data, tmp_path / "copy"), durability="os") as db:
+        yield db
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "store remove acme --purge --yes",
+        "store erase acme --yes",
+        "backup erase acme --yes",
+        "backup erase unknown --yes",
+    ],
+)
+def test_a_copy_erases_nothing_and_says_so(
+    site: Site, copy: pyesdb.Database, tmp_path: Path, words: str
+) -> None:
+    before, shell = files_in(site.bucket), Shell(tmp_path / "copy")
+    if "store erase" in words:
+        copy.remove_store("acme")
+    code = 3 if "unknown" in words else 1 if "backup" in words else 0
+    answer = shell(*words.split(), "--json", code=code)
+    assert "may be a copy" in answer.err
+    assert all(each.get("kept_by_backup") or not each["erased"] for each in answer.documents)
+    assert files_in(site.bucket) == before
+    operations.ship(site.db, site.url)
+    assert site.restored("acme") == ["needle"]
+
+
+def test_the_original_erases_without_a_shipper_until_a_reboot(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for store_id in "ab":
+        site.write(store_id, f"needle-{store_id}")
+    site.shipper.close()
+    assert site.purge("a")
+    monkeypatch.setattr(report, "boot_id", lambda: "a cloned machine")
+    assert not site.purge("b")
+    assert b"needle-b" in bucket_content(site.bucket)
+    operations.ship(site.db, site.url)
+    assert operations.finish_backup_erasure(site.db, "b")
+    assert b"needle" not in bucket_content(site.bucket)
+
+
+def test_a_copy_does_not_show_the_shipper_of_its_original(site: Site, tmp_path: Path) -> None:
+    site.write("acme", "a")
+    with pyesdb.open(shutil.copytree(site.data, tmp_path / "copy")) as db:
+        assert not operations.backup_status(db).running
+
+
+def test_a_copy_with_its_own_url_erases_only_there(
+    site: Site, copy: pyesdb.Database, tmp_path: Path
+) -> None:
+    before = files_in(site.bucket)
+    operations.ship(copy, (tmp_path / "staging").as_uri())
+    copy.remove_store("acme", purge=True)
+    assert not operations.finish_backup_erasure(copy, "acme")
+    assert b"needle" not in bucket_content(tmp_path / "staging")
+    assert files_in(site.bucket) == before
+
+
+def test_taking_back_continues_in_a_new_folder(site: Site, copy: pyesdb.Database) -> None:
+    copy.store("acme").append("s", NewEvent("E", b"of the copy"))
+    operations.ship(copy, site.url)
+    site.write("acme", "of the original", ship=False)
+    before, shell = files_in(site.bucket), Shell(site.data)
+    assert "--take-back" in shell("backup", "ship", site.url, "--once", code=2).err
+    shell("backup", "ship", site.url, "--take-back", code=2)
+    for _ in range(2):
+        shell("backup", "ship", site.url, "--once", "--take-back")
+    assert before.items() <= files_in(site.bucket).items()
+    old, new = sorted(operations.backup_databases(site.url), key=lambda each: not each.continued_by)
+    assert old.continued_by == (new.database,)
+    assert restore_texts(site.url, "acme", old.database) == ["needle", "of the copy"]
+    assert restore_texts(site.url, "acme", new.database) == ["needle", "of the original"]
+    shell("backup", "test")
+    operations.restore_store(site.db, "acme", as_="own")
+    assert site.db.store("own").exists("of the original")
+    assert not site.purge("acme")
+    assert old.database in operations.explain_backup_erasure(site.db, "acme")[0]

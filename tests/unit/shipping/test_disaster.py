@@ -1,0 +1,205 @@
+"""`restore_if_empty` follows the line of restores, and never starts empty by mistake."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping import bases
+from pyesdb.engine.shipping.shipper import Shipper
+from pyesdb.operations.catalog_record import identity_of
+from tests.support.cli.fixtures import run_here
+from tests.support.shipping import Site, texts_in
+
+pytestmark = pytest.mark.slow
+
+NewDisk = Callable[[], pyesdb.Database]
+
+
+class Killed(BaseException):
+    """Stands for the end of the process."""
+
+
+@pytest.fixture
+def new_disk(site: Site, tmp_path: Path) -> Iterator[NewDisk]:
+    """Opens empty directories. The site has backed up the stores `acme` and `zeta`."""
+    site.write("zeta", "z")
+    site.write("acme", "a")
+    numbers = count()
+    with ExitStack() as stack:
+        yield lambda: stack.enter_context(
+            pyesdb.open(tmp_path / f"disk-{next(numbers)}", durability="os")
+        )
+
+
+def continue_with(site: Site, db: pyesdb.Database, text: str) -> None:
+    site.clock.move(seconds=10)
+    db.store("acme").append("s", NewEvent("E", text.encode()))
+    operations.ship(db, site.url)
+
+
+def recover(site: Site, db: pyesdb.Database, database: str | None = None) -> list[str]:
+    assert operations.restore_if_empty(db, site.url, database=database)
+    return texts_in(db.store("acme"))
+
+
+def interrupt_restore(site: Site, db: pyesdb.Database) -> None:
+    def kill_after_acme(*_: int) -> None:
+        if "acme" in db.list_stores():
+            raise Killed
+
+    with pytest.raises(Killed):
+        operations.restore_if_empty(db, site.url, on_progress=kill_after_acme)
+    assert "zeta" not in db.list_stores()
+
+
+@pytest.mark.parametrize("names_the_first", [False, True])
+def test_each_disaster_restores_the_last_successor(
+    site: Site, new_disk: NewDisk, names_the_first: bool
+) -> None:
+    expected, wanted = ["a"], identity_of(site.db) if names_the_first else None
+    for text in "bcd":
+        operations.ship(new_disk(), site.url)  # a server has started empty by mistake
+        db = new_disk()
+        assert recover(site, db, wanted) == expected
+        continue_with(site, db, text)
+        expected.append(text)
+        assert operations.restore_if_empty(db, site.url, database=wanted) is None
+
+
+@pytest.mark.parametrize("other", ["staging", "second successor", "unrelated"])
+def test_an_ambiguous_line_asks_for_the_database(site: Site, new_disk: NewDisk, other: str) -> None:
+    first, second = new_disk(), new_disk()
+    if other == "unrelated":
+        first.create_store("acme")
+    else:
+        recover(site, first)
+        recover(site, second)
+    continue_with(site, first, "first")
+    chosen = second if other == "second successor" else site.db
+    site.shipper.close()
+    continue_with(site, chosen, "chosen")
+    db = new_disk()
+    with pytest.raises(pyesdb.RequestError, match=f"--database.*{identity_of(chosen)} .3 stores"):
+        operations.restore_if_empty(db, site.url)
+    with pytest.raises(pyesdb.RequestError, match="no database 'typo'"):
+        operations.restore_if_empty(db, site.url, database="typo")
+    assert recover(site, db, identity_of(chosen)) == ["a", "chosen"]
+
+
+def test_an_interrupted_restore_is_resumed(site: Site, new_disk: NewDisk) -> None:
+    interrupt_restore(site, db := new_disk())
+    with pytest.raises(pyesdb.RequestError, match="part of another backup"):
+        operations.restore_if_empty(db, site.url + "-2")
+    assert (recover(site, db), texts_in(db.store("zeta"))) == (["a"], ["z"])
+    assert operations.restore_if_empty(db, site.url) is None
+
+
+def test_a_restore_is_not_resumed_after_the_database_was_used(
+    site: Site, new_disk: NewDisk
+) -> None:
+    interrupt_restore(site, db := new_disk())
+    operations.ship(db, site.url)
+    assert operations.restore_if_empty(db, site.url) is None
+    assert "has not finished" in operations.backup_status(db).notices[0]
+    assert operations.restore_if_empty(later := new_disk(), site.url)
+    assert texts_in(later.store("zeta")) == ["z"]
+    continue_with(site, db, "b")
+    with pytest.raises(pyesdb.RequestError, match="unfinished"):
+        operations.restore_if_empty(new_disk(), site.url)
+
+
+def test_a_successor_without_all_its_bases_is_skipped(site: Site, new_disk: NewDisk) -> None:
+    def fail_for_zeta(*arguments: object) -> object:
+        if "zeta" in repr(arguments[2]):
+            raise pyesdb.DiskFull("The disk is failing.")
+        return write_base(*arguments)  # pyright: ignore[reportArgumentType]
+
+    recover(site, db := new_disk())
+    with pytest.MonkeyPatch.context() as patch:
+        write_base = bases.write_base
+        patch.setattr(bases, "write_base", fail_for_zeta)
+        with pytest.raises(pyesdb.Unavailable):
+            operations.ship(db, site.url)
+    recover(site, later := new_disk())
+    assert texts_in(later.store("zeta")) == ["z"]
+
+
+@pytest.mark.parametrize("damage", ["not mounted", "a file", "index", "pack", "base"])
+def test_an_unreadable_bucket_is_an_error(site: Site, new_disk: NewDisk, damage: str) -> None:
+    if damage == "index":
+        site.shipper.fold()
+        site.write("acme", "b")
+    lost = {
+        "index": lambda: site.objects("index.*"),
+        "pack": lambda: site.objects("pack.*")[:1],
+        "base": lambda: site.objects("*.base.*", "zeta"),
+    }.get(damage, lambda: [site.bucket])()
+    aside = {path: path.rename(site.data.with_name(f"aside-{path.name}")) for path in lost}
+    if damage == "a file":
+        site.bucket.touch()
+    db = new_disk()
+    for _ in range(2):
+        with pytest.raises(pyesdb.PyesdbError):
+            operations.restore_if_empty(db, site.url)
+    for path, moved in aside.items():
+        path.unlink(missing_ok=True)
+        moved.rename(path)
+    assert (recover(site, db)[0], texts_in(db.store("zeta"))) == ("a", ["z"])
+
+
+def test_the_first_start_is_empty_and_keeps_its_tokens(site: Site) -> None:
+    site.bucket.mkdir()
+    assert operations.restore_if_empty(site.db, site.url) is None
+    operations.add_token(site.db, "admin", stores=["*"], may=["admin"])
+    site.shipper.ship()
+    with pyesdb.open(":memory:") as db:
+        assert operations.restore_if_empty(db, site.url)
+        assert [token.name for token in operations.tokens(db)] == ["admin"]
+
+
+def test_an_empty_server_warns_and_can_still_be_restored(
+    site: Site, new_disk: NewDisk, caplog: pytest.LogCaptureFixture
+) -> None:
+    db = new_disk()
+    site.clock.move(seconds=10)
+    with closing(Shipper(node_of(db), site.url, is_empty=True)) as shipper:
+        shipper.ship()
+    (notice,) = operations.backup_status(db).notices
+    assert (identity_of(site.db) in notice, notice in caplog.text) == (True, True)
+    _, lost, empty = run_here("backup", "databases", site.url).lines
+    assert ("3 stores: acme default zeta" in lost, empty.endswith("empty")) == (True, True)
+    assert recover(site, db) == ["a"]
+    operations.ship(db, site.url)
+    assert not operations.backup_status(db).notices
+    documents = run_here("backup", "databases", site.url, "--json").documents
+    assert [each["continued_by"] for each in documents] == [[identity_of(db)], []]
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ("--restore-if-empty", "needs --backup-to"),
+        ("--restore-if-empty --backup-to backups", "needs --backup-to"),
+        ("--database x", "needs --restore-if-empty"),
+    ],
+)
+def test_serve_refuses_options_that_do_not_fit(tmp_path: Path, options: str, reason: str) -> None:
+    answer = run_here("serve", "--data", str(tmp_path / "data"), *options.split())
+    assert (answer.code, reason in answer.err, (tmp_path / "data").exists()) == (2, True, False)
+
+
+def test_a_node_refuses_to_restore(tmp_path: Path) -> None:
+    (secret := tmp_path / "secret").write_text("s" * 40)
+    secret.chmod(0o600)
+    node = "--cluster", "shop", "--node", "a", "--nodes", "a=127.0.0.1:1", "--cluster-secret-file"
+    backup = "--restore-if-empty", "--backup-to", tmp_path.as_uri()
+    answer = run_here("serve", "--data", str(tmp_path / "data"), *node, str(secret), *backup)
+    assert (answer.code, "node refuses" in answer.err) == (2, True), answer

@@ -1,0 +1,189 @@
+"""An erasure is not confirmed while an earlier folder or a replaced store has the data."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from tests.support.cli.fixtures import Shell
+from tests.support.fake_s3 import FakeS3
+from tests.support.shipping import Site, bucket_content, files_in, restore_texts
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def new(site: Site, tmp_path: Path) -> Iterator[Site]:
+    """A database that was restored from the site's backup. Its own bucket is another one."""
+    site.write("other", "a")
+    site.write("acme", "needle")
+    with closing(Site(tmp_path / "new", site.clock)) as new:
+        assert not operations.restore_database(new.db, site.url).errors
+        new.shipper.ship()
+        yield new
+
+
+def named_commands(db: pyesdb.Database, store_id: str) -> list[list[str]]:
+    text = " ".join(operations.explain_backup_erasure(db, store_id))
+    return [shlex.split(command) for command in re.findall(r"`pyesdb (.*?)`", text)]
+
+
+def test_a_purge_names_the_source_and_its_command_erases_the_store(site: Site, new: Site) -> None:
+    before, shell = files_in(site.bucket), Shell(new.data)
+    answer = shell("store", "remove", "acme", "--purge", "--yes", "--json")
+    assert (answer.documents[0]["kept_by_backup"], site.url in answer.err) == (True, True)
+    assert files_in(site.bucket) == before
+    shell(*named_commands(new.db, "acme")[0], "--yes")
+    assert b"needle" not in bucket_content(site.bucket)
+    assert operations.finish_backup_erasure(new.db, "acme")
+    assert site.restored("other") == ["a"]
+    site.write("acme", "b")  # the source was alive after all
+    assert site.restored("acme") == ["needle", "b"]
+
+
+def test_only_stores_that_the_source_may_have_name_it(new: Site) -> None:
+    new.write("later", "a")
+    assert new.purge("later")
+    assert not new.purge("removed-before-the-disaster")
+    new.db.remove_store("acme")
+    new.db.recover_store("acme", as_="renamed")
+    assert not new.purge("renamed")
+    assert ["backup", "erase", "acme"] in [words[:3] for words in named_commands(new.db, "renamed")]
+
+
+def test_a_second_restore_names_both_sources(site: Site, new: Site) -> None:
+    with pyesdb.open(":memory:") as db:
+        operations.restore_database(db, new.url)
+        assert db.store("acme").scavenge().kept_by_backup
+        db.remove_store("acme", purge=True)
+        assert {words[4] for words in named_commands(db, "acme")[::2]} == {site.url, new.url}
+
+
+def test_a_single_restored_store_names_its_source(site: Site) -> None:
+    site.write("acme", "needle")
+    with pyesdb.open(":memory:") as db:
+        operations.restore_store(db, "acme", url=site.url, as_="moved")
+        db.remove_store("moved", purge=True)
+        assert not operations.finish_backup_erasure(db, "moved")
+        assert operations.erase_earlier_backup(db, "acme", site.url)
+        assert operations.finish_backup_erasure(db, "moved")
+
+
+@pytest.mark.parametrize("change", ["stop", "new url", "other spelling", "and back"])
+def test_a_former_url_is_named_until_it_is_forgotten(site: Site, change: str) -> None:
+    site.write("acme", "needle")
+    site.shipper.close()
+    if change == "stop":
+        operations.stop_shipping(site.db)
+    else:
+        operations.ship(site.db, site.url + ("/" if change == "other spelling" else "-2"))
+    if change == "and back":
+        operations.ship(site.db, site.url)
+    assert site.purge("acme") == (change == "other spelling")
+    if change != "other spelling":
+        _, forget = named_commands(site.db, "acme")
+        Shell(site.data)(*forget)
+        Shell(site.data)(*forget, code=3)
+    assert operations.finish_backup_erasure(site.db, "acme")
+
+
+def test_a_mistyped_url_is_never_named(site: Site, tmp_path: Path) -> None:
+    site.shipper.close()
+    site.write("acme", "a", ship=False)
+    (tmp_path / "typo").touch()
+    with pytest.raises(pyesdb.PyesdbError):
+        operations.ship(site.db, (tmp_path / "typo").as_uri())
+    operations.ship(site.db, site.url)
+    assert site.purge("acme")
+
+
+def test_a_deleted_folder_at_the_own_url_is_not_named(site: Site) -> None:
+    site.write("acme", "needle")
+    (folder,) = site.bucket.iterdir()
+    with pyesdb.open(":memory:") as db:
+        operations.restore_database(db, site.url)
+        operations.ship(db, site.url)
+        (own,) = set(site.bucket.iterdir()) - {folder}
+        with pytest.raises(pyesdb.RequestError, match="own backup"):
+            operations.erase_earlier_backup(db, "acme", site.url, database=own.name)
+        assert restore_texts(site.url, "acme", own.name) == ["needle"]
+        db.remove_store("acme", purge=True)
+        assert not operations.finish_backup_erasure(db, "acme")
+        shutil.rmtree(folder)
+        assert operations.finish_backup_erasure(db, "acme")
+
+
+def set_back(site: Site) -> datetime:
+    early = site.write("acme", "first")
+    site.clock.move(seconds=10)
+    site.db.remove_store("acme")
+    operations.restore_store(site.db, "acme", at=early)
+    site.shipper.ship()
+    return early
+
+
+def pass_weeks(site: Site) -> None:
+    for _ in range(3):
+        site.clock.move(days=8)
+        site.write("acme", "tick")
+
+
+@pytest.mark.parametrize("erasure", ["redaction", "scavenge", "none"])
+@pytest.mark.parametrize("set_backs", [1, 2])
+def test_a_replaced_store_expires_after_an_erasure_in_its_successor(
+    site: Site, erasure: str, set_backs: int
+) -> None:
+    store = site.db.create_store("acme", allow_redaction=True)
+    store.append("s", NewEvent("E", b"needle"))
+    early, *_ = [set_back(site) for _ in range(set_backs)]
+    store = site.db.store("acme")
+    if erasure == "redaction":
+        store.redact(1, whole_data=b"***", reason="test")
+    elif erasure == "scavenge":
+        store.delete_stream("s")
+        store.scavenge()
+    site.clock.move(days=6)
+    site.shipper.ship()
+    assert site.restored("acme", early) == ["needle", "first"]
+    pass_weeks(site)
+    assert len(operations.backup_windows(site.db, "acme")) == 1 + set_backs * (erasure == "none")
+    if erasure == "scavenge":
+        assert b"needle" not in bucket_content(site.bucket)
+
+
+@pytest.mark.parametrize("successor", ["another tenant", "another id"])
+def test_a_removed_store_that_was_not_replaced_keeps_its_backup(site: Site, successor: str) -> None:
+    early = site.write("acme", "needle")
+    site.clock.move(seconds=10)
+    site.db.remove_store("acme")
+    if successor == "another id":
+        operations.restore_store(site.db, "acme", as_="before")
+    site.db.create_store(
+        "before" if successor == "another id" else "acme", exist_ok=True
+    ).scavenge()
+    pass_weeks(site)
+    assert site.restored("acme", early) == ["needle"]
+
+
+def test_versioning_warns_and_no_erasure_is_confirmed(fake_s3: FakeS3, tmp_path: Path) -> None:
+    shell = Shell(tmp_path / "data")
+    for store_id in "abc":
+        shell("store", "create", store_id)
+    assert not shell("backup", "ship", fake_s3.url, "--once").err
+    assert "kept_by_backup" not in shell("store", "remove", "a", "--purge", "--yes", "--json").out
+    fake_s3.versioned = True
+    answer = shell("store", "remove", "b", "--purge", "--yes", "--json")
+    assert (answer.documents[0]["kept_by_backup"], "versioning" in answer.err) == (True, True)
+    shell("backup", "erase", "c", "--yes", code=1)
+    assert "versioning" in shell("backup", "ship", fake_s3.url, "--once").err
+    assert "versioning" in shell("backup", "status").err
+    assert not operations.erase_earlier_backup(None, "c", fake_s3.url)

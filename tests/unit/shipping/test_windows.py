@@ -1,0 +1,92 @@
+"""Only an explicit value shortens the window, with a warning and a day to correct it."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+import pytest
+
+import pyesdb
+from pyesdb import operations
+from pyesdb.engine.node.catalog.shipping import Window
+from pyesdb.engine.shipping import shipper, windows
+from tests.support.cli.fixtures import Shell
+from tests.support.shipping import Site
+
+
+def write_weeks(site: Site, **options: timedelta) -> datetime:
+    """Write a base a week for four weeks. Returns the first time."""
+    site.shipper.close()
+    times = []
+    for _ in range(4):
+        site.clock.move(days=7)
+        times.append(site.write("acme", "a", ship=False))
+        operations.ship(site.db, site.url, **options)
+    return times[0]
+
+
+@pytest.mark.parametrize("step", ["command", "function", "erasure", "restore"])
+def test_the_window_is_remembered(site: Site, step: str) -> None:
+    first = write_weeks(site, window=timedelta(days=90))
+    if step == "restore":
+        with pyesdb.open(":memory:") as new:
+            operations.restore_database(new, site.url)
+            operations.ship(new, site.url, window=timedelta(days=30))
+            assert "shrinks to 30d" in operations.backup_status(new).notices[0]
+        return
+    for _ in range(2):
+        if step == "command":
+            assert not Shell(site.data)("backup", "ship", site.url, "--once").err
+        elif step == "function":
+            operations.ship(site.db, site.url)
+        else:
+            assert operations.erase_backups(site.db, "default")
+        site.clock.move(days=2)
+    assert site.window("acme").since == first
+
+
+@pytest.mark.parametrize(("value", "shown"), [("3", "3s"), ("6m", "6min"), ("9d", "9d")])
+def test_a_shorter_window_applies_after_a_day(site: Site, value: str, shown: str) -> None:
+    first, shell = write_weeks(site, window=timedelta(days=90)), Shell(site.data)
+    for _ in range(2):
+        warning = shell("backup", "ship", site.url, "--once", "--window", value).err
+        assert f"shrinks to {shown} at 2100-01-30T00:00:40Z" in warning
+        assert site.window("acme").since == first
+        site.clock.move(hours=23)
+    shell("backup", "ship", site.url, "--once")
+    assert site.window("acme").since > first
+
+
+def test_a_slip_in_a_variable_can_be_corrected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, shell = write_weeks(site, window=timedelta(days=90)), Shell(site.data)
+    monkeypatch.setenv("PYESDB_BACKUP_WINDOW", "90")
+    shell("backup", "ship", site.url, "--once")
+    assert "shrinks" in shell("backup", "status").err
+    assert any("shrinks" in each.what for each in operations.doctor(site.data, environ={}).findings)
+    monkeypatch.setenv("PYESDB_BACKUP_WINDOW", "90d")
+    shell("backup", "ship", site.url, "--once")
+    site.clock.move(days=2)
+    assert not shell("backup", "ship", site.url, "--once").err
+    assert site.window("acme").since == first
+
+
+@pytest.mark.parametrize(("value", "warns"), [("6m", True), ("2d", False)])
+def test_a_first_window_warns_only_below_a_day(site: Site, value: str, warns: bool) -> None:
+    site.shipper.close()
+    answer = Shell(site.data)("backup", "ship", site.url, "--once", "--window", value)
+    assert bool(answer.err) == warns
+
+
+@pytest.mark.parametrize("days", [7, 90])
+def test_an_unrecorded_window_is_inferred_from_the_bucket(site: Site, days: int) -> None:
+    with pytest.MonkeyPatch.context() as earlier_release:
+        earlier_release.setattr(shipper, "records_history", lambda _: False)
+        earlier_release.setattr(windows, "choose_window", lambda _, wanted, *__: Window(wanted))
+        first = write_weeks(site, window=timedelta(days=days))
+    for _ in range(2):
+        operations.ship(site.db, site.url)
+        site.clock.move(days=2)
+    assert (site.window("acme").since == first) == (days == 90)
+    assert any("unknown" in each for each in operations.backup_status(site.db).notices) == (
+        days == 90
+    )
