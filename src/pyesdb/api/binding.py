@@ -26,6 +26,10 @@ class Binding(Generic[S]):
         """The same store as `last`, or None until the store has been found."""
         self._incarnation: int | None = None
 
+    def expect(self, incarnation: int) -> None:
+        """Bind a new handle to an incarnation before its first call."""
+        self._incarnation = incarnation
+
     def bind(self, store: S) -> S:
         """Bind the handle to `store`. Raises StoreRemoved if the incarnation has changed."""
         self._check_history()

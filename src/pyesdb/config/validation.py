@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
+from msgspec import Meta
 from msgspec.structs import replace
 
 from pyesdb.config.settings import check_settings
@@ -30,6 +31,7 @@ def _checks_of(kind: type) -> list[tuple[str, Callable[[Any], Any], bool]]:
         for name, hint in get_type_hints(kind, include_extras=True).items()
         for member in (get_args(hint) if get_origin(hint) is Union else [hint])
         for check in getattr(member, "__metadata__", ())
+        if not isinstance(check, Meta)  # the decoder checks these
     ]
 
 

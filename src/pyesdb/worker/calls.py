@@ -20,7 +20,7 @@ from typing import Any
 from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.model.errors import DeadlineExceeded
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.worker.schedule import Job
+from pyesdb.worker.jobs import Job
 from pyesdb.worker.status import Turn
 
 ABANDONED_MAX = 100

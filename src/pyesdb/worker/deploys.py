@@ -1,8 +1,8 @@
 """Applies a changed declaration to the stores, and detects a takeover by a later release."""
 
 from collections.abc import Callable
-from typing import Any
 
+from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import (
     RequestError,
@@ -14,7 +14,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.names import check_store_id
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
-from pyesdb.runtime.concurrency.blocking import resolve
+from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 
 OnProgress = Callable[[int, int], None]
@@ -27,17 +27,22 @@ def is_superseded(error: BaseException) -> bool:
     return isinstance(error, ProjectionSuperseded)
 
 
-async def ensure_subscription(plan: ConsumerPlan, store: Any) -> None:
+async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
     """Create or replace a store's subscription, or apply the declared settings to it.
 
     This reads first, so that a restart writes to no store.
     """
     info = await _find_subscription(store, plan.name)
     if info is None or [name for name in plan.replaces if await _find_subscription(store, name)]:
-        options = {"after": plan.after, "replaces": plan.replaces, **plan.settings}
-        saving = store.save_subscription(plan.name, plan.select, exist_ok=True, **options)
-        saved: SubscriptionInfo = await resolve(saving)
-        info = saved
+        saving = store.save_subscription(
+            plan.name,
+            plan.select,
+            after=plan.after,
+            replaces=plan.replaces,
+            exist_ok=True,
+            **plan.settings,
+        )
+        info = await result_of(saving)
     if set(info.select.clauses) != set(plan.select.clauses):
         raise SubscriptionAlreadyExists(
             f"Subscription {plan.name!r} of store {store.id!r} selects {info.select}, but the "
@@ -45,18 +50,22 @@ async def ensure_subscription(plan: ConsumerPlan, store: Any) -> None:
             f"new name, and pass replaces={plan.name!r}."
         )
     if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
-        await resolve(store.update_subscription(plan.name, **plan.settings))
+        await result_of(store.update_subscription(plan.name, **plan.settings))
 
 
-async def _find_subscription(store: Any, name: str) -> SubscriptionInfo | None:
+async def _find_subscription(store: EitherStore, name: str) -> SubscriptionInfo | None:
     try:
-        return await resolve(store.subscription_info(name))
+        return await result_of(store.subscription_info(name))
     except SubscriptionNotFound:
         return None
 
 
 async def rebuild_stores(
-    worker: Declaration, name: str, database: Any, only: str | None, on_progress: OnProgress | None
+    worker: Declaration,
+    name: str,
+    database: EitherDatabase,
+    only: str | None,
+    on_progress: OnProgress | None,
 ) -> list[str]:
     """Rebuild a projection for all stores, or for the store `only`; see `Worker.rebuild`."""
     plan = worker.projection_plan(name)
@@ -70,28 +79,30 @@ async def rebuild_stores(
         store = database.store(store_id, types=worker.types)
         try:
             target = plan.into(store_id)
-            await resolve(plan.projection.rebuild(store, target))
+            await result_of(plan.projection.rebuild(store, target))
             if only is None and store_id not in checkpoints:  # list a shared read model once
-                checkpoints.update(await resolve(plan.projection.stores(target)))
+                checkpoints.update(await result_of(plan.projection.stores(target)))
         except (StoreNotFound, StoreRemoved):
             pass  # the store was removed after the list was made
         except Exception as error:
             error.add_note(f"In store {store_id!r}; the stores before it are rebuilt")
             raise
-        await resolve(database._backend.close_files(store_id))
+        await result_of(watched_backend(database).close_files(store_id))
         report(done, len(store_ids))
     if others := checkpoints.difference(store_ids):
-        others.difference_update(await resolve(database.list_stores(prefix=worker.prefix)))
+        others.difference_update(await result_of(database.list_stores(prefix=worker.prefix)))
     return sorted(store_id for store_id in others if store_id.startswith(worker.prefix))
 
 
-async def _served_stores(worker: Declaration, database: Any, only: str | None) -> list[str]:
+async def _served_stores(
+    worker: Declaration, database: EitherDatabase, only: str | None
+) -> list[str]:
     prefix = worker.prefix if only is None else check_store_id(only)
-    store_ids = await resolve(database.list_stores(prefix=prefix, tags=worker.tags))
+    store_ids = await result_of(database.list_stores(prefix=prefix, tags=worker.tags))
     if only is None:
         return list(store_ids)
     if only not in store_ids or not only.startswith(worker.prefix):
-        await resolve(database.store(only).info())  # raises StoreNotFound
+        await result_of(database.store(only).info())  # raises StoreNotFound
         raise RequestError(
             f"This worker does not serve store {only!r}, which lacks its prefix or its tags. "
             "Nothing was rebuilt."

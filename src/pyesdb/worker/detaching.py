@@ -1,18 +1,19 @@
 """Detaches a slow handler call from its turn, so that the store's other streams continue.
 
-The call keeps its thread, its consumer and its event. The job's next turn opens another consumer,
-so the subscription orders their events as it does for two processes.
+The call keeps its thread, its consumer and its event. The job's next turn polls as another
+consumer, so the subscription orders their events as it does for two processes.
 """
 
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
 
+from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.mutexes import new_lock
 from pyesdb.runtime.concurrency.timer import timer
-from pyesdb.worker.schedule import Job, Schedule
+from pyesdb.worker.jobs import ConsumerJob
+from pyesdb.worker.schedule import Schedule
 
 SLOW_S = 1.0
 """A call is detached after this time."""
@@ -22,8 +23,11 @@ SLOW_S = 1.0
 class ActiveTurn:
     """A turn in progress. Once `detached`, it must not modify the job, which later turns own."""
 
-    job: Job
-    consumer: Any = None
+    job: ConsumerJob
+    own_consumer: ConsumerSteps | None = None
+    """After a detach: the consumer that holds the call's event. The turn must close it."""
+    is_fed: bool = False
+    """Whether the feed has claimed the event that the handler was last called for."""
     position: int = 0
     stream: str = ""
     """The position and the stream of the event that the handler was last called for."""
@@ -48,9 +52,11 @@ class SlowCallDetacher:
         self._detached: set[ActiveTurn] = set()
         self._is_armed = False
 
-    def begin_call(self, turn: ActiveTurn, event: RecordedEvent, now: float) -> None:
+    def begin_call(
+        self, turn: ActiveTurn, event: RecordedEvent, now: float, *, is_fed: bool
+    ) -> None:
         """Record that a turn calls its handler."""
-        turn.position, turn.stream = event.position, event.stream
+        turn.position, turn.stream, turn.is_fed = event.position, event.stream, is_fed
         with self._mutex:
             self._calls[turn] = now
             if self._limit and not self._is_armed:
@@ -67,9 +73,11 @@ class SlowCallDetacher:
             self._detached.remove(turn)
             self._schedule.end_detached(turn.job, turn.position)
 
-    def find_blocker(self, job: Job, event: RecordedEvent, *, in_order: bool) -> ActiveTurn | None:
+    def find_blocker(
+        self, job: ConsumerJob, event: RecordedEvent, *, in_order: bool
+    ) -> ActiveTurn | None:
         """Return the detached turn that handles this event or, with `in_order`, its stream."""
-        for turn in self._detached.copy():
+        for turn in self._detached.copy() if job.detached_calls else ():
             is_same = turn.stream == event.stream if in_order else turn.position == event.position
             if turn.job is job and is_same:
                 return turn
@@ -86,8 +94,18 @@ class SlowCallDetacher:
                 del self._calls[turn]
                 turn.detached = True
                 self._detached.add(turn)
-                turn.consumer.set_window(1)  # returns the other events that the consumer claimed
+                _keep_only_event(turn)
                 self._schedule.detach(turn.job, turn.position)
                 self._on_detach()
             self._is_armed = False
             return None
+
+
+def _keep_only_event(turn: ActiveTurn) -> None:
+    """Return the other events of the call's consumer, and make that consumer claim no more."""
+    job = turn.job
+    if turn.is_fed and job.claims is not None:
+        job.claims.pause()
+    elif job.consumer is not None:
+        turn.own_consumer, job.consumer = job.consumer, None
+        turn.own_consumer.set_window(1)

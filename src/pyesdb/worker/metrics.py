@@ -14,6 +14,8 @@ from pyesdb.worker.status import WorkerStatus
 
 _BOUNDS = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 """The bucket bounds of the handlers' durations, in seconds."""
+_FIRST_ESTIMATE_S, _WEIGHT = 1 / 32, 0.1
+"""A handler's assumed duration before its first call, and the weight of each call afterwards."""
 _ESCAPES = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 
 
@@ -25,6 +27,7 @@ class RunCounters:
         self._buckets = {name: [0] * (len(_BOUNDS) + 1) for name in names}
         self._seconds = dict.fromkeys(self._buckets, 0.0)
         self._failures = dict.fromkeys(self._buckets, 0)
+        self._recent = dict.fromkeys(self._buckets, _FIRST_ESTIMATE_S)
 
     def count_call(self, name: str, seconds: float) -> None:
         """Count a call of a consumer's handler, or a batch of a projection."""
@@ -32,6 +35,11 @@ class RunCounters:
         with self._mutex:
             self._buckets[name][bucket] += 1
             self._seconds[name] += seconds
+            self._recent[name] += _WEIGHT * (seconds - self._recent[name])
+
+    def recent_seconds(self, name: str) -> float:
+        """Return the usual duration of a handler's recent calls. It is never 0."""
+        return max(1e-6, self._recent[name])
 
     def count_failure(self, name: str) -> None:
         """Count a failed attempt or turn."""

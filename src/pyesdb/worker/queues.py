@@ -5,26 +5,43 @@ blocked too. So threads are reserved in advance. The schedule's mutex guards thi
 """
 
 from collections import Counter, OrderedDict, deque
-from collections.abc import Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from itertools import islice
 from typing import Generic, TypeVar
 
 J = TypeVar("J")
+Model = Hashable | None
+"""Identifies a read model in which several stores can share a turn. None: a job works alone."""
 
 CONSUMERS = None
 """The group of all consumers. The group of a projection identifies its read model."""
 
 
 class ThreadShares:
-    """Counts busy threads per group. `groups` maps each plan's name to its group."""
+    """Counts busy threads per group and per read model. `groups` maps a plan's name to its group.
 
-    def __init__(self, groups: Mapping[str, Hashable], threads: int) -> None:
+    `max_turns(model)` returns how many turns a read model can run at once.
+    """
+
+    def __init__(
+        self, groups: Mapping[str, Hashable], threads: int, max_turns: Callable[[Hashable], int]
+    ) -> None:
+        self._max_turns = max_turns
+        self._model_turns: dict[Hashable, int] = {}
         self._groups = groups
         self._threads = threads
         self._busy = Counter(dict.fromkeys(groups.values(), 0))
 
-    def add(self, name: str, threads: int) -> None:
+    def add(self, name: str, threads: int, model: Model = None) -> None:
         """Record that a plan has taken (1) or released (-1) a thread."""
         self._busy[self._groups[name]] += threads
+        if model is not None and (turns := self._model_turns.pop(model, 0) + threads):
+            self._model_turns[model] = turns
+
+    def allows_model(self, model: Model) -> bool:
+        """Whether a read model can run another turn. If not, its stores share the next one."""
+        turns = self._model_turns.get(model) if model is not None else None
+        return turns is None or turns < self._max_turns(model)
 
     def allows(self, name: str) -> bool:
         """Whether a plan may take another thread.
@@ -41,30 +58,60 @@ class ThreadShares:
 
 
 class FairQueue(Generic[J]):
-    """One FIFO queue of jobs for each plan. The plans take turns, so that none starves."""
+    """FIFO queues of jobs. The plans take turns, and so do a plan's read models."""
 
     def __init__(self, names: list[str], shares: ThreadShares) -> None:
-        self.by_plan = {name: OrderedDict[J, None]() for name in names}
+        self._by_plan = {name: OrderedDict[Model, OrderedDict[J, None]]() for name in names}
+        self._places: dict[J, tuple[str, Model]] = {}
         self._order = deque(names)
         self._shares = shares
 
     def __iter__(self) -> Iterator[J]:
-        return (job for jobs in self.by_plan.values() for job in jobs)
+        return iter(self._places)
 
     def __bool__(self) -> bool:
-        return any(self.by_plan.values())
+        return bool(self._places)
 
-    def next_name(self) -> str | None:
-        """Return the next plan that has a job and may take a thread."""
-        for name in self._order:
-            if self.by_plan[name] and self._shares.allows(name):
-                return name
+    def __contains__(self, job: J) -> bool:
+        return job in self._places
+
+    def add(self, job: J, name: str, model: Model = None, *, first: bool = False) -> None:
+        """Queue a job that is not queued yet. With `first`, it overtakes its plan's other jobs."""
+        self._places[job] = name, model
+        models = self._by_plan[name]
+        if (jobs := models.get(model)) is None:
+            jobs = models[model] = OrderedDict()
+        jobs[job] = None
+        if first:
+            jobs.move_to_end(job, last=False)
+            models.move_to_end(model, last=False)
+
+    def discard(self, job: J) -> None:
+        """Remove a job if it is queued."""
+        if (place := self._places.pop(job, None)) is not None:
+            models = self._by_plan[place[0]]
+            del models[place[1]][job]
+            if not models[place[1]]:
+                del models[place[1]]
+
+    def next_place(self) -> tuple[str, Model] | None:
+        """Return the next plan and read model that have a job and may take a thread."""
+        for name in self._order if self._places else ():
+            if (models := self._by_plan[name]) and self._shares.allows(name):
+                for model in models:
+                    if self._shares.allows_model(model):
+                        return name, model
         return None
 
-    def pop(self) -> J | None:
-        """Remove and return the next job that may begin a turn."""
-        if (name := self.next_name()) is None:
-            return None
+    def pop(self, count: int = 1) -> list[J]:
+        """Remove the jobs of the next turn: one, or up to `count` that share a read model."""
+        if (place := self.next_place()) is None:
+            return []
+        name, model = place
         self._order.remove(name)
         self._order.append(name)
-        return self.by_plan[name].popitem(last=False)[0]
+        self._by_plan[name].move_to_end(model)
+        jobs = list(islice(self._by_plan[name][model], 1 if model is None else count))
+        for job in jobs:
+            self.discard(job)
+        return jobs

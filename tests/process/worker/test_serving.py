@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.projections import AsyncProjection, HandlerFailed
 from pyesdb.testing import frozen_clock
-from pyesdb.worker import AsyncWorker, Defer, Worker, turns
+from pyesdb.worker import AsyncWorker, Defer, Worker, consumer_turns, schedule
 from tests.support.worker.harness import Harness, counting, result_of
 
 E = select.event_type("E")
@@ -146,10 +146,7 @@ def test_the_events_of_a_lost_consumer_come_when_its_lease_ends(local: Harness) 
             local.until(lambda: local.handled)
 
 
-def test_a_deferred_event_wakes_its_idle_tenant(
-    rig: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(turns, "KEEP_S", 0.0)
+def test_a_deferred_event_wakes_its_idle_tenant(rig: Harness) -> None:
     worker, calls = rig.worker(), list[datetime]()
 
     @worker.consumer("reminders", E)
@@ -166,7 +163,7 @@ def test_a_deferred_event_wakes_its_idle_tenant(
 def test_a_backlog_does_not_keep_the_only_thread(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "TURN_S", 0.0)
+    monkeypatch.setattr(schedule, "TURN_S", 0.0)
     worker, counts = local.worker(concurrency=1), counting()
     counts.batch = 1
     counts.on("F")(lambda _, event: local.handled.append((f"projected {event.store}", 0)))
@@ -216,7 +213,7 @@ def test_a_store_that_is_closed_between_turns_has_no_events_in_flight(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Acks that are sent in the background would open the store again, beyond the limit."""
-    monkeypatch.setattr(turns, "TURN_S", 0.0)
+    monkeypatch.setattr(schedule, "TURN_S", 0.0)
     monkeypatch.setattr("pyesdb.worker.schedule.OPEN_MAX", 0)
     stores, worker, held = (
         [local.db.create_store(f"t-{n}") for n in "ab"],
@@ -332,7 +329,7 @@ def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
 def test_a_delay_ends_by_the_clock_of_the_store(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "now_us", lambda: 0)
+    monkeypatch.setattr(consumer_turns, "now_us", lambda: 0)
     worker = local.worker()
     worker.consumer("reminders", E, delay=timedelta(days=1))(local.note)
     with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:

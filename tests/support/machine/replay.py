@@ -98,6 +98,7 @@ NODE = (
     c.Redact,
     c.RedactEvents,
     c.Cleaned,
+    c.ClaimNew,
     c.Configure,
     c.Seal,
     c.RaiseMachine,

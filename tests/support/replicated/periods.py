@@ -106,7 +106,7 @@ class SimulatedNode:
         this: Any = self
         self.periods = Periods(self.system, this.catalog, this, self._configure)
         self.periods.awake_max = 0
-        self.system._on_commit = [lambda _: self.periods.records.refresh()]
+        self.system._on_commit = [lambda *_: self.periods.records.refresh()]
         source: Any = self.periods.source()
         source.call_later = lambda _, function: self.cluster.timers.append(function)
         entries = self.cluster.entries[:store_entry]

@@ -134,7 +134,7 @@ def test_a_store_that_is_slow_after_its_commit_does_not_hold_up_the_others(
 ) -> None:
     stalled, resume = threading.Event(), threading.Event()
 
-    def stall_the_first(_: str) -> None:
+    def stall_the_first(_: str, _applied: object) -> None:
         if not stalled.is_set():
             stalled.set()
             resume.wait()

@@ -34,7 +34,7 @@ class Lone:
         runtime = database._backend.node.runtime("default")
         self._incarnation = runtime.incarnation
         self.committers: list[str] = []
-        runtime._on_commit = [lambda _: self.committers.append(threading.current_thread().name)]
+        runtime._on_commit = [lambda *_: self.committers.append(threading.current_thread().name)]
         socket.send(m.frame([HELLO]))
         while self.committers[-1:] != ["test-server"]:
             assert isinstance(self.answer(self.append("warm")), m.Answer)
@@ -146,7 +146,7 @@ def test_large_appends_are_checked_and_stored(database: Any, server: Serving) ->
 def test_tasks_that_write_to_one_store_are_a_lone_caller(database: Any, server: Serving) -> None:
     token, committers = token_of(database, "lone"), []
     runtime = database._backend.node.runtime("default")
-    runtime._on_commit = [lambda _: committers.append(threading.current_thread().name)]
+    runtime._on_commit = [lambda *_: committers.append(threading.current_thread().name)]
 
     async def write() -> None:
         async with pyesdb.open_async(server.url(token)) as db:

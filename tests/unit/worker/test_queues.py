@@ -22,7 +22,7 @@ from pyesdb.worker.queues import CONSUMERS, FairQueue, ThreadShares
 def test_a_blocked_read_model_leaves_threads_for_the_others(
     groups: list[str | None], threads: int, expected: list[int]
 ) -> None:
-    shares = ThreadShares({str(plan): group for plan, group in enumerate(groups)}, threads)
+    shares = ThreadShares({str(plan): group for plan, group in enumerate(groups)}, threads, hash)
     busy = [0] * len(groups)
     for plan in range(len(groups)):
         while sum(busy) < threads and shares.allows(str(plan)):
@@ -32,10 +32,21 @@ def test_a_blocked_read_model_leaves_threads_for_the_others(
 
 
 def test_plans_alternate_while_their_shares_allow_it() -> None:
-    shares = ThreadShares({"counts": "pool", "notes": CONSUMERS}, 2)
+    shares = ThreadShares({"counts": "pool", "notes": CONSUMERS}, 2, hash)
     queue = FairQueue[str](["counts", "notes"], shares)
-    queue.by_plan["counts"].update(dict.fromkeys("abc"))
-    queue.by_plan["notes"].update(dict.fromkeys("xy"))
-    assert [queue.pop(), queue.pop(), queue.pop()] == ["a", "x", "b"]
+    for job in "abcxy":
+        queue.add(job, "counts" if job in "abc" else "notes")
+    assert [queue.pop(9), queue.pop(9), queue.pop(9)] == [["a"], ["x"], ["b"]]
     shares.add("counts", 1)
-    assert [queue.pop(), queue.pop(), list(queue)] == ["y", None, ["c"]]
+    assert [queue.pop(9), queue.pop(9), list(queue)] == [["y"], [], ["c"]]
+
+
+def test_the_stores_of_a_busy_read_model_wait_together_and_block_no_other() -> None:
+    shares = ThreadShares({"counts": "files"}, 8, lambda _: 1)
+    queue = FairQueue[str](["counts"], shares)
+    for job in "abcxy":
+        queue.add(job, "counts", "east" if job in "abc" else "west")
+    shares.add("counts", 1, "east")
+    assert [queue.pop(9), queue.pop(9)] == [["x", "y"], []]
+    shares.add("counts", -1, "east")
+    assert [queue.pop(2), queue.pop(2)] == [["a", "b"], ["c"]]

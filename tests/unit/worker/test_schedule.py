@@ -8,7 +8,8 @@ from typing import Any
 
 from pyesdb.model.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
-from pyesdb.worker.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Job, Schedule, Tenant
+from pyesdb.worker.jobs import Job
+from pyesdb.worker.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Closing, Schedule
 
 PLAN: Any = SimpleNamespace(name="notes")
 
@@ -19,15 +20,15 @@ def report(schedule: Schedule, *store_ids: str, complete: bool = False) -> None:
 
 
 def started(*store_ids: str) -> Schedule:
-    schedule = Schedule([PLAN], 8)
+    schedule = Schedule([PLAN], 8, lambda _: 1)
     report(schedule, *store_ids, complete=True)
     return schedule
 
 
 def take(schedule: Schedule, now: float = 0) -> Job:
-    job = schedule.take(now)
-    assert isinstance(job, Job)
-    return job
+    jobs = schedule.take(now)
+    assert isinstance(jobs, list)
+    return jobs[0]
 
 
 def test_a_change_during_a_turn_causes_another_turn_after_it() -> None:
@@ -59,7 +60,7 @@ def test_changes_do_not_shorten_the_pause_of_a_failed_job() -> None:
     schedule.end_turn(job, 0, 1.0, paused=True)
     report(schedule, "a")
     assert schedule.take(0.9) is None
-    assert schedule.take(1.0) is job
+    assert schedule.take(1.0) == [job]
 
 
 def test_changed_stores_go_first_but_the_backlog_advances() -> None:
@@ -79,18 +80,32 @@ def test_a_progress_covers_only_earlier_reports() -> None:
     schedule = started("a")
     tenant = take(schedule).tenant
     tenant.progress = tenant.reports, Reached(7, 3)
-    report(schedule, "a")
-    assert (tenant.progress_after(1), tenant.progress_after(tenant.reports)) == ((7, 3), None)
+    assert tenant.known_progress() == (7, 3)
     tenant.entry = 8  # the replica lags
-    assert tenant.progress_after(1) is None
+    assert tenant.known_progress() is None
+    report(schedule, "a")
+    assert tenant.known_progress() is None
 
 
 def test_few_stores_stay_open_and_none_for_long() -> None:
     schedule = started(*map(str, range(OPEN_MAX + 1)))
     for _ in range(OPEN_MAX + 1):
-        schedule.end_turn(take(schedule), 0, inf)
+        job = take(schedule)
+        job.tenant.is_open = True
+        schedule.end_turn(job, 0, inf)
     first = schedule.take(0)
-    assert isinstance(first, Tenant)
+    assert isinstance(first, Closing)
     assert (first.store_id, schedule.take(0), schedule.next_time()) == ("0", None, OPEN_S)
-    assert all(isinstance(schedule.take(OPEN_S), Tenant) for _ in range(OPEN_MAX))
+    assert all(isinstance(schedule.take(OPEN_S), Closing) for _ in range(OPEN_MAX))
     assert schedule.next_time() == inf
+
+
+def test_a_later_check_is_not_lost_in_a_turn_and_does_not_shorten_a_pause() -> None:
+    schedule = started("a")
+    job = take(schedule)
+    schedule.set_due([job], 0.9)
+    schedule.end_turn(job, 0, inf)
+    assert (schedule.take(0.8), schedule.take(0.9)) == (None, [job])
+    schedule.end_turn(job, 1.0, 5.0, paused=True)
+    schedule.set_due([job], 2.0)
+    assert (schedule.take(4.9), schedule.take(5.0)) == (None, [job])

@@ -129,10 +129,6 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
             event = await self._drive(steps.get(owner, waiter, timeout_s), waiter)
         return event
 
-    async def _poll(self, owner: Owner, *, eager: bool) -> DeliveredEvent | float:
-        steps = self._require_steps().poll(owner, eager=eager)
-        return await self._drive(steps, AsyncWaiter(self._loop.check()))
-
     def __aiter__(self) -> Self:
         return self
 

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from threading import current_thread
 from types import TracebackType
-from typing import Any, Literal, Self
+from typing import Any, Literal, Protocol, Self
 
 from pyesdb.api.backend import StoreBackend
 from pyesdb.api.consuming.claims import Ask, Step, Submit
@@ -22,7 +22,7 @@ from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import KnownOutage, is_outage
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
-from pyesdb.model.subscriptions import DeliveredEvent, check_share
+from pyesdb.model.subscriptions import DeliveredEvent, Kept, check_share
 from pyesdb.platform.signals import wait_interruptibly
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
@@ -184,8 +184,29 @@ class Handling:
         return settle_after_handler(self._steps, self._event, e)
 
 
+class Settler(Protocol):
+    """Takes the acks and nacks of a consumer, or of the events that a worker's feed has claimed."""
+
+    name: str
+    settings: Kept
+    handled_at: float
+    """When an event was last handled successfully (monotonic)."""
+
+    def ack(self, events: Iterable[DeliveredEvent]) -> None:
+        """Acknowledge events."""
+        ...
+
+    def nack(self, event: DeliveredEvent, action: str, reason: str, delay: float) -> None:
+        """Reject an event."""
+        ...
+
+    def retry_uncounted(self, event: DeliveredEvent, reason: str, delay: float) -> None:
+        """Retry an event after a delay, and do not count this attempt."""
+        ...
+
+
 def settle_after_handler(
-    steps: ConsumerSteps, event: DeliveredEvent, error: BaseException | None
+    steps: Settler, event: DeliveredEvent, error: BaseException | None
 ) -> bool:
     """Settle an event after its handler has ended. Return True if `error` is to be suppressed."""
     if error is None:
@@ -267,9 +288,6 @@ class Consumer(Iterator[DeliveredEvent]):
             waiter = SyncWaiter()
             event = self._drive(self._steps.get(owner, waiter, timeout_s), waiter)
         return event
-
-    def _poll(self, owner: Owner, *, eager: bool) -> DeliveredEvent | float:
-        return self._drive(self._steps.poll(owner, eager=eager), SyncWaiter())
 
     def __iter__(self) -> Self:
         return self

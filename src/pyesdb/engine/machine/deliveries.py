@@ -71,6 +71,13 @@ class Deliveries:
         """The state of an event that is tried again, before `set_heads` runs for its stream."""
         return WAITING if self.rules.in_order else DUE
 
+    def find_blocked_streams(self, streams: set[int]) -> set[int]:
+        """Return the streams whose new events must wait for a queued or a parked event."""
+        if not self.rules.in_order:
+            return set()
+        statement = "streams_behind" if self.rules.parks_streams else "streams_queued"
+        return {row[0] for row in self.tx.find(statement, sorted(streams), self.subscription.id)}
+
     # -- settling and releasing
 
     def settle(self, consumer: bytes, acks: tuple[int, ...], nacks: tuple[c.Nack, ...]) -> int:
@@ -280,11 +287,7 @@ class ClaimHandler(Deliveries):
             p for p in command.positions if self.subscription.cursor < p <= command.scanned_to
         ]
         streams: dict[int, int] = dict(self.tx.find("event_streams", positions))  # type: ignore[arg-type]
-        blocked: set[int] = set()
-        if self.rules.in_order:
-            statement = "streams_behind" if self.rules.parks_streams else "streams_queued"
-            stream_ids = sorted(set(streams.values()))
-            blocked = {row[0] for row in self.tx.find(statement, stream_ids, id_)}
+        blocked = self.find_blocked_streams(set(streams.values()))
         lease = self.tx.now + self.rules.ack_timeout
         rows: list[Any] = []
         waiting: list[int] = []

@@ -6,8 +6,8 @@ Invariant: `finish` is never given a coroutine that suspends.
 """
 
 import inspect
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Coroutine
+from typing import Any, TypeVar, cast
 
 T = TypeVar("T")
 
@@ -30,6 +30,11 @@ async def run_inline(step: Coroutine[Any, Any, T]) -> T:
 async def resolve(answer: Any) -> Any:
     """Return a driver's result, awaiting it first if the driver is asynchronous."""
     return await answer if inspect.isawaitable(answer) else answer
+
+
+async def result_of(answer: T | Awaitable[T]) -> T:
+    """Like `resolve`, for a call of the sync or the async API, whose result has a known type."""
+    return await cast("Awaitable[T]", answer) if hasattr(answer, "__await__") else cast(T, answer)
 
 
 async def enter_context(manager: Any) -> Any:

@@ -48,7 +48,9 @@ def notify_consumers(groups: ConsumerGroups, commands: Iterable[c.Command]) -> N
         match command:
             case c.Claim() | c.Settle() if not (command.acks or command.nacks):
                 pass
-            case c.Claim() | c.Settle() | c.Gone() | c.Tick():
+            case c.ClaimNew(acks=()):
+                pass
+            case c.Claim() | c.ClaimNew() | c.Settle() | c.Gone() | c.Tick():
                 groups.on_change(command.subscription)
                 groups.on_change(command.subscription + GENERATION)  # it may have been replaced
             case c.SaveSubscription() if command.replaces:

@@ -122,6 +122,7 @@ class _AllStoresWatcher:
         self._client = client
         self._reply: Reply | None = None
         self._pending = False
+        client.feeds.notify = self._notify
 
     def switch(self, reply: Reply | None) -> None:
         """Send notices to `reply`, beginning with a notice now. None ends the watch."""
@@ -134,8 +135,12 @@ class _AllStoresWatcher:
             self._client.post(reply.on_change, self._report)
 
     def _on_change(self, store_id: str) -> None:
+        if not self._client.feeds.has_feeds and self._client.identity.may_see(store_id):
+            self._notify()
+
+    def _notify(self) -> None:
         reply = self._reply
-        if reply is not None and not self._pending and self._client.identity.may_see(store_id):
+        if reply is not None and not self._pending:
             self._pending = True
             self._client.post(reply.on_change, self._report)
 

@@ -1,0 +1,52 @@
+"""What a store's write path gives to the feeds of workers, and what it takes from them."""
+
+from typing import NamedTuple, Protocol
+
+from pyesdb.engine.machine.claiming_new import NewestEvents, to_event_rows
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.commands import Command, Entry
+from pyesdb.model.feeds import EventRow, NewClaim
+from pyesdb.model.outcomes import Done, Outcome
+
+
+class Feeds(Protocol):
+    """The feeds of a node. The write path calls these methods, so they never block."""
+
+    is_active: bool
+    """Whether any feed needs the node's entries."""
+
+    def wants_events(self, store_id: str) -> bool:
+        """Whether a feed needs a store's new events for a projection."""
+        ...
+
+    def claims_for(self, store_id: str, commands: list[Command]) -> list[Command]:
+        """Return the `ClaimNew` commands that join the entry of these commands."""
+        ...
+
+
+class AppliedEntry(NamedTuple):
+    """An entry that has moved a store's last position from `start` to `head`."""
+
+    entry: Entry
+    outcomes: list[Outcome]
+    incarnation: int
+    start: int
+    head: int
+    after: int
+    events: list[EventRow]
+    """All events past `after`, except system events. `after` is `head` if they were not read."""
+
+
+def describe_entry(
+    tx: Tx, entry: Entry, outcomes: list[Outcome], *, needs_events: bool
+) -> AppliedEntry:
+    """Describe an entry before its COMMIT. Events that a claim has read are not read again."""
+    start, head = tx.start_position, tx.state.position
+    after, events = head, list[EventRow]()
+    for outcome in outcomes:
+        claim = outcome.value if isinstance(outcome, Done) else None
+        if isinstance(claim, NewClaim) and claim.after < after:
+            after, events = claim.after, claim.events
+    if needs_events and start < after and (rows := NewestEvents(tx).read(start)) is not None:
+        after, events = start, to_event_rows(rows)
+    return AppliedEntry(entry, outcomes, tx.meta["incarnation"], start, head, after, events)

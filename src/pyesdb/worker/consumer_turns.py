@@ -1,0 +1,289 @@
+"""One turn of a consumer: handles the events of one store for a limited time.
+
+Written once as coroutines. With a synchronous database they block instead of waiting; see
+`concurrency.blocking`.
+"""
+
+import inspect
+import time
+from datetime import datetime, timedelta
+from functools import partial
+from math import inf
+
+from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.api.sync.consumer import retry_after_s, settle_after_handler
+from pyesdb.model import queries as q
+from pyesdb.model.durations import time_us, to_datetime
+from pyesdb.model.errors import DeadlineExceeded, PyesdbError, RequestError
+from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.spans import fail_current_span, process_span
+from pyesdb.worker import schedule
+from pyesdb.worker.calls import HandlerCaller, Overdue
+from pyesdb.worker.declaration import ConsumerPlan, Defer
+from pyesdb.worker.detaching import ActiveTurn, SlowCallDetacher
+from pyesdb.worker.fed_claims import FedClaims
+from pyesdb.worker.jobs import ConsumerJob, record_failure
+from pyesdb.worker.metrics import RunCounters
+from pyesdb.worker.polling import Poller
+from pyesdb.worker.projecting import BUSY_S
+from pyesdb.worker.status import Failure
+from pyesdb.worker.stores import TenantStores
+
+RETRY_SOON_S = 1.0
+"""If the next poll is due within this time, a failed event is assumed to await its retry."""
+WAIT_MAX_S = 3600.0
+"""The longest wait for an event that is due later. The clock may be corrected in the meantime."""
+POSTPONE_S = 5.0
+"""The longest pause for an event that waits for a detached call."""
+
+Source = ConsumerSteps | FedClaims
+
+
+class Misuse(BaseException):
+    """Wraps an error that must stop the worker without settling the event."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+class ConsumerTurns:
+    """Runs the consumers of one worker on a sync or async database.
+
+    With `strict`, a handler's error is raised, and only events that are due count as work.
+    """
+
+    def __init__(
+        self,
+        stores: TenantStores,
+        poller: Poller,
+        detacher: SlowCallDetacher,
+        meter: RunCounters,
+        *,
+        is_async: bool,
+        strict: bool,
+    ) -> None:
+        self._stores = stores
+        self._poller = poller
+        self._detacher = detacher
+        self._meter = meter
+        self._is_async = is_async
+        self._strict = strict
+        self.calls = HandlerCaller(is_async=is_async)
+        self._warned: set[str] = set()
+        """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""
+        self._stopped = False
+        self.worked = False
+        """Set when a handler has run, because the handler may have written to any store."""
+
+    def stop(self) -> None:
+        """End the turns after their current event. Safe in a signal handler."""
+        self._stopped = True
+        self.calls.stop()
+
+    async def run(self, turn: ActiveTurn) -> float:
+        """Run a turn, and return when the job must poll next (monotonic)."""
+        job = turn.job
+        if job.tenant.is_removed:
+            job.has_failed_event = False
+            try:
+                await self.close(job)
+            except PyesdbError as error:  # the store is frozen or gone
+                logger.debug("The last acks of %r were not stored: %s", job.plan.name, error)
+            return inf
+        try:
+            due = await self._consume(turn)
+        except BaseException as error:
+            if not turn.detached:
+                job.row, job.must_poll = None, True
+                self._stores.drop_handle(job.tenant)
+                await self._release_events(job, error)
+            raise
+        finally:
+            if turn.own_consumer is not None:
+                await self._poller.close(turn.own_consumer)
+        if not (turn.detached or job.has_failed_event):
+            job.failure = None
+        return due
+
+    async def close(
+        self, job: ConsumerJob, cause: BaseException | None = None, *, stores_acks: bool = True
+    ) -> None:
+        """Return the events that a job holds, and store its acks."""
+        await self._release_events(job, cause)
+        if stores_acks:
+            await self._poller.store_settlements(job)
+
+    async def _release_events(self, job: ConsumerJob, cause: BaseException | None) -> None:
+        if job.claims is not None:
+            job.claims.pause()
+        consumer, job.consumer = job.consumer, None
+        if consumer is not None:
+            await self._poller.close(consumer, cause)
+
+    async def _consume(self, turn: ActiveTurn) -> float:
+        """Handle the claimed events, and poll if necessary. Fed events cannot delay a due poll."""
+        job, now = turn.job, time.monotonic()
+        end, due, polls = now + schedule.TURN_S, job.due, 0
+        is_due = due <= now or self._strict
+        job.must_poll = job.must_poll or is_due
+        while not self._stopped:
+            if claimed := _take_event(job, may_be_fed=bool(polls) or not is_due):
+                await self._handle(turn, *claimed)
+                if turn.detached:
+                    return inf
+            elif job.must_poll or job.consumer:
+                wait_s, polls = await self._poller.poll(job, is_due=is_due), polls + 1
+                if wait_s > 0:
+                    due = time.monotonic() + await self._check_idle(job, wait_s)
+                elif polls == 1:  # a turn that only claims would make no progress
+                    continue
+            else:
+                return due
+            if time.monotonic() >= end:
+                break
+        has_work = job.must_poll or job.consumer or (job.claims and job.claims.ready_count)
+        return time.monotonic() if has_work else due
+
+    async def _check_idle(self, job: ConsumerJob, wait_s: float) -> float:
+        """After a poll without an event, return the time until the next poll."""
+        if self._strict or (job.has_failed_event and wait_s > RETRY_SOON_S):
+            with q.from_any_replica():
+                store = self._stores.open(job.tenant)
+                info = await result_of(store.subscription_info(job.plan.name))
+            pending = info.lag or info.in_flight
+            if self._strict and not job.lagging_turns:
+                wait_s = min(wait_s, BUSY_S) if pending else inf
+            elif not (pending or info.parked):  # another process has settled the failed event
+                job.has_failed_event = False
+        return wait_s if wait_s == inf else min(wait_s, WAIT_MAX_S)
+
+    async def _handle(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> None:
+        self.worked = True
+        job = turn.job
+        if blocker := self._detacher.find_blocker(job, event, in_order=source.settings.in_order):
+            self._postpone(source, event, blocker)
+            return
+        late_defer = job.late_defers.pop(event.position, None)
+        try:
+            result = (
+                late_defer
+                or _defer_if_early(job.plan, event)
+                or await self._call(turn, source, event)
+            )
+            if isinstance(result, Defer):
+                self._defer(turn, source, event, result)
+            elif result is not None:
+                self._check_result(job, result)
+        except Exception as error:  # noqa: BLE001  (the event is retried)
+            self._fail(job, event, error)
+            source.handled_at = job.handled_at
+            settle_after_handler(source, event, error)
+            return
+        except BaseException:
+            if isinstance(source, FedClaims):
+                source.retry_uncounted(event, "", 0)
+            raise
+        if isinstance(result, Overdue):
+            self._nack(job, source, event, result.error)
+            return
+        job.has_failed_event, job.handled_at = False, time.monotonic()
+        if not isinstance(result, Defer):
+            source.ack([event])
+
+    def _defer(self, turn: ActiveTurn, source: Source, event: DeliveredEvent, defer: Defer) -> None:
+        source.defer(event, defer.until)
+        turn.job.must_poll = True
+        if turn.has_lost_lease:  # the store accepts a late ack, but no late deferral
+            until = to_datetime(time_us(defer.until, "until", now_us()))
+            turn.job.late_defers[event.position] = Defer(until)
+
+    def _nack(
+        self, job: ConsumerJob, source: Source, event: DeliveredEvent, error: Exception
+    ) -> None:
+        reason = self._fail(job, event, error).error
+        logger.warning("Consumer %r failed to handle %r: %s", job.plan.name, event, error)
+        source.nack(event, "retry", reason, retry_after_s(event.attempt))
+
+    def _postpone(self, source: Source, event: DeliveredEvent, blocker: ActiveTurn) -> None:
+        """Return an event to the subscription, because a call has outlasted its lease."""
+        error = DeadlineExceeded("The handler is still running after ack_timeout.")
+        if event.position == blocker.position:
+            blocker.has_lost_lease = True
+            if event.attempt <= 2:  # this attempt must count, or the store ignores the late ack
+                self._nack(blocker.job, source, event, error)
+                return
+        reason = self._fail(blocker.job, event, error).error
+        lease_s = source.settings.ack_timeout / 1_000_000
+        source.retry_uncounted(event, reason, min(POSTPONE_S, lease_s))
+
+    async def _call(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> object:
+        plan, start = turn.job.plan, time.monotonic()
+        handler = partial(plan.handler, self._stores.handle(turn.job.tenant), event)
+        self._detacher.begin_call(turn, event, start, is_fed=isinstance(source, FedClaims))
+        try:
+            with process_span(plan.name, (event,)):
+                result = await self.calls.call(turn.job, handler, plan.timeout_s)
+                if isinstance(result, Overdue):
+                    fail_current_span(result.error)
+                return result
+        finally:
+            self._detacher.end_call(turn)
+            self._meter.count_call(plan.name, time.monotonic() - start)
+
+    def _check_result(self, job: ConsumerJob, result: object) -> None:
+        name = job.plan.name
+        if inspect.isawaitable(result) and not self._is_async:
+            raise _awaitable_error(job, result)
+        if isinstance(result, (timedelta, datetime)) and name not in self._warned:
+            self._warned.add(name)
+            logger.warning(
+                "The handler of consumer %r returned a %s, which acknowledges the event. To get "
+                "the event again later, return Defer(until).",
+                name,
+                type(result).__name__,
+            )
+
+    def _fail(self, job: ConsumerJob, event: DeliveredEvent, error: Exception) -> Failure:
+        if self._strict:
+            error.add_note(f"In consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
+            raise error
+        job.has_failed_event = job.must_poll = True
+        self._meter.count_failure(job.plan.name)
+        return record_failure(job, error)
+
+
+def _take_event(job: ConsumerJob, *, may_be_fed: bool) -> tuple[Source, DeliveredEvent] | None:
+    """Start the next claimed event. The machine keeps the two sources from sharing a stream."""
+    if job.consumer is not None and (event := job.consumer.take(job)):
+        return job.consumer, event
+    if may_be_fed and job.claims is not None and (event := job.claims.take()):
+        job.must_poll = job.must_poll or job.polls_after_events
+        return job.claims, event
+    return None
+
+
+def _defer_if_early(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:
+    """Return `Defer` for an event whose delay has not passed.
+
+    The store's clock decides when a deferred event is due. If this process's clock is slower,
+    deferring the event again would return it at once, in a loop.
+    """
+    if plan.delay is not None and event.last_reason != "deferred":
+        due = event.created + plan.delay
+        if to_datetime(now_us()) < due:
+            return Defer(due)
+    return None
+
+
+def _awaitable_error(job: ConsumerJob, result: object) -> Misuse:
+    if inspect.iscoroutine(result):
+        result.close()
+    return Misuse(
+        RequestError(
+            f"The handler of consumer {job.plan.name!r} returned an awaitable, so the event was "
+            "not handled. Use AsyncWorker, or make the handler a plain function."
+        )
+    )

@@ -1,0 +1,351 @@
+"""The events that the feed has claimed for one consumer in one store, and their acks and nacks.
+
+The machine gives a stream's next event to the consumer that holds the previous one, even if the
+worker has never received that event, or has just rejected it. So each claim names the events that
+the consumer held at that time, and is accepted only if the worker still relies on all of them.
+
+Invariants:
+- No event is started while an earlier event of its stream is missing or was given up.
+- No event is started after a quarter of its lease.
+- An ack or a nack is kept until it is known to be stored.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+from os import urandom
+from typing import NamedTuple
+
+from pyesdb.api.consuming.consumer import WARN_EVERY_S, warn_of_slow_handler
+from pyesdb.model import commands as c
+from pyesdb.model.durations import delay_us, time_us
+from pyesdb.model.events import Origin
+from pyesdb.model.feeds import (
+    ACK_DELAY_MAX_S,
+    DATA,
+    METADATA,
+    WORKER_ID_BYTES,
+    EventRow,
+    FedClaim,
+    FedSubscription,
+    Settlement,
+)
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.model.limits import REASON_CHARACTERS_MAX
+from pyesdb.model.mutexes import new_lock
+from pyesdb.model.queries import SubscriptionRow
+from pyesdb.model.subscriptions import DeliveredEvent, Lease
+from pyesdb.runtime.telemetry.clock import now_us
+
+BATCH_MAX = 200
+"""One command has at most this many acks and nacks, so that long reasons fit into it."""
+LOST_MAX = 4
+"""A subscription remembers this many consumers of lost feeds. Older leases simply expire."""
+
+
+class FeedState:
+    """What the claims of all stores share. `on_unsent()` is called when a `Pull` becomes due."""
+
+    def __init__(self, on_unsent: Callable[[], None]) -> None:
+        self.mutex = new_lock()
+        self._worker_id = urandom(WORKER_ID_BYTES)
+        self.consumer = self.new_consumer_id()
+        """The id under which the current feed claims."""
+        self.ready: dict[FedClaims, None] = {}
+        """The subscriptions with events that are not started."""
+        self.unsent: dict[FedClaims, None] = {}
+        """The subscriptions that have something for the next `Pull`."""
+        self.unsent_since = inf
+        self.event_bytes = 0
+        """The size of the events that wait for projections."""
+        self._on_unsent = on_unsent
+
+    def new_consumer_id(self) -> bytes:
+        """Return an id by which the node recognizes this worker's own commands."""
+        return self._worker_id + urandom(16 - WORKER_ID_BYTES)
+
+    def mark_unsent(self, claims: "FedClaims") -> None:
+        """Include a subscription in the next `Pull`. The caller holds the mutex."""
+        self.unsent[claims] = None
+        if self.unsent_since == inf:
+            self.unsent_since = time.monotonic()
+            self._on_unsent()
+
+
+class _Holder(NamedTuple):
+    """A consumer in a subscription between two resets."""
+
+    number: int
+    epoch: int
+    consumer: bytes
+
+
+class _Delivery(NamedTuple):
+    """A claimed event, and when its lease began: on the monotonic and on the lease clock (us)."""
+
+    event: DeliveredEvent
+    holder: _Holder
+    claimed_at: float
+    claimed_us: int
+    size: int
+
+
+class FedClaims:
+    """One subscription's share of the feed. Thread-safe, unless a method needs the mutex."""
+
+    __slots__ = (
+        "_feed", "_held", "_holder", "_is_announced", "_ready", "_running", "_subscription",
+        "_unsent", "_unsent_deadline", "_unstored", "_warn_at", "bytes", "handled_at",
+        "lost_consumers", "name", "settings",
+    )  # fmt: skip
+
+    def __init__(
+        self, feed: FeedState, name: str, subscription: FedSubscription, row: SubscriptionRow
+    ) -> None:
+        self._feed = feed
+        self.name = name
+        self.settings = row.kept
+        self.handled_at = -inf
+        self._subscription = subscription
+        self._is_announced = False
+        """Whether the current feed was sent `_subscription`."""
+        self._holder = _Holder(row.number, row.kept.epoch, feed.consumer)
+        self._held: set[int] = set()
+        """The events that the consumer may hold, and that the worker has not given up."""
+        self._ready: deque[_Delivery] | None = None
+        self.bytes = 0
+        """The size of the events that are not started."""
+        self._running: dict[int, _Delivery] = {}
+        self._unstored: dict[tuple[_Holder, int], c.Nack | None] = {}
+        """The nack, or None for an ack, by holder and position."""
+        self._unsent: list[int] = []
+        self._unsent_deadline = inf
+        """By when the unsent acks must be stored, so that no lease expires."""
+        self.lost_consumers: tuple[bytes, ...] = ()
+        """The consumers of earlier feeds. They may hold events that never reached the worker."""
+        self._warn_at = 0.0
+
+    @property
+    def store_id(self) -> str:
+        """The id of the subscription's store."""
+        return self._subscription.store_id
+
+    @property
+    def index(self) -> int:
+        """The index of the consumer in the feed's credits."""
+        return self._subscription.index
+
+    @property
+    def _lease_s(self) -> float:
+        return self.settings.ack_timeout / 1_000_000
+
+    @property
+    def ready_count(self) -> int:
+        """How many events are not started."""
+        return len(self._ready or ())
+
+    @property
+    def has_unstored(self) -> bool:
+        """Whether an ack or a nack is not known to be stored."""
+        return bool(self._unstored)
+
+    # -- starting and stopping
+
+    def resume(self, subscription: FedSubscription, row: SubscriptionRow) -> None:
+        """Ask the feed to claim, now that a poll has found the subscription in order."""
+        with self._feed.mutex:
+            self.settings = row.kept
+            if (row.number, row.kept.epoch) != self._holder[:2]:
+                self._replace_holder(_Holder(row.number, row.kept.epoch, self._feed.consumer))
+            self._announce(subscription)
+
+    def pause(self) -> None:
+        """Give up all events, also the running one, and ask the feed to stop claiming."""
+        with self._feed.mutex:
+            self.give_back()
+            self._held.clear()
+            old = self._subscription
+            place = old.store_id, old.incarnation, old.index, old.number, old.epoch
+            self._announce(FedSubscription(*place, old.hidden, is_on=False))
+
+    def _announce(self, subscription: FedSubscription) -> None:
+        if subscription != self._subscription or not self._is_announced:
+            self._subscription, self._is_announced = subscription, False
+            self._feed.mark_unsent(self)
+
+    def _replace_holder(self, holder: _Holder) -> None:
+        self.give_back()
+        self._holder, self._held, self._unsent = holder, set(), []
+
+    def on_new_feed(self) -> None:
+        """Move to the next feed's consumer. The caller holds the mutex."""
+        previous = self._holder
+        if previous.consumer != self._feed.consumer:
+            self.lost_consumers = (*self.lost_consumers, previous.consumer)[-LOST_MAX:]
+            self._replace_holder(previous._replace(consumer=self._feed.consumer))
+        self._is_announced = False
+        self._feed.mark_unsent(self)
+
+    # -- claims
+
+    def receive(
+        self, claim: FedClaim, rows: Mapping[int, EventRow], origin: Origin, age_s: float
+    ) -> bool:
+        """Queue a claim's events, or return them and False. The caller holds the mutex."""
+        holder = _Holder(claim.number, claim.epoch, self._feed.consumer)
+        is_expected = self._subscription.is_on and holder == self._holder
+        is_whole = all(position in rows for position in claim.positions)
+        if not (is_expected and is_whole and self._held.issuperset(claim.held)):
+            self._return(holder, claim.positions)
+            return False
+        self._held = {*claim.held, *claim.positions}
+        lease = Lease(holder.consumer, holder.epoch)
+        claimed_at, claimed_us = time.monotonic() - age_s, now_us() - round(age_s * 1_000_000)
+        ready = self._ready = self._ready or deque()
+        for position in claim.positions:
+            row = rows[position]
+            size = len(row[DATA]) + len(row[METADATA])
+            event = DeliveredEvent(origin, *row, 1, "", lease)
+            ready.append(_Delivery(event, holder, claimed_at, claimed_us, size))
+            self.bytes += size
+        self._feed.ready[self] = None
+        return True
+
+    @property
+    def stale_at(self) -> float:
+        """When the oldest event that is not started must be returned (monotonic)."""
+        ready = self._ready
+        return ready[0].claimed_at + self._lease_s / 4 if ready else inf
+
+    def take(self) -> DeliveredEvent | None:
+        """Start the next event. Events that have waited too long are returned instead."""
+        if not self._ready:
+            return None
+        with self._feed.mutex:
+            if not (ready := self._ready):
+                return None
+            # the monotonic clock stops while the machine sleeps, but the lease does not
+            is_overdue = now_us() > ready[0].claimed_us + self.settings.ack_timeout // 4
+            if is_overdue or time.monotonic() > self.stale_at:
+                self.give_back()
+                return None
+            delivery = ready.popleft()
+            self.bytes -= delivery.size
+            if not ready:
+                self._clear_ready()
+            self._running[delivery.event.position] = delivery
+            return delivery.event
+
+    def give_back(self) -> None:
+        """Return the events that are not started. The caller holds the mutex."""
+        if ready := self._ready:
+            self._clear_ready()
+            self._return(ready[0].holder, [delivery.event.position for delivery in ready])
+
+    def _clear_ready(self) -> None:
+        self._ready, self.bytes = None, 0  # an empty deque would cost each idle store 600 bytes
+        self._feed.ready.pop(self, None)
+
+    def _return(self, holder: _Holder, positions: Iterable[int]) -> None:
+        for position in positions:
+            self._add_settlement(holder, position, c.Nack(position, "return", "", 0))
+
+    # -- settling; see `api.sync.consumer.Settler`
+
+    def ack(self, events: Iterable[DeliveredEvent]) -> None:
+        """Acknowledge events."""
+        for event in events:
+            duration_s = time.monotonic() - self._settle(event, None).claimed_at
+            if duration_s > self._lease_s and time.monotonic() >= self._warn_at:
+                self._warn_at = time.monotonic() + WARN_EVERY_S
+                warn_of_slow_handler(self.name, duration_s, self._lease_s)
+
+    def nack(self, event: DeliveredEvent, action: str, reason: str, delay: float) -> None:
+        """Retry an event after a delay."""
+        reason = reason[:REASON_CHARACTERS_MAX]
+        self._settle(event, c.Nack(event.position, action, reason, delay_us(delay)))
+
+    def retry_uncounted(self, event: DeliveredEvent, reason: str, delay: float) -> None:
+        """Retry an event after a delay, and do not count this attempt."""
+        self.nack(event, "return", reason, delay)
+
+    def defer(self, event: DeliveredEvent, until: object) -> None:
+        """Deliver an event again at a time. Raises RequestError for an invalid time."""
+        self._settle(event, c.Nack(event.position, "defer", "", time_us(until, "until", now_us())))
+
+    def _settle(self, event: DeliveredEvent, nack: c.Nack | None) -> _Delivery:
+        with self._feed.mutex:
+            delivery = self._running.pop(event.position)
+            self._add_settlement(delivery.holder, event.position, nack)
+            if nack is not None and nack.action != "defer":
+                self.give_back()
+            deadline = delivery.claimed_at + self._lease_s / 2
+            self._unsent_deadline = min(self._unsent_deadline, deadline)
+            return delivery
+
+    def _add_settlement(self, holder: _Holder, position: int, nack: c.Nack | None) -> None:
+        self._unstored[holder, position] = nack
+        if holder == self._holder:
+            if nack is not None and nack.action != "defer":
+                self._held.discard(position)
+            self._unsent.append(position)
+            self._feed.mark_unsent(self)
+
+    # -- storing through the feed; the caller holds the mutex
+
+    def take_subscription(self) -> FedSubscription | None:
+        """Return the subscription if the feed does not have its current state."""
+        was_announced, self._is_announced = self._is_announced, True
+        return None if was_announced else self._subscription
+
+    def take_unsent(self, now: float) -> list[Settlement]:
+        """Return the acks and nacks for the next `Pull`."""
+        positions, self._unsent, holder = self._unsent, [], self._holder
+        delay_s = min(ACK_DELAY_MAX_S, self._lease_s / 4, max(0.0, self._unsent_deadline - now))
+        self._unsent_deadline = inf
+        fields = self.store_id, self.index, holder.number, holder.epoch
+        return [
+            Settlement(*fields, *batch, delay_s) for batch in self._to_batches(holder, positions)
+        ]
+
+    def _to_batches(
+        self, holder: _Holder, positions: list[int]
+    ) -> list[tuple[tuple[int, ...], tuple[c.Nack, ...]]]:
+        batches: list[tuple[tuple[int, ...], tuple[c.Nack, ...]]] = []
+        for start in range(0, len(positions), BATCH_MAX):
+            items = [(p, self._unstored[holder, p]) for p in positions[start : start + BATCH_MAX]]
+            acks = tuple([position for position, nack in items if nack is None])
+            batches.append((acks, tuple([nack for _, nack in items if nack is not None])))
+        return batches
+
+    def on_confirmed(self, settlement: Settlement) -> None:
+        """Forget the acks and nacks that the feed has stored."""
+        holder = _Holder(settlement.number, settlement.epoch, self._feed.consumer)
+        self._forget(holder, settlement.acks, settlement.nacks)
+
+    def _forget(self, holder: _Holder, acks: Iterable[int], nacks: Iterable[c.Nack]) -> None:
+        for position in (*acks, *[nack.position for nack in nacks]):
+            self._unstored.pop((holder, position), None)
+        if self._unsent:
+            self._unsent = [p for p in self._unsent if (self._holder, p) in self._unstored]
+
+    # -- storing without the feed
+
+    def take_unstored(self) -> list[c.Settle]:
+        """Return commands for all acks and nacks that are not confirmed. Repeating one is safe."""
+        with self._feed.mutex:
+            self._unsent, by_holder = [], dict[_Holder, list[int]]()
+            for holder, position in self._unstored:
+                by_holder.setdefault(holder, []).append(position)
+            return [
+                c.with_digest(c.Settle, uuid7_bytes(), *holder, *batch)
+                for holder, positions in by_holder.items()
+                for batch in self._to_batches(holder, positions)
+            ]
+
+    def on_stored(self, command: c.Settle) -> None:
+        """Forget the acks and nacks of a command from `take_unstored`."""
+        with self._feed.mutex:
+            holder = _Holder(command.subscription, command.epoch, command.consumer)
+            self._forget(holder, command.acks, command.nacks)

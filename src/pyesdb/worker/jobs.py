@@ -1,0 +1,116 @@
+"""What a worker remembers of each store, and of each consumer and projection in it."""
+
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+from math import inf
+
+from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.api.for_workers import EitherStore
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.queries import Reached, SubscriptionRow
+from pyesdb.projections.checkpoint import History
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
+from pyesdb.worker.fed_claims import FedClaims
+from pyesdb.worker.fed_events import FedEvents
+from pyesdb.worker.status import Failure
+
+
+@dataclass(eq=False, slots=True)
+class Tenant:
+    """A store that the worker serves."""
+
+    store_id: str
+    incarnation: int
+    consumers: "list[ConsumerJob]" = field(default_factory=list["ConsumerJob"])
+    """In the order of the feed's credits."""
+    projections: "list[ProjectionJob]" = field(default_factory=list["ProjectionJob"])
+    is_removed: bool = False
+    entry: int = 0
+    """In a cluster: the last log entry that was reported. A replica may not have the entry yet."""
+    reports: int = 0
+    """How many times the store was reported as changed."""
+    progress: tuple[int, Reached] | None = None
+    """The store's progress, and the value of `reports` before the progress was read."""
+    history: History | None = None
+    store: EitherStore | None = None
+    """The store's handle, from its first use until the worker closes the store."""
+    is_open: bool = False
+    """Whether the worker itself has used the store, and so must close its files."""
+
+    @property
+    def jobs(self) -> "list[Job]":
+        """The consumers and the projections."""
+        return [*self.consumers, *self.projections]
+
+    def known_progress(self) -> Reached | None:
+        """Return the store's progress if it covers the last report."""
+        known = self.progress
+        is_current = known and known[0] == self.reports and known[1].applied >= self.entry
+        return known[1] if known and is_current else None
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class _BaseJob:
+    """One consumer or one projection in one store."""
+
+    tenant: Tenant
+    running: bool = False
+    changed: bool = False
+    """Whether new work arrived during the current turn."""
+    must_poll: bool = True
+    """Whether the next turn must ask the store, because the feed has not explained a change."""
+    due: float = inf
+    """When the job must poll, even if its store does not change."""
+    not_after: float = inf
+    """A time for `due` that was requested during the current turn."""
+    paused: bool = False
+    """True if the last turn failed. The job then waits until `due`, even if its store changes."""
+    failure: Failure | None = None
+    lagging_turns: int = 0
+    """The number of consecutive turns in which the replica lacked the tenant's `entry`."""
+    lags_since: float = inf
+    """When the oldest unprocessed change was reported."""
+    model: Hashable | None = None
+    """Queued jobs of one plan with the same read model share a turn."""
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class ConsumerJob(_BaseJob):
+    """A consumer. Its events come from `claims`, or from `consumer` if the feed cannot claim."""
+
+    plan: ConsumerPlan
+    index: int
+    row: SubscriptionRow | None = None
+    """The subscription, once it is known to exist as declared."""
+    claims: FedClaims | None = None
+    consumer: ConsumerSteps | None = None
+    """Polls and claims until a poll finds nothing."""
+    polls_after_events: bool = False
+    """Whether the subscription has other deliveries, which the acks of fed events may release."""
+    detached_calls: int = 0
+    has_failed_event: bool = False
+    handled_at: float = -inf
+    """When an event was last handled successfully."""
+    late_defers: dict[int, Defer] = field(default_factory=dict[int, Defer])
+    """The results of calls that had lost their lease, by position, until the next delivery."""
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class ProjectionJob(_BaseJob):
+    """A projection."""
+
+    plan: ProjectionPlan
+    events: FedEvents = field(default_factory=FedEvents)
+
+
+Job = ConsumerJob | ProjectionJob
+
+
+def record_failure(job: Job, error: BaseException) -> Failure:
+    """Record an error for the worker's status."""
+    previous = job.failure
+    since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
+    text = f"{type(error).__name__}: {error}"
+    job.failure = failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
+    return failure

@@ -1,0 +1,162 @@
+"""Polls and claims in one store, for everything that the feed does not claim.
+
+That covers backlogs, retries, deferred events, expired leases and the writes of other processes.
+A poll never waits for events: it says when the next one is due, and the feed reports changes.
+"""
+
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from math import inf
+from typing import Any, TypeVar, cast
+
+from msgspec.structs import replace
+
+from pyesdb.api import requests
+from pyesdb.api.consuming.claims import Ask, Step, Submit
+from pyesdb.api.consuming.consumer import ConsumerSteps
+from pyesdb.api.for_workers import EitherBackend
+from pyesdb.model import commands as c
+from pyesdb.model import queries as q
+from pyesdb.model.errors import SubscriptionRemoved
+from pyesdb.model.feeds import FedSubscription
+from pyesdb.model.ids import uuid7_bytes
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.concurrency.signals import EitherWaiter
+from pyesdb.worker.deploys import ensure_subscription
+from pyesdb.worker.fed_claims import FedClaims, FeedState
+from pyesdb.worker.jobs import ConsumerJob
+from pyesdb.worker.stores import TenantStores
+
+T = TypeVar("T")
+Steps = Generator[Step, Any, T]
+
+
+class Poller:
+    """Polls for the consumers of one worker. With `uses_feed`, an idle job returns to the feed."""
+
+    def __init__(
+        self,
+        stores: TenantStores,
+        feed: FeedState,
+        new_waiter: Callable[[], EitherWaiter],
+        *,
+        uses_feed: bool,
+    ) -> None:
+        self._stores = stores
+        self._feed = feed
+        self._new_waiter = new_waiter
+        self._uses_feed = uses_feed
+
+    async def poll(self, job: ConsumerJob, *, is_due: bool) -> float:
+        """Return 0 if `job.consumer` may have events now, or else the time until the next poll.
+
+        With `is_due`, the cursor is stored without the usual delay after unselected events.
+        """
+        job.must_poll = False  # first, so that no later change is missed
+        store = await self._stores.backend(job.tenant)
+        await self.store_settlements(job)
+        consumer = job.consumer = job.consumer or await self._open_consumer(job, store)
+        pause_s = await self._stores.pause_if_lagging(job)
+        had_settlements = any(consumer.in_flight.pending_acks())
+        wait_s = await self._run(consumer, lambda _: consumer.poll(eager=is_due))
+        if wait_s == 0:
+            return 0.0
+        if had_settlements:  # the poll may not have seen them
+            await self._run(consumer, consumer.flush)
+            return 0.0
+        if await self._release_lost_events(job, store, has_deliveries=wait_s < inf):
+            return 0.0
+        job.consumer, job.polls_after_events = None, wait_s < inf
+        await self.close(consumer)
+        self._return_to_feed(job, consumer)
+        return min(wait_s, pause_s)
+
+    async def _open_consumer(self, job: ConsumerJob, store: EitherBackend) -> ConsumerSteps:
+        database, plan = self._stores.database, job.plan
+        if job.row is None:
+            await ensure_subscription(plan, self._stores.open(job.tenant))
+            database.check_writable()
+            with q.from_any_replica():  # a linearizable read commits an entry
+                row = await result_of(store.ask(q.SubscriptionToConsume(plan.name)))
+            job.row = row._replace(select=plan.select)  # equal, and shared by all stores
+        return ConsumerSteps(
+            store,
+            plan.name,
+            job.row,
+            None,
+            lambda _: False,
+            database.check,
+            hidden=requests.check_hidden(plan.hidden),
+            consumer=self._feed.new_consumer_id(),
+        )
+
+    def _return_to_feed(self, job: ConsumerJob, consumer: ConsumerSteps) -> None:
+        """Let the feed claim the next events, unless a detached call blocks one of the streams."""
+        assert job.row is not None
+        row = job.row = job.row._replace(kept=consumer.settings, cursor=consumer.cursor)
+        if not self._uses_feed or job.detached_calls:
+            return
+        place = job.tenant.store_id, job.tenant.incarnation, job.index, row.number, row.kept.epoch
+        subscription = FedSubscription(*place, job.plan.hidden, is_on=True)
+        if job.claims is None:
+            with self._feed.mutex:  # a new feed must find the claims that have the old consumer
+                off = replace(subscription, is_on=False)
+                job.claims = FedClaims(self._feed, job.plan.name, off, row)
+        job.claims.resume(subscription, row)
+
+    async def store_settlements(self, job: ConsumerJob) -> None:
+        """Store the acks and nacks of fed events now, because a poll must see them."""
+        claims = job.claims
+        if claims is None or not claims.has_unstored:
+            return
+        store = await self._stores.backend(job.tenant)
+        for command in claims.take_unstored():
+            with suppress(SubscriptionRemoved):
+                await result_of(store.submit(command))
+            claims.on_stored(command)
+
+    async def _release_lost_events(
+        self, job: ConsumerJob, store: EitherBackend, *, has_deliveries: bool
+    ) -> bool:
+        """Release what a lost feed has claimed but never delivered. Return True if that was tried.
+
+        A detached call may be handling another event of that feed, so then the release waits.
+        """
+        claims, row = job.claims, job.row
+        if claims is None or row is None or not claims.lost_consumers or job.detached_calls:
+            return False
+        lost = claims.lost_consumers
+        await self.store_settlements(job)
+        for consumer in lost if has_deliveries else ():
+            gone = c.with_digest(c.Gone, uuid7_bytes(), row.number, consumer, well=True)
+            await result_of(store.submit(gone))
+        with self._feed.mutex:
+            claims.lost_consumers = tuple(id_ for id_ in claims.lost_consumers if id_ not in lost)
+        return has_deliveries
+
+    async def close(self, consumer: ConsumerSteps, cause: BaseException | None = None) -> None:
+        """Store a consumer's acks and nacks, and return the events that it holds."""
+        await self._run(consumer, lambda waiter: consumer.close(waiter, cause))
+
+    async def _run(self, consumer: ConsumerSteps, start: Callable[[EitherWaiter], Steps[T]]) -> T:
+        """Run the steps of a consumer on its sync or async store, and return their result."""
+        store, waiter = cast(EitherBackend, consumer.store), self._new_waiter()
+        steps = start(waiter)
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    if isinstance(step, Ask):
+                        result = await result_of(store.ask(*step))
+                    elif isinstance(step, Submit):
+                        result = await result_of(store.submit(*step))
+                    else:
+                        result = await result_of(waiter.wait(step.timeout_s))
+                except BaseException as error:  # noqa: BLE001  (the generator handles the error)
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(result)
+        except StopIteration as end:
+            return cast(T, end.value)
+        finally:
+            steps.close()

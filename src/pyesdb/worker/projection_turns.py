@@ -1,0 +1,117 @@
+"""One turn of a projection, for all stores that share it: gathers what `projecting` needs."""
+
+import time
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from pyesdb.model.errors import DatabaseClosed, Forked
+from pyesdb.model.mutexes import new_lock
+from pyesdb.worker import schedule
+from pyesdb.worker.fed_claims import FeedState
+from pyesdb.worker.jobs import ProjectionJob, record_failure
+from pyesdb.worker.metrics import RunCounters
+from pyesdb.worker.projecting import RETRY_S, Projecting, StoreChange, TurnResult
+from pyesdb.worker.stores import TenantStores
+
+
+class JobResult(NamedTuple):
+    """When a job needs its next turn (monotonic), and what has kept it from catching up."""
+
+    due: float
+    blocked: bool = False
+    error: Exception | None = None
+
+
+class ProjectionTurns:
+    """Runs the projections of one worker on a sync or async database."""
+
+    def __init__(
+        self, stores: TenantStores, feed: FeedState, projecting: Projecting, meter: RunCounters
+    ) -> None:
+        self._stores = stores
+        self._feed = feed
+        self._projecting = projecting
+        self._meter = meter
+        self._mutex = new_lock()
+        self._running: set[tuple[str, str]] = set()
+        """The store and the projection of each running job. A removed store's id may be reused."""
+
+    async def run(self, jobs: list[ProjectionJob]) -> list[JobResult]:
+        """Run a turn for jobs of one plan, and return one result for each."""
+        keys = {job: (job.tenant.store_id, job.plan.name) for job in jobs}
+        with self._mutex:
+            own_keys = {job: key for job, key in keys.items() if key not in self._running}
+            self._running.update(own_keys.values())
+        try:
+            results = await self._run(list(own_keys)) if own_keys else {}
+        finally:
+            self._running.difference_update(own_keys.values())
+        return [results.get(job) or JobResult(time.monotonic() + RETRY_S) for job in jobs]
+
+    async def _run(self, jobs: list[ProjectionJob]) -> dict[ProjectionJob, JobResult]:
+        results: dict[ProjectionJob, JobResult] = {}
+        changes: dict[ProjectionJob, tuple[StoreChange, float]] = {}
+        last_query = time.monotonic() + schedule.TURN_S / 2
+        for job in jobs:
+            if job.tenant.is_removed:
+                await self._drop(job)
+                results[job] = JobResult(inf)
+            elif job.must_poll and job is not jobs[0] and time.monotonic() > last_query:
+                results[job] = JobResult(time.monotonic())
+            else:
+                try:
+                    changes[job] = await self._describe_change(job)
+                except (DatabaseClosed, Forked):
+                    raise
+                except Exception as error:  # noqa: BLE001  (only this store pauses)
+                    results[job] = self._fail(job, error)
+        if changes:
+            store_changes = [change for change, _ in changes.values()]
+            outcomes = await self._projecting.run(jobs[0].plan, store_changes, schedule.TURN_S)
+            for (job, (_, pause_s)), outcome in zip(changes.items(), outcomes, strict=True):
+                results[job] = self._apply(job, outcome, pause_s)
+        return results
+
+    async def _describe_change(self, job: ProjectionJob) -> tuple[StoreChange, float]:
+        """Return what is known of a store, and when to ask a lagging replica again."""
+        tenant, events, head, pause_s = job.tenant, job.events, 0, inf
+        if job.must_poll:
+            job.must_poll = False  # first, so that no later change is missed
+            pause_s = await self._stores.pause_if_lagging(job)
+            head = (await self._stores.progress(tenant)).position
+            job.must_poll = job.must_poll or pause_s < inf
+        history, open_store = await self._stores.history(tenant), partial(self._stores.open, tenant)
+        with self._feed.mutex:
+            if head > events.head:
+                self._feed.event_bytes += events.skip_to(head)
+            known = events.head, events.after, tuple(events.events)
+        return StoreChange(tenant.store_id, history, *known, open_store), pause_s
+
+    def _apply(self, job: ProjectionJob, outcome: TurnResult, pause_s: float) -> JobResult:
+        job.model = outcome.model
+        if outcome.error is not None and not outcome.blocked:
+            return self._fail(job, outcome.error)
+        with self._feed.mutex:
+            position = min(outcome.position or 0, job.events.head)
+            self._feed.event_bytes += job.events.skip_to(position)
+        if outcome.error is None:
+            job.failure = None
+        else:
+            self._meter.count_failure(job.plan.name)
+            record_failure(job, outcome.error)
+        return JobResult(time.monotonic() + min(outcome.wait_s, pause_s), outcome.blocked)
+
+    def _fail(self, job: ProjectionJob, error: Exception) -> JobResult:
+        job.must_poll, job.model = True, None
+        self._stores.drop_handle(job.tenant)
+        self._forget_events(job)
+        return JobResult(inf, error=error)
+
+    async def _drop(self, job: ProjectionJob) -> None:
+        self._forget_events(job)
+        await self._projecting.drop_store(job.tenant.store_id)
+
+    def _forget_events(self, job: ProjectionJob) -> None:
+        with self._feed.mutex:
+            self._feed.event_bytes += job.events.skip_to(job.events.head)
