@@ -163,6 +163,7 @@ class Journey:
             RELEASED: self._released("many", tenants, workers=0),
         }
         with self._started(case, starters) as running:
+            running[APPENDING].warm_up(sides.HANDLE)  # each store compiles its statements
             loads = {who: (application, sides.APPEND) for who, application in running.items()}
             self._compare(case, loads | {HANDLING: (running[APPENDING], sides.HANDLE)})
 

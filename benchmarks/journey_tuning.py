@@ -96,6 +96,8 @@ def main() -> None:
         parts += ["postgres"] * given.postgres + ["cluster"] * given.cluster
         folder = (given.keep or scratch).resolve() / "-".join([*parts, str(given.tenants)])
         application = stack.enter_context(sides.ours(folder, deployment))
+        if sides.HANDLE in given.load:
+            application.warm_up(sides.HANDLE)
         with ExitStack() as profilers:
             for command in given.attach:
                 profilers.enter_context(_attached(command, application))

@@ -7,6 +7,7 @@ import shutil
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 from math import inf
 from typing import Any
 from unittest.mock import Mock
@@ -113,6 +114,28 @@ def test_after_a_slow_query_threads_answer(
     now[0] = queries.PAUSE_FACTOR
     assert store.version("s") == 2
     assert len(on_threads) == 2
+
+
+@pytest.mark.parametrize("is_disk_cold", [True, False])
+def test_threads_take_over_from_a_cold_disk_but_not_from_a_busy_interpreter(
+    store: pyesdb.Store,
+    on_threads: list[object],
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    is_disk_cold: bool,
+) -> None:
+    now, real = [0.0], queries.answer
+
+    def slow(*args: Any) -> Any:
+        now[0] += 0.005
+        return real(*args)
+
+    monkeypatch.setattr(queries, "perf_counter", lambda: now[0])
+    monkeypatch.setattr(queries, "answer", slow)
+    monkeypatch.setattr(queries, "SLOW_S", 0.001)
+    monkeypatch.setattr(queries, "blocks_read", count(step=int(is_disk_cold)).__next__)
+    assert [store.version("s") for _ in range(20)] == [2] * 20
+    assert len(on_threads) == (7 if is_disk_cold else 0)
 
 
 def answered_in_turns(monkeypatch: pytest.MonkeyPatch, tokens: str) -> list[str]:
