@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -10,6 +11,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.versions.fixtures import LATEST, Process, Raised, Start
 
 SHIP = """
@@ -78,3 +81,40 @@ def test_the_release_restores_only_the_times_before_the_upgrade(
     assert released("restored") == ["base", "entry"]
     with pytest.raises(Raised, match=r"^NewerFormat:"):
         released("at = None" + RESTORE)
+
+
+FOLD = """
+from contextlib import closing
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping.shipper import Shipper
+
+with open(BASE, durability='os') as db, closing(Shipper(node_of(db), URL)) as shipper:
+    db.save_template('gold', max_events=99)
+    db.create_store('tenant', template='gold')
+    for text in 'xy':
+        db.store('shop').append('s', NewEvent('E', text))
+        shipper.ship()
+        shipper.fold()
+"""
+
+
+def test_folded_objects_of_the_release_are_restored_and_continued(
+    released: Process, data_dir: Path, url: str, tmp_path: Path
+) -> None:
+    released(FOLD)
+    texts = ["base", "entry", "journal", "x", "y"]
+    with pyesdb.open(tmp_path / "new") as new:
+        assert not operations.restore_database(new, url).errors
+        assert [event.json() for event in new.store("shop").read("s")] == texts
+        assert new.store("tenant").info().template == "gold"
+    with (
+        pyesdb.open(data_dir, durability="os") as db,
+        closing(Shipper(node_of(db), url)) as shipper,
+    ):
+        db.store("shop").append("s", NewEvent("E", "today"))
+        shipper.ship()
+        shipper.fold()
+    assert restore(url) == [*texts, "today"]
+    assert not any(window.gaps for window in operations.backup_windows(url))
+    released("at = datetime.fromisoformat(shipped_at)" + RESTORE)  # it reads today's index
+    assert released("restored") == ["base", "entry"]

@@ -74,6 +74,13 @@ def is_range_refused(error: Exception) -> bool:
     return status_of(error) in (416, 501) or re.search(pattern, str(error)) is not None
 
 
+def is_connection_lost(error: Exception) -> bool:
+    """Whether the server has closed the connection without an answer."""
+    return (
+        re.search(r"kind: Interrupted|hyper::Error\(\s*IncompleteMessage", str(error)) is not None
+    )
+
+
 def explain(error: Exception, label: str, action: str) -> PyesdbError:
     """Convert an error of the library. `label` names the bucket, and `action` the request."""
     details, status = str(error), status_of(error)
@@ -83,7 +90,7 @@ def explain(error: Exception, label: str, action: str) -> PyesdbError:
     facts = " ".join(str(fact) for fact in (status, code) if fact)
     reason = facts and f" ({facts})"
     is_denial = type(error).__name__ in ("PermissionDeniedError", "UnauthenticatedError")
-    is_denial |= status in (401, 403) or code == "AccessDenied"
+    is_denial |= status in (401, 403) or code.startswith(("AccessDenied", "BlobImmutable"))
     for pattern, text in _CAUSES.items():
         if re.search(pattern, details):
             kind = AccessDenied if is_denial else Unavailable

@@ -97,6 +97,12 @@ def is_interrupted(view: BucketView) -> bool:
     return any(_is_replaced(name, view.index.number, view.folded) for name in view.names)
 
 
+def is_erasing(view: BucketView) -> bool:
+    """Whether erased data waits for a fold, or for its deletions."""
+    stores, unswept = view.index.stores, view.index.to_sweep if is_interrupted(view) else ()
+    return bool(view.erased) or any(stores[key].erasure for key in unswept)
+
+
 def _is_replaced(name: str, index: int, packs: dict[str, int]) -> bool:
     """Whether an index replaces a pack, an earlier index, or an unfinished upload of either."""
     if match := objects.PACK_NAME.match(name):

@@ -13,6 +13,7 @@ from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError
 from pyesdb.engine.shipping.history import Change, Part, Point, Span
 from pyesdb.engine.shipping.objects import CatalogState, Pack
+from pyesdb.engine.shipping.report import Confirmation
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.journal import Record
@@ -42,6 +43,7 @@ class PackWriter:
         self._catalog: CatalogState | None = None
         self.position = 0
         """The position of the catalog up to which the current round knows the stores."""
+        self.confirmation = Confirmation()
         self.discard()
 
     def discard(self) -> None:
@@ -117,6 +119,14 @@ class PackWriter:
                 + ("use a new URL." if self._node.replication else remedy)
             )
 
+    def confirm(self, time: int) -> None:
+        """Note a round that has left nothing to ship. The next pack reports its time."""
+        self.confirmation = Confirmation(time, *self._last_pack())
+
+    def _last_pack(self) -> tuple[int, str]:
+        index = self._view.index
+        return index.packs.get(self._name, 0), index.sessions.get(self._name, "")
+
     def write(self, complete_until: int = 0) -> None:
         """Store the pack, unless it has nothing new, and apply it to the view."""
         if not (self.changes or self._parts or self._is_newer(self._read_catalog())):
@@ -127,7 +137,12 @@ class PackWriter:
         catalog = self._read_catalog()
         if len(catalog.summary.tokens or ()) > REPEATED_TOKENS_MAX and not self._is_newer(catalog):
             catalog = None
-        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts, complete_until)
+        confirmed = self.confirmation  # void if its pack has disappeared, or is in another bucket
+        idle_until = (
+            confirmed.time if (confirmed.number, confirmed.session) == self._last_pack() else 0
+        )
+        times = complete_until, idle_until
+        pack = Pack(objects.VERSION, *origin, catalog, self.changes, self._parts, *times)
         name, header = objects.pack_name(self._name, number), objects.encode(pack)
         self._save_receipt(number)
         bucket, content = self._view.bucket, header + self._frames

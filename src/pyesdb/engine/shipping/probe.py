@@ -4,15 +4,16 @@ A server may accept every write, and yet ignore its condition, or refuse to read
 the probe, that would show only on the day of the restore.
 """
 
+from contextlib import suppress
 from io import BytesIO
 from typing import NamedTuple
 
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError
-from pyesdb.model.errors import AccessDenied, InvalidConfig
+from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError
 
 CANNOT_DELETE = (
-    "The bucket denies deletions. Shipping continues, but nothing expires, nothing can be erased, "
+    "The bucket refuses deletions. Shipping continues, but nothing expires, nothing can be erased, "
     "and restores get slower. Grant the right to delete objects."
 )
 KEEPS_DELETED = (
@@ -45,7 +46,7 @@ def probe(bucket: Bucket, node: str) -> Findings:
     name, content = objects.probe_name(node), objects.to_frame(b"probe")
     version = lack = ""
     for _ in range(_ATTEMPTS):
-        version = bucket.upload(name, BytesIO(content))
+        version = _write(bucket, name, content)
         if not (lack := _find_lack(bucket, name, content)):
             break
     can_delete = _try_delete(bucket, name)
@@ -54,8 +55,21 @@ def probe(bucket: Bucket, node: str) -> Findings:
     return Findings(can_delete, bucket.keeps_version(name, version))
 
 
+def _write(bucket: Bucket, name: str, content: bytes) -> str:
+    """Returns the version. To replace an earlier probe, some servers need the right to delete."""
+    try:
+        return bucket.upload(name, BytesIO(content))
+    except AccessDenied:
+        if name not in bucket.names(objects.LOG):
+            raise
+        return ""
+
+
 def _find_lack(bucket: Bucket, name: str, content: bytes) -> str:
-    if bucket.create(name, content):
+    is_replaced = False
+    with suppress(AccessDenied):  # such a server checks that right before the condition
+        is_replaced = bucket.create(name, content)
+    if is_replaced:
         return "ignores conditional writes (If-None-Match), so two shippers could lose changes"
     try:
         is_readable = b"".join(bucket.read(name, 2 * len(content))) == content
@@ -71,6 +85,6 @@ def _find_lack(bucket: Bucket, name: str, content: bytes) -> str:
 def _try_delete(bucket: Bucket, name: str) -> bool:
     try:
         bucket.delete([name])
-    except AccessDenied:
+    except PyesdbError:  # whatever the reason is, shipping needs no deletion
         return False
     return True

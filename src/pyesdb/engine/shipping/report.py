@@ -14,6 +14,14 @@ from pyesdb.platform.processes import boot_id
 _NAME = ".pyesdb.backup"
 
 
+class Confirmation(msgspec.Struct, frozen=True):
+    """A node's pack, after which a round at `time` has found no changes that the bucket lacked."""
+
+    time: int = 0
+    number: int = 0
+    session: str = ""
+
+
 class Report(msgspec.Struct, frozen=True):
     """The result of the shipper's last round. Times are microseconds since 1970."""
 
@@ -33,6 +41,7 @@ class Report(msgspec.Struct, frozen=True):
     intervals: tuple[int, ...] = ()
     """The interval of a running shipper, or the times between the last single runs."""
     notices: tuple[str, ...] = ()
+    confirmation: Confirmation = Confirmation()
 
     @property
     def usual_interval(self) -> int:

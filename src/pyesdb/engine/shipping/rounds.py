@@ -59,6 +59,8 @@ class RoundRunner:
         """Whether the next round reads the bucket even if no store has changed."""
         self.checked = complete_until
         """When the last successful round began."""
+        self._inherited = complete_until
+        """`checked` before the first round. It may be a guess, or concern another bucket."""
         self.window_us = 0
         """The backup window that applies now. The shipper sets it before each round."""
         self.position = 0
@@ -96,12 +98,15 @@ class RoundRunner:
             self._generation, self.position = self._view.generation, self.stores.position
             self.must_refresh = False
         self.checked = began
+        if not any(store.behind for store in self.stores.active):
+            self.packer.confirm(began)
 
     def _complete_until(self, waiting: set[LocalStore], began: int) -> int:
         """See `Pack.complete_until`. The pack has no entries of the `waiting` stores."""
         # A store with a gap holds back no other store, because its restore reports the gap.
         behind = [(store.record.incarnation, store.behind[1]) for store in waiting if store.behind]
-        return min([began, *(time for key, time in behind if self._gap(key))])
+        times = [time for key, time in behind if self._gap(key)]
+        return 0 if self._inherited in times else min([began, *times])
 
     def _has_other_changes(self) -> bool:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
@@ -207,13 +212,27 @@ class RoundRunner:
         )
         if position <= previous or (not record.ready and (is_erased or not previous)):
             return
-        events = node.system.peek(partial(events_at, source=node.system, positions=[position]))
-        time = to_us(events[0].created) if events else now_us()
-        fields = record.store_id, record.created, settings_of(record, template)
-        description = Description(position, time, *fields, 0 if record.ready else record.removed)
+        if history and 0 < previous < record.recovered < position:
+            # Rights belong to ids, so a new id counts from its own time, not from a later change.
+            recovered = {"position": record.recovered, "time": self._time_of(record.recovered)}
+            renamed = replace(history.descriptions[-1], store_id=record.store_id, removed=0)
+            self.packer.changes.append(Change(record.incarnation, replace(renamed, **recovered)))
+        fields = (
+            self._time_of(position),
+            record.store_id,
+            record.created,
+            settings_of(record, template),
+        )
+        description = Description(position, *fields, 0 if record.ready else record.removed)
         self.packer.changes.append(Change(record.incarnation, description))
         if not node.replication and store.was_removed_without_journal():
             self.packer.changes += self._gap(record.incarnation)
+
+    def _time_of(self, position: int) -> int:
+        """The time of an event of the catalog."""
+        system = self._node.system
+        events = system.peek(partial(events_at, source=system, positions=[position]))
+        return to_us(events[0].created) if events else now_us()
 
     def _record_vanished_stores(self, erasures: dict[int, int]) -> None:
         """Record the removal of stores that have left the trash before a round saw them there."""

@@ -1,0 +1,464 @@
+"""Servers that lack a feature, refuse a request or are slow, and programs that fork or stop."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from hashlib import sha256
+from io import BytesIO
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping import bucket as buckets
+from pyesdb.engine.shipping import cloud_errors, folding, probe, span_reader
+from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.shipper import Shipper
+from tests.support.clock import Clock
+from tests.support.fake_s3 import Answer, FakeS3, Request, refusal
+from tests.support.shipping import texts_in
+from tests.support.waiting import until
+
+Fault = Callable[[FakeS3, Request], Answer | None]
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> Iterator[pyesdb.Database]:
+    with pyesdb.open(tmp_path / "shop", durability="os") as db:
+        write(db, "acme", "a")
+        yield db
+
+
+def write(db: pyesdb.Database, store_id: str, text: str) -> None:
+    db.create_store(store_id, exist_ok=True).append("s", NewEvent("E", text.encode()))
+
+
+def restored(s3: FakeS3, store_id: str) -> list[str]:
+    with pyesdb.open(":memory:") as target:
+        operations.restore_store(target, store_id, url=s3.url)
+        return texts_in(target.store(store_id))
+
+
+def count(s3: FakeS3, kind: str, part_of_name: str = "") -> int:
+    return sum(request.kind == kind and part_of_name in request.name for request in s3.requests)
+
+
+# -- the wrong server
+
+
+@pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"])
+def test_the_url_wins_over_variables(
+    fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch, variable: str
+) -> None:
+    with closing(FakeS3()) as other:
+        monkeypatch.setenv(variable, other.endpoint)
+        for name in "AWS_BUCKET", "AWS_BUCKET_NAME", "AWS_REGION", "AWS_DEFAULT_REGION":
+            monkeypatch.setenv(name, "other")
+        monkeypatch.setenv("AWS_CONDITIONAL_PUT", "disabled")
+        assert open_bucket(fake_s3.url).create("object", b"content")
+        assert (fake_s3.objects, other.requests) == ({"shop/object": b"content"}, [])
+    assert "/us-east-1/" in fake_s3.requests[0].headers["authorization"]
+
+
+def test_the_url_wins_over_the_emulator_of_azure(
+    fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(FakeS3()) as other:
+        monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_KEY", "ZHVtbXk=")
+        monkeypatch.setenv("AZURE_STORAGE_USE_EMULATOR", "true")
+        monkeypatch.setenv("AZURITE_BLOB_STORAGE_URL", other.endpoint)
+        open_bucket(f"az://bucket?endpoint={fake_s3.endpoint}&account_name=a").create("object", b"")
+        assert (list(fake_s3.objects), other.requests) == (["object"], [])
+
+
+# -- the probe
+
+
+def ignore_conditions(_: FakeS3, request: Request) -> None:
+    del request.headers["if-none-match"]
+
+
+def refuse(kind: str, status: int, code: str) -> Fault:
+    return lambda _, request: refusal(status, code) if request.kind == kind else None
+
+
+LACKS: dict[str, tuple[Fault, str]] = {
+    "ignored condition": (ignore_conditions, "ignores conditional writes"),
+    "refused condition": (
+        lambda _, request: refusal(501, "Unknown") if request.headers["if-none-match"] else None,
+        "cannot write objects conditionally",
+    ),
+    "no right to write": (refuse("PUT", 403, "AccessDenied"), "right to write"),
+    "no right to read": (refuse("GET", 403, "AccessDenied"), "right to read"),
+    "no right to list": (refuse("LIST", 403, "AccessDenied"), "right to list"),
+    "lost object": (refuse("GET", 404, "NoSuchKey"), "does not return"),
+    "changed object": (
+        lambda _, request: Answer(200, b"other") if request.kind == "GET" else None,
+        "does not return",
+    ),
+    "stale list": (
+        lambda _, request: Answer(200, b"<Result></Result>") if request.kind == "LIST" else None,
+        "does not list",
+    ),
+}
+
+
+@pytest.mark.parametrize("lack", LACKS)
+def test_a_server_that_lacks_something_gets_no_backup(
+    fake_s3: FakeS3, shop: pyesdb.Database, lack: str
+) -> None:
+    fault, reason = LACKS[lack]
+    fake_s3.intercept = lambda request: fault(fake_s3, request)
+    with pytest.raises(pyesdb.PyesdbError, match=reason):
+        operations.ship(shop, fake_s3.url)
+    assert reason in operations.backup_status(shop).error
+    assert all("/probe." in name for name in fake_s3.objects)
+
+
+def test_the_probe_of_a_good_server_leaves_nothing(fake_s3: FakeS3) -> None:
+    assert probe.probe(open_bucket(fake_s3.url), "single").warnings == ()
+    kinds = [request.kind for request in fake_s3.requests]
+    assert (kinds, fake_s3.objects) == (["PUT", "PUT", "GET", "LIST", "DELETE"], {})
+
+
+def test_the_probe_of_another_shipper_is_not_taken_for_a_lack(fake_s3: FakeS3) -> None:
+    fake_s3.intercept = lambda _: fake_s3.objects.clear() if len(fake_s3.requests) == 2 else None
+    assert probe.probe(open_bucket(fake_s3.url), "single").warnings == ()
+
+
+@pytest.mark.parametrize(("status", "is_kept"), [(200, True), (403, True), (501, False)])
+def test_the_probe_detects_versioning(fake_s3: FakeS3, status: int, is_kept: bool) -> None:
+    """With 501, the server numbers its objects, but has no way to read an earlier version."""
+    fake_s3.versioned = True
+    if status != 200:
+        answer = refusal(status, "Refused")
+        fake_s3.intercept = lambda request: answer if "versionId" in request.query else None
+    findings = probe.probe(open_bucket(fake_s3.url), "single")
+    assert findings == probe.Findings(can_delete=True, keeps_deleted=is_kept)
+
+
+def test_every_upload_has_a_checksum(fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(buckets, "_PART_BYTES", 4)
+    bucket = open_bucket(fake_s3.url)
+    bucket.create("created", b"a")
+    for content in b"b", b"in parts":
+        bucket.upload("uploaded", BytesIO(content))
+    uploads = [request for request in fake_s3.requests if request.kind == "PUT"]
+    assert len(uploads) == 4
+    for request in uploads:
+        digest = b64encode(sha256(request.body).digest()).decode()
+        assert request.headers["x-amz-checksum-sha256"] == digest
+
+
+def test_a_server_without_checksums_works(fake_s3: FakeS3, shop: pyesdb.Database) -> None:
+    def intercept(request: Request) -> Answer | None:
+        has_checksum = request.kind == "PUT" and request.headers["x-amz-checksum-sha256"]
+        return refusal(501, "Unknown") if has_checksum else None
+
+    fake_s3.intercept = intercept
+    operations.ship(shop, fake_s3.url)
+    assert restored(fake_s3, "acme") == ["a"]
+
+
+RANGES: dict[str, Fault] = {
+    "served": lambda *_: None,
+    "served with 200": lambda s3, request: s3.answer(request)._replace(status=200),
+    "ignored": lambda s3, request: Answer(200, s3.objects[request.name]),
+    "refused": lambda *_: refusal(501, "Unknown"),
+}
+
+
+@pytest.mark.parametrize("ranges", RANGES)
+def test_a_broken_download_continues_while_it_makes_progress(
+    fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch, ranges: str
+) -> None:
+    """Each response breaks 20 kB after the previous one, more often than the library retries."""
+
+    def intercept(request: Request) -> Answer:
+        fault = RANGES[ranges] if request.headers["range"] else RANGES["served"]
+        answer = fault(fake_s3, request) or fake_s3.answer(request)
+        sent = 20_000 * (1 if answer.status == 206 else len(fake_s3.requests))
+        return answer._replace(sent=sent if sent < len(answer.body) else None)
+
+    monkeypatch.setattr(buckets, "CHUNK_BYTES", 1000)
+    fake_s3.objects["shop/object"] = content = os.urandom(130_000)
+    fake_s3.intercept, bucket = intercept, open_bucket(fake_s3.url)
+    assert b"".join(bucket.read("object")) == content
+    assert b"".join(bucket.read("object", 1500)) == content[:1500]
+
+
+# -- refusals
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "error", "remedy"),
+    [
+        (301, "PermanentRedirect", pyesdb.Unavailable, "region="),
+        (400, "AuthorizationHeaderMalformed", pyesdb.Unavailable, "region="),
+        (400, "ExpiredToken", pyesdb.Unavailable, "session token"),
+        (400, "Unheard", pyesdb.Unavailable, r"read objects \(400 Unheard\)"),
+        (403, "RequestTimeTooSkewed", pyesdb.AccessDenied, "clock"),
+        (403, "InvalidObjectState", pyesdb.AccessDenied, "archive"),
+        (403, "QuotaExceeded", pyesdb.AccessDenied, "quota"),
+        (503, "SlowDown", pyesdb.Unavailable, "overloaded"),
+    ],
+)
+def test_a_refusal_has_its_cause_and_remedy(
+    fake_s3: FakeS3, status: int, code: str, error: type[Exception], remedy: str
+) -> None:
+    fake_s3.intercept = lambda _: refusal(status, code)
+    with pytest.raises(error, match=remedy) as raised:
+        list(open_bucket(fake_s3.url).read("object"))
+    assert "dummy" not in str(raised.value)
+
+
+def test_a_failed_connection_has_its_cause(fake_s3: FakeS3) -> None:
+    with pytest.raises(pyesdb.Unavailable, match="TLS handshake"):
+        open_bucket(fake_s3.url.replace("http:", "https:")).folders()
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        url = fake_s3.url.replace(str(fake_s3.server_port), str(closed.getsockname()[1]))
+        with pytest.raises(pyesdb.Unavailable, match="refuses the connection"):
+            open_bucket(url).folders()
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        ("error: InvalidCertificate(\n UnknownIssuer,", "SSL_CERT_FILE"),
+        ("error: InvalidCertificate(\n NotValidForNameContext {", "another name"),
+        ("Error performing PUT http://host/latest/api/token in 5s, kind: Timeout", "credentials"),
+    ],
+)
+def test_the_text_of_the_library_is_explained(text: str, remedy: str) -> None:
+    assert remedy in str(cloud_errors.explain(OSError(text), "The bucket", "list objects"))
+
+
+def test_denied_deletions_stop_the_folds_and_not_the_backup(
+    fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path
+) -> None:
+    fake_s3.denies_deletes = True
+    bucket, sizes = open_bucket(fake_s3.url, node_of(shop).database), list[int]()
+    for text in "bcd":
+        write(shop, "acme", text)
+        operations.ship(shop, fake_s3.url)
+        with pytest.raises(pyesdb.AccessDenied, match="right to delete"):
+            folding.fold(bucket, tmp_path, 10**12, lambda: None)
+        sizes.append(sum("/pack." not in name for name in fake_s3.objects))
+    assert len(set(sizes)) == 1
+    assert restored(fake_s3, "acme") == list("abcd")
+    fake_s3.denies_deletes = False
+    folding.fold(bucket, tmp_path, 10**12, lambda: None)
+    assert not any("/pack." in name for name in fake_s3.objects)
+    assert restored(fake_s3, "acme") == list("abcd")
+
+
+@pytest.mark.parametrize("denies_replacing", [False, True])
+def test_denied_deletions_only_warn_until_an_erasure_needs_them(
+    fake_s3: FakeS3, shop: pyesdb.Database, clock: Clock, denies_replacing: bool
+) -> None:
+    def intercept(request: Request) -> Answer | None:
+        is_replacing = request.kind == "PUT" and request.name in fake_s3.objects
+        return refusal(403, "AccessDenied") if is_replacing and denies_replacing else None
+
+    fake_s3.intercept, fake_s3.denies_deletes = intercept, True
+    for text in "bcd":
+        clock.move(hours=2)
+        write(shop, "acme", text)
+        operations.ship(shop, fake_s3.url)
+    status = operations.backup_status(shop)
+    assert (status.error, status.notices) == ("", (probe.CANNOT_DELETE,))
+    assert restored(fake_s3, "acme") == list("abcd")
+    shop.remove_store("acme", purge=True)
+    with pytest.raises(pyesdb.AccessDenied, match="right to delete"):
+        operations.ship(shop, fake_s3.url)
+    assert not operations.finish_backup_erasure(shop, "acme")
+    fake_s3.denies_deletes = denies_replacing = False
+    operations.ship(shop, fake_s3.url)
+    assert operations.finish_backup_erasure(shop, "acme")
+
+
+def test_a_refused_fold_is_repeated_after_growing_pauses(
+    fake_s3: FakeS3, shop: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def intercept(request: Request) -> None:
+        if request.kind == "DELETE" and b"/probe." not in request.body:
+            times.append(time.monotonic())
+
+    operations.ship(shop, fake_s3.url)
+    shop.remove_store("acme", purge=True)
+    monkeypatch.setattr(Shipper, "_back_off_s", lambda *_: 0.05)
+    fake_s3.intercept, fake_s3.denies_deletes, times = intercept, True, list[float]()
+    with operations.shipping(shop, fake_s3.url, every=0.01):
+        until(lambda: len(times) >= 6)
+    assert times[5] - times[4] >= 16 * 0.05
+    assert count(fake_s3, "PUT", "/index.") == 2  # one index, and its copy
+
+
+# -- slow links and many objects
+
+
+def test_only_the_failed_part_is_sent_again(
+    fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def numbers() -> list[str]:
+        return [r.query["partNumber"] for r in fake_s3.requests if "partNumber" in r.query]
+
+    def intercept(request: Request) -> Answer | None:
+        is_first_attempt = request.query.get("partNumber") == "2" and numbers().count("2") == 1
+        return refusal(500, "InternalError") if is_first_attempt else None
+
+    monkeypatch.setattr(buckets, "_PART_BYTES", 3)
+    fake_s3.intercept = intercept
+    open_bucket(fake_s3.url).upload("object", BytesIO(b"abcdefghi"))
+    assert (fake_s3.objects["shop/object"], sorted(numbers())) == (b"abcdefghi", list("1223"))
+
+
+def test_the_timeout_of_an_upload_grows_with_its_size(
+    fake_s3: FakeS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The large upload is answered only after a small one has timed out in all its attempts."""
+
+    def intercept(request: Request) -> None:
+        if request.name == "shop/small":
+            released.wait()
+        else:
+            with pytest.raises(pyesdb.Unavailable, match="in time"):
+                bucket.create("small", b"a")
+            released.set()
+
+    monkeypatch.setattr(buckets, "REQUEST_S", 0.05)
+    monkeypatch.setattr(buckets, "SLOWEST_BYTES", 1)
+    fake_s3.intercept, released, bucket = intercept, threading.Event(), open_bucket(fake_s3.url)
+    assert bucket.create("large", bytes(2000))
+    assert count(fake_s3, "PUT", "large") == 1
+
+
+@pytest.mark.parametrize(
+    ("part_of_name", "is_small"),
+    [("/pack.", True), (".base.", True), (".entries.", True), (".entries.", False)],
+)
+def test_a_restore_requests_objects_together_and_once(
+    fake_s3: FakeS3,
+    shop: pyesdb.Database,
+    monkeypatch: pytest.MonkeyPatch,
+    part_of_name: str,
+    is_small: bool,
+) -> None:
+    def intercept(request: Request) -> None:
+        if part_of_name in request.name:
+            together.wait(30)
+
+    write(shop, "zeta", "a")
+    with closing(Shipper(node_of(shop), fake_s3.url)) as shipper:
+        shipper.ship()
+        for text in "bcdefg":
+            write(shop, "acme", text)
+            shipper.ship()
+            if text in "bcd":
+                shipper.fold()
+    monkeypatch.setattr(span_reader, "PRELOAD_BYTES", 10**9 if is_small else 0)
+    fake_s3.intercept, together = intercept, threading.Barrier(3)
+    fake_s3.requests.clear()
+    with pyesdb.open(":memory:") as target:
+        assert not operations.restore_database(target, fake_s3.url).errors
+        assert texts_in(target.store("acme")) == list("abcdefg")
+    assert (count(fake_s3, "GET", part_of_name), together.broken) == (3, False)
+
+
+# -- processes
+
+FORK = """
+import gc, os, sys, pyesdb
+from pyesdb import operations
+from pyesdb.engine.shipping.bucket import open_bucket
+
+def is_refused(call):
+    try:
+        call()
+    except pyesdb.InvalidConfig as error:
+        return "fork" in str(error)
+    return False
+
+def in_child(check):
+    if (pid := os.fork()) == 0:
+        os._exit(0 if check() else 1)
+    assert os.waitpid(pid, 0)[1] == 0
+
+def use_bucket():
+    global bucket
+    is_right = is_refused(bucket.folders) and is_refused(lambda: operations.backup_windows(url))
+    del bucket  # closing its connection would disturb the parent
+    gc.collect()
+    with pyesdb.open(data) as db:
+        db.remove_store("acme", purge=True)
+        return is_right and not operations.finish_backup_erasure(db, "acme")
+
+url, data = sys.argv[1:]
+bucket = open_bucket(url)
+in_child(lambda: bucket.folders())  # the parent has sent no request yet
+folders = bucket.folders()
+in_child(use_bucket)
+assert bucket.folders() == folders
+"""
+
+
+def test_a_forked_child_gets_an_error_and_its_parent_continues(
+    fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path
+) -> None:
+    operations.ship(shop, fake_s3.url)
+    command = [sys.executable, "-c", FORK, fake_s3.url, tmp_path / "shop"]
+    with subprocess.Popen(command, start_new_session=True) as parent:
+        try:
+            assert parent.wait(25) == 0  # a disturbed connection would stall for 30 s
+        finally:
+            if parent.poll() is None:
+                os.killpg(parent.pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    ("words", "kind", "code"),
+    [
+        ("backup ship URL --once --data shop", "PUT", 130),
+        ("backup ship URL --data shop", "PUT", 1),
+        ("store restore --from URL --data new", "GET", 130),
+        ("backup test --from URL", "GET", 130),
+    ],
+)
+def test_ctrl_c_does_not_wait_for_a_request(
+    fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path, words: str, kind: str, code: int
+) -> None:
+    def intercept(request: Request) -> None:
+        if request.kind == kind and ".base." in request.name:
+            begun.set()
+            released.wait()
+
+    operations.ship(shop, fake_s3.url)
+    write(shop, "new", "a")
+    fake_s3.intercept, begun, released = intercept, threading.Event(), threading.Event()
+    program = (  # the child of a background job ignores SIGINT
+        "import signal, pyesdb.cli, pyesdb.engine.shipping.shipper as shipper\n"
+        "shipper.INTERRUPTED_S = 0.1\n"
+        "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+        "pyesdb.cli.main()"
+    )
+    command = [sys.executable, "-c", program, *words.replace("URL", fake_s3.url).split()]
+    with subprocess.Popen(command, cwd=tmp_path) as process:
+        try:
+            begun.wait()
+            process.send_signal(signal.SIGINT)
+            assert process.wait(25) == code
+        finally:
+            process.kill()
+            released.set()
