@@ -116,11 +116,8 @@ def minio(home: Path) -> Generator[int]:
 def seaweedfs(home: Path) -> Generator[int]:
     """Like `minio`. SeaweedFS is four servers in one process, each with two ports."""
     program, ports = _find_program("weed", "s3-servers"), iter(_free_ports(8))
-    options = {
-        f"{part}.{port}": next(ports)
-        for part in ("master", "volume", "filer", "s3")
-        for port in ("port", "port.grpc")
-    }
+    parts = "master", "volume", "filer", "s3"
+    options = {f"{part}.{port}": next(ports) for part in parts for port in ("port", "port.grpc")}
     key = {"accessKey": KEY_ID, "secretKey": SECRET}
     identity = {"name": "test", "credentials": [key], "actions": ["Admin", "Read", "List", "Write"]}
     (home / "s3.json").write_text(json.dumps({"identities": [identity]}))
@@ -138,15 +135,20 @@ def seaweedfs(home: Path) -> Generator[int]:
         is_listening = bool(_status(options["s3.port"], "/"))
         return is_listening and _status(options["filer.port"], path, bytes(1000)) == 201
 
-    with _running(command, home, is_ready):
-        yield options["s3.port"]
+    try:
+        with _running(command, home, is_ready):
+            yield options["s3.port"]
+    finally:
+        for part in parts:  # no option moves these sockets
+            port = options[f"{part}.port.grpc"]
+            Path(f"/tmp/seaweedfs-{part}-grpc-{port}.sock").unlink(missing_ok=True)
 
 
 @contextmanager
 def rclone(home: Path) -> Generator[int]:
     """Like `minio`, with `rclone serve s3`."""
     program, (port,) = _find_program("rclone", "s3-servers"), _free_ports(1)
-    (home / "data" / BUCKET).mkdir(parents=True)
+    (home / "data" / BUCKET).mkdir(parents=True, exist_ok=True)
     options = "--addr", f"127.0.0.1:{port}", "--auth-key", f"{KEY_ID},{SECRET}"
     command = program, "serve", "s3", *options, home / "data"
     with _running(command, home, lambda: bool(_status(port, "/"))):

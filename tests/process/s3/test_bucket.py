@@ -89,6 +89,12 @@ def test_only_one_of_concurrent_writers_creates_an_object(s3: S3) -> None:
     assert int(b"".join(bucket.read("pack"))) == results.index(True)
 
 
+def test_a_failed_condition_does_not_fail_the_next_write(s3: S3) -> None:
+    bucket = open_bucket(s3.url())
+    with ThreadPoolExecutor(4) as pool:
+        assert sum(pool.map(lambda number: bucket.create(str(number // 4), b"a"), range(80))) == 20
+
+
 def test_a_second_shipper_writes_nothing(s3: S3, shop: pyesdb.Database, tmp_path: Path) -> None:
     operations.ship(shop, s3.url())
     shop.close()
@@ -175,7 +181,7 @@ def test_a_pack_whose_answer_is_lost_causes_no_gap(
     [
         ({"AWS_ACCESS_KEY_ID": "dummy-2"}, BUCKET, pyesdb.AccessDenied, "InvalidAccessKeyId"),
         ({"AWS_SECRET_ACCESS_KEY": "dummy-2"}, BUCKET, pyesdb.AccessDenied, "SignatureDoesNot"),
-        ({"AWS_SESSION_TOKEN": "dummy-2"}, BUCKET, pyesdb.AccessDenied, "InvalidTokenId"),
+        ({"AWS_SESSION_TOKEN": "dummy-2"}, BUCKET, pyesdb.AccessDenied, "403 Invalid"),
         ({"AWS_ACCESS_KEY_ID": "dummy-2\n"}, BUCKET, pyesdb.InvalidConfig, "AWS_ACCESS_KEY_ID"),
         ({}, "missing", pyesdb.Unavailable, "NoSuchBucket"),
     ],
