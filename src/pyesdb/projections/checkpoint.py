@@ -8,7 +8,8 @@ projector writes its own, so a projector that lost its lock unnoticed cannot cha
 import os
 import socket
 import uuid
-from dataclasses import dataclass
+
+import msgspec
 
 import pyesdb
 from pyesdb.projections.readmodel import ReadModel
@@ -55,8 +56,7 @@ UPDATE {TABLE} SET incarnation = :incarnation, created = :created, position = :a
 WHERE name = :name AND store = :store AND owner = :owner AND position = :position"""
 
 
-@dataclass(frozen=True)
-class History:
+class History(msgspec.Struct, frozen=True):
     """The history to which a position belongs.
 
     Incarnations count within one database, so two databases may use the same number. The time of
@@ -67,8 +67,7 @@ class History:
     created: str
 
 
-@dataclass(frozen=True)
-class Release:
+class Release(msgspec.Struct, frozen=True):
     """The projection's version in the checkpoint of `store`, and the selections that have run."""
 
     store: str = ""
@@ -76,8 +75,7 @@ class Release:
     uses: Uses = ()
 
 
-@dataclass(frozen=True)
-class CheckpointRow:
+class CheckpointRow(msgspec.Struct, frozen=True):
     """A checkpoint as stored in the read model."""
 
     history: History

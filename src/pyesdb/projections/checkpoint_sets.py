@@ -4,7 +4,10 @@ Lists are passed as lines of one text, because every driver binds a text in the 
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple
+from functools import cache
+from typing import Any
+
+import msgspec
 
 from pyesdb.projections import postgres
 from pyesdb.projections.checkpoint import TABLE, CheckpointRow, History, Release
@@ -39,7 +42,7 @@ WHERE name = :name AND store = ANY({_STORES})
 AND store = moved.id AND owner = moved.previous AND position = moved.before"""
 
 
-class Move(NamedTuple):
+class Move(msgspec.Struct, frozen=True):
     """A checkpoint as this transaction has read it, and its new position."""
 
     store_id: str
@@ -70,10 +73,12 @@ class CheckpointSet:
         if columns is None:
             return {}
         if model.dialect is SQLITE:
-            query = _READ_ONE.format(release=columns)
-            rows = [await model.fetch(query, name=name, store=store_id) for store_id in store_ids]
-            return _to_rows(filter(None, rows))
-        query = _READ_MANY.format(release=columns)
+            query = _with_columns(_READ_ONE, columns)
+            rows: list[Sequence[Any]] = []
+            for store_id in store_ids:
+                rows += await model.fetch_all(query, name=name, store=store_id)
+            return _to_rows(rows)
+        query = _with_columns(_READ_MANY, columns)
         return _to_rows(await model.fetch_all(query, name=name, stores=_lines(store_ids)))
 
     async def try_lock(self, schema: str, name: str, store_ids: Sequence[str]) -> Rows:
@@ -85,7 +90,7 @@ class CheckpointSet:
         if columns is None:
             return {}
         keys = _lines([postgres.lock_key(schema, name, store_id) for store_id in store_ids])
-        query = _LOCK_MANY.format(release=columns)
+        query = _with_columns(_LOCK_MANY, columns)
         return _to_rows(
             await self._model.fetch_all(query, name=name, stores=_lines(store_ids), keys=keys)
         )
@@ -94,15 +99,15 @@ class CheckpointSet:
         """Write the new positions and their owner. Returns False if a row has changed meanwhile."""
         model, changed = self._model, 0
         if model.dialect is SQLITE or len(moves) == 1:
-            for store_id, row, after in moves:
+            for move in moves:
                 changed += await model.execute(
                     _MOVE_ONE,
                     name=name,
-                    store=store_id,
+                    store=move.store_id,
                     owner=owner,
-                    previous=row.owner,
-                    position=row.position,
-                    after=after,
+                    previous=move.row.owner,
+                    position=move.row.position,
+                    after=move.after,
                 )
         elif moves:
             changed = await model.execute(
@@ -115,6 +120,11 @@ class CheckpointSet:
                 afters=_lines([move.after for move in moves]),
             )
         return changed == len(moves)
+
+
+@cache
+def _with_columns(query: str, columns: str) -> str:
+    return query.format(release=columns)
 
 
 def _lines(values: Iterable[str | int]) -> str:

@@ -9,6 +9,8 @@ it.
 
 import hashlib
 import os
+from contextlib import suppress
+from functools import lru_cache
 
 from pyesdb.model.mutexes import new_lock
 from pyesdb.platform import locks
@@ -34,6 +36,7 @@ class _OpenLockFile:
 _open: dict[str, _OpenLockFile] = {}
 
 
+@lru_cache(maxsize=16_384)
 def lock_key(*words: str) -> int:
     """Hash the words to a number below 2**62 that is the same in every process."""
     text = "\0".join(words).encode()
@@ -105,7 +108,8 @@ class TransactionLocks:
     def free(self) -> None:
         """Release all locks."""
         while self._keys:
-            locks.lockf(self._file.descriptor, locks.UNLOCK, 1, self._keys[-1])
+            with suppress(OSError):  # if locking has failed, unlocking may fail in the same way
+                locks.lockf(self._file.descriptor, locks.UNLOCK, 1, self._keys[-1])
             del self._file.owners[self._keys.pop()]
 
     def close(self) -> None:

@@ -9,6 +9,7 @@ import sqlite3
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable
+from contextlib import AsyncExitStack
 from math import inf
 from typing import Any, Literal, NamedTuple, TypeVar
 
@@ -20,6 +21,7 @@ from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.open_model import OpenModel
 from pyesdb.projections.steps import SERVER_S, ShieldedSteps, ThreadedSteps
 from pyesdb.projections.target import Target
+from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 
 log = logging.getLogger(__name__)
@@ -38,6 +40,7 @@ TRANSACTIONS_MAX = 4
 """More concurrent transactions in PostgreSQL would only make the batches smaller."""
 CLOSING_S = 0.1
 """One call of `close_idle` ends after this time, so that its thread is free for other work."""
+CLOSING_THREADS = 16
 _THREADS_MAX = 1_000
 """Never reached: the worker's `concurrency` limits the transactions."""
 
@@ -257,6 +260,19 @@ class ModelCache:
         """Close all read models. Call this after the last transaction."""
         if self._is_forked():
             return
-        while entry := self._remove_first(lambda _: True):
-            await self._close(entry)
-        self._threads.shutdown(wait=False)
+        entries = list(iter(lambda: self._remove_first(lambda _: True), None))
+        files = [entry for entry in entries if entry.key.kind == "path"]
+        async with AsyncExitStack() as stack:  # a cancellation must not leave the others open
+            stack.callback(self._threads.shutdown, wait=False)
+            for entry in entries:
+                if entry.key.kind != "path":
+                    stack.push_async_callback(self._close, entry)
+            if files:
+                await self._run(files[0].key, self._close_files(files), None)
+
+    async def _close_files(self, entries: list[_Entry]) -> None:
+        """Close SQLite files in parallel, because each waits for its syncs. This blocks."""
+        with ShrinkingPool(CLOSING_THREADS, "pyesdb-projection") as threads:
+            for entry in entries[1:]:
+                threads.submit(finish, self._disconnect(entry))
+            await self._disconnect(entries[0])

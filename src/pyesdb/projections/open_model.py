@@ -6,7 +6,9 @@ take any checkpoint between two transactions.
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
+
+import msgspec
 
 from pyesdb.projections import locks, postgres
 from pyesdb.projections.checkpoint_sets import CheckpointSet, Rows
@@ -18,7 +20,7 @@ T = TypeVar("T")
 Stopped = Callable[[], bool]
 
 
-class LockedRows(NamedTuple):
+class LockedRows(msgspec.Struct, frozen=True):
     """The checkpoints that exist, and the stores that this transaction must leave alone."""
 
     rows: Rows
@@ -121,8 +123,10 @@ class OpenModel:
             if not free or not await self._begin(stopped):
                 rows = await self._read_unlocked(name, store_ids, stopped)
                 return LockedRows(rows or {}, frozenset(store_ids))
-            rows, busy = await self.lock_rows(name, store_ids)
-            return LockedRows(rows, busy.union(set(store_ids).difference(free)))
+            locked = await self.lock_rows(name, store_ids)
+            if len(free) == len(store_ids):
+                return locked
+            return LockedRows(locked.rows, frozenset(store_ids).difference(free))
 
         return await self._start(lock_rows)
 

@@ -34,7 +34,7 @@ class ShieldedSteps:
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
-            if self.work is not None:
+            if self.work is not None and not future.done():
                 self.work.stop()  # the step may wait for another writer
             await self._wait_until_done(future)
             raise

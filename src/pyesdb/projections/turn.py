@@ -16,7 +16,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
+
+import msgspec
 
 import pyesdb
 from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, History, Release, new_owner
@@ -98,7 +100,7 @@ class Step(Enum):
 _LAST_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.FAILED
 
 
-class _Window(NamedTuple):
+class _Window(msgspec.Struct, frozen=True):
     """The selected events after one position and up to another."""
 
     after: int
@@ -147,14 +149,14 @@ class StoreTurn:
     def continue_at(self, position: int) -> None:
         """Choose the next step for a checkpoint at this position."""
         self.progress.position = position
-        after, upto, events = self.window
+        window = self.window
         if position >= self.change.head:
             self.step = Step.DONE if position == self.change.head else Step.CHECK_HEAD
-        elif after <= position < upto:
+        elif window.after <= position < window.upto:
             self.step = Step.PROJECT
-            if position > after:
-                unhandled = [event for event in events if event.position > position]
-                self.window = _Window(position, upto, unhandled)
+            if position > window.after:
+                unhandled = [event for event in window.events if event.position > position]
+                self.window = _Window(position, window.upto, unhandled)
         else:
             self.step = Step.READ_BACKLOG
 
@@ -488,14 +490,15 @@ class ProjectionTurn:
         store_ids = [store.change.store_id for store in stores]
         locked = await opened.lock(self._name, store_ids, self._is_overdue)
         handlers, limit = HandlerRunner(self._declared, opened.model), self._declared.batch
-        start, moves = time.monotonic(), dict[StoreTurn, Move]()
+        start = time.monotonic()
+        moves: dict[StoreTurn, Move] = {}
         for store in stores:
             if moves and (self._stopped or time.monotonic() >= start + self._turn_s):
                 break
             row = self._accept(store, locked)
             if row is None or store.step is not Step.PROJECT:
                 continue
-            _, upto, events = store.window
+            upto, events = store.window.upto, store.window.events
             if len(events) > limit:
                 upto, events = events[limit].position - 1, events[:limit]
             with process_span(self._name, events):

@@ -1,0 +1,61 @@
+"""A process that projects all stores of the directory `data` into one read model, in turns.
+
+Arguments: the read model, and what the handler does at the last
+store's second event: `kill`, `fork-exits`, `fork-returns`, or `nothing`.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import warnings
+from math import inf
+from typing import Any
+
+import pyesdb
+from pyesdb.projections import Projection
+from pyesdb.projections.checkpoint import History
+from pyesdb.runtime.concurrency.blocking import finish
+from pyesdb.worker.declaration import ProjectionPlan
+from pyesdb.worker.metrics import RunCounters
+from pyesdb.worker.projecting import Projecting, StoreChange
+
+
+def change_of(store: pyesdb.Store, head: int) -> StoreChange:
+    info = store.info()
+    history = History(info.incarnation, info.created.isoformat())
+    return StoreChange(store.id, history, head, 0, store.read_all().to_list(), lambda: store)
+
+
+def main(target: str, action: str) -> None:
+    warnings.simplefilter("ignore", DeprecationWarning)  # forking with threads
+    seen = Projection("seen")
+    seen.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS seen (store TEXT, position INT)"))
+
+    @seen.on("E")
+    def insert(tx: Any, event: pyesdb.RecordedEvent) -> None:
+        tx.execute(f"INSERT INTO seen VALUES ('{event.store}', {event.position})")
+        if (event.store, event.position) != (stores[-1].id, 2) or action == "nothing":
+            return
+        if action == "kill":
+            os.kill(os.getpid(), signal.SIGKILL)
+        if pid := os.fork():
+            os.waitpid(pid, 0)
+        elif action == "fork-exits":
+            sys.exit(0)
+
+    plan = ProjectionPlan("seen", seen, lambda _: target, 0)
+    turns = Projecting(is_async=False, meter=RunCounters(["seen"]))
+    with pyesdb.open("data") as db:
+        stores = [db.store(store_id) for store_id in db.list_stores(prefix="t-")]
+        try:
+            for head in 1, 3:
+                results = finish(turns.run(plan, [change_of(s, head) for s in stores], 600))
+                assert {(r.error, r.wait_s) for r in results} == {(None, inf)}, results
+        finally:
+            finish(turns.close())
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

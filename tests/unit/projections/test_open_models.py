@@ -1,0 +1,219 @@
+"""A worker's read models stay open, within a budget, and only while they are the same."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from contextlib import closing
+from math import inf
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb.projections import model_cache
+from tests.support.projections.kits import LONGEST_S
+from tests.support.projections.turns import POSTGRES, SHARED, Turns, Workers, on
+
+
+def is_open(file: Path) -> bool:
+    """SQLite removes the log when the last connection is closed."""
+    return Path(f"{file}-wal").exists()
+
+
+def file_per_store(workers: Workers) -> tuple[Turns, Any]:
+    worker = workers.new(into=lambda store_id: workers.kit.folder / f"{store_id}.db")
+    return worker, lambda ids: "".join(id_ for id_ in ids if is_open(worker.plan.into(id_)))
+
+
+def total(file: Path) -> tuple[int, int]:
+    with closing(sqlite3.connect(file)) as connection:
+        assert connection.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        return connection.execute("SELECT n, c FROM totals").fetchone()
+
+
+@on("sqlite", "async-sqlite")
+def test_a_file_closes_when_it_is_idle_or_its_store_is_removed(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(model_cache, "IDLE_S", 0.0)
+    worker, opened = file_per_store(workers)
+    assert worker.turns.next_close_time() == inf
+    worker.start("a")
+    monkeypatch.setattr(model_cache, "IDLE_S", 3600.0)
+    worker.start("bc")
+    assert opened("abc") == "abc"
+    worker.call(worker.turns.close_idle)
+    assert opened("abc") == "bc"
+    worker.call(worker.turns.drop_store, "b")
+    assert (opened("abc"), worker.turns.next_close_time() < inf) == ("c", True)
+    worker.close()
+    assert (opened("abc"), worker.turns.next_close_time()) == ("", inf)
+
+
+def test_a_store_that_is_removed_during_its_turn_is_closed_afterwards(workers: Workers) -> None:
+    worker = workers.new(workers.calling(lambda *_: worker.call(worker.turns.drop_store, "a")))
+    worker.start("a")
+    worker.finish(worker.append("a", 1))
+    assert not is_open(workers.kit.file)
+    assert workers.kit.totals() == {"a": (1, 1)}
+
+
+def test_the_least_recently_used_file_is_closed(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(model_cache, "descriptor_limit", lambda: 32)
+    worker, opened = file_per_store(workers)
+    worker.start("ab")
+    worker.finish(worker.append("a", 1))
+    worker.start("c")
+    assert opened("abc") == "ac"
+    worker.finish(*[worker.append(store_id, 1) for store_id in "abc"])
+    assert [total(worker.plan.into(store_id)) for store_id in "abc"] == [(2, 2), (1, 1), (1, 1)]
+
+
+@pytest.mark.parametrize(
+    ("descriptors", "memory", "files"),
+    [
+        (1024, 1 << 40, 64),
+        (20_000, 1 << 40, 2244),
+        (20_000, 384 << 20, 256),
+        (2**31, 1 << 40, 20_000),
+    ],
+)
+def test_the_budget_follows_the_limits_of_the_process(
+    monkeypatch: pytest.MonkeyPatch, descriptors: int, memory: int, files: int
+) -> None:
+    monkeypatch.setattr(model_cache, "descriptor_limit", lambda: descriptors)
+    monkeypatch.setattr(model_cache, "memory_limit", lambda: memory)
+    assert model_cache.files_max() == files
+
+
+@on("sqlite", "async-sqlite")
+@pytest.mark.parametrize("how", ["replaced", "removed", "renamed"])
+def test_a_transaction_notices_another_file(workers: Workers, how: str) -> None:
+    worker, file = workers.new(), workers.kit.file
+    other = file.with_name("other.db")
+    worker.start("a")
+    worker.finish(worker.append("a", 1))
+    if how == "replaced":
+        with closing(sqlite3.connect(file)) as source, closing(sqlite3.connect(other)) as copy:
+            source.backup(copy)
+            copy.execute("UPDATE totals SET n = 101")
+            copy.commit()
+    worker.finish(worker.append("a", 2))
+    {"replaced": lambda: other.replace(file), "renamed": lambda: file.replace(other)}.get(
+        how, file.unlink
+    )()
+    worker.finish(worker.append("a", 4))
+    assert total(file) == (107 if how == "replaced" else 7, 3)
+    assert how != "renamed" or total(other) == (3, 2)
+
+
+def test_a_worker_leaves_the_log_of_the_new_file_alone(workers: Workers) -> None:
+    first, second, file = workers.new(), workers.new(), workers.kit.file
+    first.start("a")
+    second.finish(second.append("a", 1))
+    file.unlink()
+    first.finish(first.append("a", 2))
+    second.close()
+    assert is_open(file)
+    assert total(file) == (3, 2)
+
+
+def test_a_changed_symbolic_link_or_target_is_followed(workers: Workers) -> None:
+    folder = workers.kit.folder
+    targets = {"a": folder / "link.db"}
+    worker = workers.new(into=targets.__getitem__)
+    targets["a"].symlink_to("1.db")
+    worker.start("a")
+    targets["a"].unlink()
+    targets["a"].symlink_to("2.db")
+    worker.finish(worker.append("a", 1))
+    targets["a"] = folder / "3.db"
+    worker.finish(worker.change("a"))
+    assert [is_open(folder / f"{number}.db") for number in "123"] == [False, False, True]
+    assert total(folder / "2.db") == total(folder / "3.db") == (1, 1)
+
+
+@on("alchemy-sqlite", "async-alchemy-sqlite")
+def test_an_engine_does_not_keep_writing_to_a_removed_file(workers: Workers) -> None:
+    worker, file = workers.new(), workers.kit.file
+    worker.start("a")
+    for name in file.parent.glob(f"{file.name}*"):
+        name.unlink()
+    worker.finish(worker.append("a", 1))
+    assert total(file) == (1, 1)
+
+
+@on(*SHARED)
+def test_dropped_tables_are_filled_again(workers: Workers) -> None:
+    worker, kit = workers.new(), workers.kit
+    worker.start("ab")
+    worker.finish(worker.append("a", 1))
+    for table in "totals", "pyesdb_checkpoint":
+        kit.change(f"DROP TABLE {table}")
+    worker.finish(worker.append("a", 2), worker.append("b", 2))
+    assert kit.totals() == {"a": (3, 2), "b": (2, 1)}
+
+
+@on(*POSTGRES)
+def test_a_connection_that_was_lost_while_idle_fails_no_store(workers: Workers) -> None:
+    worker, kit = workers.new(), workers.kit
+    worker.start("ab")
+    others = "pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+    kit.rows(f"SELECT pg_terminate_backend(pid, 60000) FROM {others}")
+    worker.finish(worker.append("a", 1), worker.append("b", 1))
+    assert (kit.totals(), worker.batches.count) == (dict.fromkeys("ab", (1, 1)), 1)
+
+
+def test_a_read_model_that_cannot_be_opened_fails_all_stores_at_once(workers: Workers) -> None:
+    worker, file = workers.new(), workers.kit.file
+    worker.start("ab")
+    file.unlink()
+    file.mkdir()
+    results = worker.run(worker.append("a", 1), worker.append("b", 1), turn_s=0)
+    assert [type(result.error) for result in results] == [pyesdb.RequestError] * 2
+
+
+def test_projections_share_one_connection_but_not_its_row_factory(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.projections.sqlite.BUSY_S", 0.01)
+    seen, inside, leave = list[Any](), threading.Event(), threading.Event()
+
+    def note(tx: Any, _: Any) -> None:
+        seen.append((tx, tx.row_factory))
+        tx.row_factory = sqlite3.Row
+        inside.set()
+        assert leave.wait(LONGEST_S)
+
+    first, second = workers.new(workers.calling(note)), workers.new(workers.calling(note))
+    second.plan = type(first.plan)("second", second.plan.projection, first.plan.into, 0)
+    second.plan.projection.name, second.turns = "second", first.turns
+    first.start("a")
+    change = first.append("a", 1)
+    running = workers.kit.pool.submit(first.finish, change)
+    try:
+        assert inside.wait(LONGEST_S)
+        [result] = second.run(change)
+    finally:
+        leave.set()
+    assert (result.blocked, first.turns.max_turns(result.model)) == (True, 1)
+    running.result()
+    second.finish(change)
+    assert seen == [(seen[0][0], None)] * 2
+
+
+def test_an_unfinished_query_does_not_lock_out_its_connection(workers: Workers) -> None:
+    cursors = []
+    query = "SELECT * FROM pyesdb_checkpoint, sqlite_master"
+    worker = workers.new(workers.calling(lambda tx, _: cursors.append(tx.execute(query))))
+    worker.start("a")
+    worker.finish(worker.append("a", 1))
+    workers.kit.change("UPDATE totals SET n = 10")
+    change = worker.append("a", 1)
+    assert worker.run(change, turn_s=0)[0].blocked
+    worker.finish(change)
+    assert workers.kit.totals() == {"a": (11, 2)}
