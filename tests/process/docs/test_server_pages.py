@@ -80,4 +80,4 @@ def test_settings_for_backups_are_ones(tmp_path: Path) -> None:
         (settings,) = re.findall(r"^```toml\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
         (tmp_path / "pyesdb.toml").write_text(settings)
         shown.update(load(tmp_path / "pyesdb.toml", {}).given)
-    assert shown == {setting.name for setting in SERVER if setting.name.startswith("backup_")}
+    assert shown == {each.name for each in SERVER if each.name.startswith(("backup_", "restore_"))}
