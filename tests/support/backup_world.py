@@ -12,7 +12,8 @@ import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
-from itertools import count
+from functools import partial
+from itertools import count, pairwise
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
@@ -47,6 +48,11 @@ class Killed(BaseException):
     """Stands for the end of a process."""
 
 
+def kill_after(share: float, done: int, total: int) -> None:
+    if done > share * total:
+        raise Killed
+
+
 def content_of(db: pyesdb.Database, store_id: str) -> Content:
     return Content(texts_in(db.store(store_id)), db.get_store_config(store_id).max_events)
 
@@ -74,8 +80,10 @@ class World:
         """By id: all texts that its stores have ever had."""
         self.erased: set[str] = set()
         """The texts whose erasure was confirmed."""
-        self.window, self.shorter = 90 * DAY, None
-        """The promised window, and a shorter one with the time from which it may apply."""
+        self.window = 90 * DAY
+        """The promised window."""
+        self.shorter: tuple[timedelta, datetime] | None = None
+        """A shorter window, with the time from which it may apply."""
         self.open_disk()
         self.db.save_template("gold", max_events=1000)
         self.begin_folder()
@@ -282,8 +290,9 @@ class World:
                 with pyesdb.open(":memory:") as empty:  # a server without the option
                     operations.ship(empty, self.url)
             self.open_disk()
+            kill = partial(kill_after, self.random.uniform(0.3, 1.2))
             with suppress(Killed):
-                operations.restore_if_empty(self.db, self.url, on_progress=self.kill_sometimes)
+                operations.restore_if_empty(self.db, self.url, on_progress=kill)
             operations.restore_if_empty(self.db, self.url)
             assert contents_of(self.db) in possible
         self.begin_folder()
@@ -291,17 +300,11 @@ class World:
             self.window, self.shorter = self.shorter[0], None
         self.ship()
 
-    def kill_sometimes(self, done: int, total: int) -> None:
-        if done > total * self.random.uniform(0.3, 1.5):
-            raise Killed
-
     # -- claims
 
     def longest_wait(self) -> timedelta:
         """An upper bound of the time for which a check may pass over a waiting change."""
-        intervals = [
-            later - earlier for earlier, later in zip(self.runs, self.runs[1:], strict=False)
-        ]
+        intervals = [later - earlier for earlier, later in pairwise(self.runs)]
         return max([DAY, *(2 * interval for interval in intervals[-9:])])
 
     def check(self) -> None:

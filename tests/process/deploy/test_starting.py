@@ -7,6 +7,7 @@ can use its real port.
 from __future__ import annotations
 
 import json
+import re
 import shlex
 import shutil
 import socket
@@ -153,6 +154,27 @@ def test_the_compose_file_and_the_first_token(
     assert first != lost
     token = token.rename(tmp_path / "kept.token")  # an operator has taken it out of the volume
     assert run_once() == first
+
+
+def test_a_container_restores_a_lost_volume_before_it_adds_a_token(
+    network: Network, image: Image, tmp_path: Path
+) -> None:
+    offer = re.findall(r"#   (PYESDB_\w+): \"?([^\"\n]+)", (DEPLOY / "compose.yaml").read_text())
+    (bucket := tmp_path / "bucket").mkdir()
+    variables = dict(offer) | {"PYESDB_BACKUP_TO": bucket.as_uri()}
+    volume, token = tmp_path / "a" / "data", tmp_path / "kept.token"
+    client = {"PYESDB_URL": "pyesdb://127.0.0.1", "PYESDB_TOKEN_FILE": str(token)}
+    for count in 1, 2, 3:
+        process = start_container(network, tmp_path / "a", image, [], variables)
+        if count == 1:
+            until((volume / "admin.token").exists)
+            (volume / "admin.token").rename(token)
+        network.repeat("a", ["env", *map("=".join, client.items()), "pyesdb", "store", "list"])
+        check_append(network, "a", client)
+        assert network.run("a", ["pyesdb", "read", "order-1"], client).count("Placed") == count
+        network.stop(process)
+        assert not (volume / "admin.token").exists()
+        shutil.rmtree(volume)
 
 
 def read_stateful_set(name: str) -> Any:

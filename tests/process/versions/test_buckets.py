@@ -118,3 +118,16 @@ def test_folded_objects_of_the_release_are_restored_and_continued(
     assert not any(window.gaps for window in operations.backup_windows(url))
     released("at = datetime.fromisoformat(shipped_at)" + RESTORE)  # it reads today's index
     assert released("restored") == ["base", "entry"]
+
+
+def test_an_empty_directory_is_restored_from_the_bucket_of_the_release(
+    released: Process, url: str, tmp_path: Path
+) -> None:
+    expected = ["base", "entry"]
+    for disk in "second", "third":
+        with pyesdb.open(tmp_path / disk, durability="os") as db:
+            assert operations.restore_if_empty(db, url)
+            assert [event.json() for event in db.store("shop").read("s")] == expected
+            db.store("shop").append("s", NewEvent("E", disk))
+            operations.ship(db, url)
+        expected.append(disk)

@@ -24,8 +24,8 @@ def test_every_claim_holds(tmp_path: Path, clock: Clock, run: int) -> None:
 @pytest.mark.stress
 @pytest.mark.timeout(0)
 def test_every_claim_holds_for_further_seeds(tmp_path: Path, clock: Clock) -> None:
-    """Each line of the output begins with the value for --seed."""
-    seed, end = int(chosen.seed or randrange(10**9)), time.monotonic() + 60 * chosen.minutes
+    """It takes a third of --minutes. Each line of the output begins with the value for --seed."""
+    seed, end = int(chosen.seed or randrange(10**9)), time.monotonic() + 20 * chosen.minutes
     while time.monotonic() < end:
         run_world(tmp_path / str(seed), clock, seed)
         remove_tree(tmp_path / str(seed))

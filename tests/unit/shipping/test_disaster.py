@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -114,6 +115,15 @@ def test_a_restore_is_not_resumed_after_the_database_was_used(
     continue_with(site, db, "b")
     with pytest.raises(pyesdb.RequestError, match="unfinished"):
         operations.restore_if_empty(new_disk(), site.url)
+
+
+def test_a_database_that_is_still_empty_can_begin_again(site: Site, new_disk: NewDisk) -> None:
+    db = new_disk()
+    with pytest.raises(Killed):
+        operations.restore_if_empty(db, site.url, on_progress=Mock(side_effect=Killed))
+    operations.ship(db, site.url)
+    interrupt_restore(site, db)
+    assert (recover(site, db), texts_in(db.store("zeta"))) == (["a"], ["z"])
 
 
 def test_a_successor_without_all_its_bases_is_skipped(site: Site, new_disk: NewDisk) -> None:

@@ -7,7 +7,7 @@ import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -187,3 +187,19 @@ def test_versioning_warns_and_no_erasure_is_confirmed(fake_s3: FakeS3, tmp_path:
     assert "versioning" in shell("backup", "ship", fake_s3.url, "--once").err
     assert "versioning" in shell("backup", "status").err
     assert not operations.erase_earlier_backup(None, "c", fake_s3.url)
+
+
+def test_a_rebuilt_catalog_learns_source_and_window_from_the_bucket(new: Site) -> None:
+    new.shipper.close()
+    operations.ship(new.db, new.url, window=timedelta(days=90))
+    new.close()
+    shutil.rmtree(new.data / "stores" / "$system")
+    operations.rebuild_catalog(new.data)
+    with closing(Site(new.data.parent, new.clock)) as rebuilt:
+        rebuilt.shipper.ship()
+        rebuilt.shipper.close()
+        assert not rebuilt.purge("acme")
+        operations.ship(rebuilt.db, rebuilt.url, window=timedelta(days=30))
+        assert ["shrinks" in each for each in operations.backup_status(rebuilt.db).notices] == [
+            True
+        ]

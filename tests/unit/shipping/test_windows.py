@@ -84,8 +84,9 @@ def test_an_unrecorded_window_is_inferred_from_the_bucket(site: Site, days: int)
         earlier_release.setattr(windows, "choose_window", lambda _, wanted, *__: Window(wanted))
         first = write_weeks(site, window=timedelta(days=days))
     for _ in range(2):
+        site.clock.move(days=8)
+        site.write("acme", "b", ship=False)
         operations.ship(site.db, site.url)
-        site.clock.move(days=2)
     assert (site.window("acme").since == first) == (days == 90)
     assert any("unknown" in each for each in operations.backup_status(site.db).notices) == (
         days == 90

@@ -83,7 +83,8 @@ class PackWriter:
         lineage = replace(state.lineage, formers=tuple(f.folder for f in state.formers.values()))
         if lineage.finished > self.position:  # the bucket does not know the last stores yet
             lineage = replace(lineage, finished=0)
-        window = state.window.length if state.window else 0
+        stored = self._view.index.catalog
+        window = state.window.length if state.window else stored.window if stored else 0
         return replace(self._catalog, window=window, lineage=lineage)
 
     def _is_newer(self, own: CatalogState) -> bool:

@@ -12,6 +12,7 @@ from pyesdb.platform.files import remove_file, replace_file
 from pyesdb.platform.processes import boot_id
 
 _NAME = ".pyesdb.backup"
+_INTERVALS_MAX = 9
 
 
 class Confirmation(msgspec.Struct, frozen=True):
@@ -47,6 +48,11 @@ class Report(msgspec.Struct, frozen=True):
     def usual_interval(self) -> int:
         """The usual time between two rounds; 0 if it is unknown."""
         return median_high(self.intervals or (0,))
+
+    def intervals_with(self, next_run: int) -> tuple[int, ...]:
+        """The recent intervals, with the one that ends at `next_run` if that time is later."""
+        interval = next_run - self.complete_until
+        return (*self.intervals, interval)[-_INTERVALS_MAX:] if interval > 0 else self.intervals
 
 
 def place_of(node: Node) -> str:

@@ -65,8 +65,10 @@ def erase_journal(node: Context, runtime: StoreRuntime) -> bool:
 
 
 def has_shipper(node: Context) -> bool:
-    """Whether any process runs the directory's shipper."""
-    return node.shipper is not None or node.lock_file(SHIPPER_LOCK).holder() is not None
+    """Whether any process runs the directory's shipper. False in a read-only process."""
+    if node.shipper is not None or node.read_only:
+        return node.shipper is not None
+    return node.lock_file(SHIPPER_LOCK).holder() is not None
 
 
 def flush(node: Context, incarnation: int) -> bool:
