@@ -13,8 +13,6 @@ from pyesdb.engine.shipping import bases
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.shipping import Site
 
-pytestmark = pytest.mark.slow
-
 CHANGES: dict[str, Callable[[pyesdb.Database], object]] = {
     "append": lambda db: db.store("acme").append("s", NewEvent("E")),
     "deletion": lambda db: db.store("acme").delete_stream("a"),

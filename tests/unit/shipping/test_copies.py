@@ -14,8 +14,6 @@ from pyesdb.engine.shipping import report
 from tests.support.cli.fixtures import Shell
 from tests.support.shipping import Site, bucket_content, files_in, restore_texts
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def copy(site: Site, tmp_path: Path) -> Iterator[pyesdb.Database]:

@@ -13,8 +13,6 @@ from pyesdb.engine.shipping import shipper, windows
 from tests.support.cli.fixtures import Shell
 from tests.support.shipping import Site
 
-pytestmark = pytest.mark.slow
-
 
 def write_weeks(site: Site, **options: timedelta) -> datetime:
     """Write a base a week for four weeks. Returns the first time."""
