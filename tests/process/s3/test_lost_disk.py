@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
-from pyesdb.engine.shipping.control import REPORT, Report
+from pyesdb.engine.shipping.report import FILE_NAME, Report
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.cli.fixtures import run_there
 from tests.support.s3 import S3
@@ -70,7 +70,7 @@ def test_one_command_restores_everything(
             db.create_store(store_id, exist_ok=True)
 
     def complete_until() -> int:
-        return msgspec.json.decode((data / REPORT).read_bytes(), type=Report).complete_until
+        return msgspec.json.decode((data / FILE_NAME).read_bytes(), type=Report).complete_until
 
     with (
         ThreadPoolExecutor() as pool,

@@ -11,7 +11,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.platform.files import remove_file, replace_file
 from pyesdb.platform.processes import boot_id
 
-_NAME = ".pyesdb.backup"
+FILE_NAME = ".pyesdb.backup"
 _INTERVALS_MAX = 9
 
 
@@ -67,21 +67,21 @@ def place_of(node: Node) -> str:
 
 def save_report(node: Node, report: Report) -> None:
     """Publish a report. If that fails, readers see that the previous report is overdue."""
-    staged = node.base / f"{_NAME}-new"
+    staged = node.base / f"{FILE_NAME}-new"
     with suppress(OSError):
         with open(staged, "wb", opener=partial(os.open, mode=0o600)) as file:
             file.write(msgspec.json.encode(report))
-        replace_file(staged, node.base / _NAME)
+        replace_file(staged, node.base / FILE_NAME)
 
 
 def read_report(node: Node) -> Report | None:
     """The last report of a shipper. In a copy of a directory, it is the original's."""
     try:
-        return msgspec.json.decode((node.base / _NAME).read_bytes(), type=Report)
+        return msgspec.json.decode((node.base / FILE_NAME).read_bytes(), type=Report)
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
         return None
 
 
 def remove_report(node: Node) -> None:
     """Delete the report, if there is one."""
-    remove_file(node.base / _NAME, missing_ok=True)
+    remove_file(node.base / FILE_NAME, missing_ok=True)
