@@ -21,7 +21,7 @@ import pyesdb
 from pyesdb.platform.files import remove_file
 from pyesdb.projections import inherited, locks
 from pyesdb.projections.readmodel import IN_USE, SQLITE, pause
-from pyesdb.projections.store_files import refuse_store_file
+from pyesdb.projections.store_files import refuse_store_file, remember_read_model
 
 log = logging.getLogger(__name__)
 
@@ -204,6 +204,8 @@ class SqliteModel:
                 if self._log is not None:
                     self._log.remove_if_orphaned(connection)
                 connection.close()
+                if self._stays_open and self._path and not self._file_identity.is_replaced():
+                    remember_read_model(str(self._target))
             self._connection = self._log = None
         finally:
             if self._lock is not None:
@@ -213,7 +215,7 @@ class SqliteModel:
     async def find_lock_scope(self) -> str:
         """See `ReadModel.find_lock_scope`."""
         self._path = file = str((await self.fetch(FILE))[2])
-        if file:
+        if file and not isinstance(self._target, str):  # a path is checked before it is opened
             refuse_store_file(file)
         # the path may be a symbolic link that is changed while a worker keeps the file open
         is_named = self._stays_open and isinstance(self._target, str)

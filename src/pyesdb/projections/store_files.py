@@ -17,10 +17,32 @@ _TABLES = ("meta", "state", "mark", "stream", "event", "command")
 _store_connections: dict[tuple[int, int], sqlite3.Connection] = {}
 """Connections to files of stores, by inode. They stay open, because this process may have the store
 open under another name of the same file."""
+REMEMBERED_MAX = 50_000
+_read_models: dict[str, tuple[int, ...]] = {}
+"""By path, the state in which this process has left a read model. A worker may reopen it often, and
+examining the file costs as much as opening it."""
+
+
+def remember_read_model(path: str) -> None:
+    """Record a read model that was just closed. It is not examined again while it is unchanged."""
+    if len(_read_models) >= REMEMBERED_MAX:
+        _read_models.clear()
+    if state := _file_state(path):
+        _read_models[path] = state
+
+
+def _file_state(path: str) -> tuple[int, ...]:
+    try:
+        stat = os.stat(path)
+    except (OSError, ValueError):
+        return ()
+    return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
 
 
 def refuse_store_file(path: str) -> None:
     """Raise RequestError if a file belongs to a store: its own file, a copy or a backup."""
+    if path in _read_models and _read_models[path] == _file_state(path):
+        return
     real = os.path.realpath(path)
     if _is_in_database(Path(real)) or _has_store_tables(real):
         raise pyesdb.RequestError(

@@ -177,6 +177,26 @@ def test_a_read_model_that_cannot_be_opened_fails_all_stores_at_once(workers: Wo
     assert [type(result.error) for result in results] == [pyesdb.RequestError] * 2
 
 
+@pytest.mark.parametrize("is_closed", [True, False])
+def test_a_backup_that_takes_the_place_of_a_read_model_is_refused(
+    workers: Workers, *, is_closed: bool
+) -> None:
+    worker, kit = workers.new(), workers.kit
+    worker.start("a")
+    if is_closed:
+        worker.call(worker.turns.drop_store, "a")
+    backup = kit.folder / "backup.db"
+    kit.db.backup_store("s", backup)
+    content = backup.read_bytes()
+    if is_closed:
+        kit.file.write_bytes(content)
+    else:
+        backup.replace(kit.file)
+    [result] = worker.run(worker.append("a", 1))
+    assert "is the file of an event store" in str(result.error)
+    assert kit.file.read_bytes() == content
+
+
 def test_projections_share_one_connection_but_not_its_row_factory(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
