@@ -127,6 +127,7 @@ class AsyncEmbeddedDatabase:
         self.warn_if_open = database.warn_if_open
         self.is_connected = True
         self.stores_changed = database.stores_changed
+        self.before_close = database.before_close
 
     def __str__(self) -> str:
         return str(self._database)

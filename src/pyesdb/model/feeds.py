@@ -16,6 +16,8 @@ WORKER_ID_BYTES = 8
 """The ids of all consumers of one worker begin with the same bytes."""
 ACK_DELAY_MAX_S = 5.0
 """The longest time for which a busy node keeps an ack, to store it with the store's next commit."""
+TYPES_MAX = 500
+"""A feed filters by at most this many event types."""
 
 EventRow = tuple[str, int, int, str, bytes, str | None, bytes, int, int | None, bytes, bytes]
 """The fields of a `RecordedEvent`, without its `Origin`."""
@@ -24,6 +26,7 @@ POSITION, TYPE, DATA, METADATA = 2, 3, 4, 9
 
 ConsumerId = Annotated[bytes, Meta(min_length=16, max_length=16)]
 _Number = Annotated[int, Meta(ge=0, le=limits.POSITION_MAX)]
+_Name = Annotated[str, Meta(max_length=1_000)]
 _PER_COMMAND = Meta(max_length=limits.CLAIM_EVENTS_MAX)
 
 
@@ -41,12 +44,12 @@ class NewClaim(NamedTuple):
 class FeedRequest(msgspec.Struct, frozen=True):
     """Opens a feed. `prefix`, `tags` and `cursor` are as in `ChangedStores`."""
 
-    prefix: str
-    tags: tuple[str, ...]
-    cursor: bytes
+    prefix: _Name
+    tags: Annotated[tuple[_Name, ...], Meta(max_length=TYPES_MAX)]
+    cursor: Annotated[bytes, Meta(max_length=64)]
     declaration: Annotated[bytes, Meta(max_length=64)]
     """A digest of the worker's consumers and projections. Equal workers divide the stores."""
-    types: frozenset[str] | None
+    types: Annotated[frozenset[_Name], Meta(max_length=TYPES_MAX)] | None
     """The event types that the worker's projections may select. None: all types."""
 
 

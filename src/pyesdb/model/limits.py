@@ -39,7 +39,7 @@ CONDITION_SCAN_MAX = 200_000
 CLAIM_EVENTS_MAX = 1_000
 """Events of one claim: a few milliseconds, and one page of a consumer."""
 
-FEED_CONSUMERS_MAX = 1_000
+FEED_CONSUMERS_MAX = 100
 """Consumers of a worker for which a node claims events. With more, the worker polls for all."""
 
 SUBSCRIPTION_WINDOW_MAX = 10_000

@@ -32,7 +32,6 @@ from pyesdb.model.feeds import (
     Settlement,
 )
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.limits import REASON_CHARACTERS_MAX
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.queries import SubscriptionRow
 from pyesdb.model.subscriptions import DeliveredEvent, Lease
@@ -263,8 +262,7 @@ class FedClaims:
 
     def nack(self, event: DeliveredEvent, action: str, reason: str, delay: float) -> None:
         """Retry an event after a delay."""
-        reason = reason[:REASON_CHARACTERS_MAX]
-        self._settle(event, c.Nack(event.position, action, reason, delay_us(delay)))
+        self._settle(event, c.Nack(event.position, action, c.to_reason(reason), delay_us(delay)))
 
     def retry_uncounted(self, event: DeliveredEvent, reason: str, delay: float) -> None:
         """Retry an event after a delay, and do not count this attempt."""

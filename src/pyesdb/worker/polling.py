@@ -73,16 +73,16 @@ class Poller:
 
     async def _open_consumer(self, job: ConsumerJob, store: EitherBackend) -> ConsumerSteps:
         database, plan = self._stores.database, job.plan
-        if job.row is None:
+        if (row := job.row) is None:
             await ensure_subscription(plan, self._stores.open(job.tenant))
             database.check_writable()
             with q.from_any_replica():  # a linearizable read commits an entry
                 row = await result_of(store.ask(q.SubscriptionToConsume(plan.name)))
-            job.row = row._replace(select=plan.select)  # equal, and shared by all stores
+            row = job.row = row._replace(select=plan.select)  # equal, and shared by all stores
         return ConsumerSteps(
             store,
             plan.name,
-            job.row,
+            row,
             None,
             lambda _: False,
             database.check,
@@ -92,8 +92,10 @@ class Poller:
 
     def _return_to_feed(self, job: ConsumerJob, consumer: ConsumerSteps) -> None:
         """Let the feed claim the next events, unless a detached call blocks one of the streams."""
-        assert job.row is not None
-        row = job.row = job.row._replace(kept=consumer.settings, cursor=consumer.cursor)
+        if (row := job.row) is None:  # the store may be an older copy now, so look again
+            job.must_poll = True
+            return
+        row = row._replace(kept=consumer.settings)
         if not self._uses_feed or job.detached_calls:
             return
         place = job.tenant.store_id, job.tenant.incarnation, job.index, row.number, row.kept.epoch

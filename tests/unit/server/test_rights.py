@@ -17,7 +17,8 @@ from pyesdb.wire import files
 
 SHOWN_IN_PART = {
     "ListStores", "ListTrash", "ListTemplates", "ListFigures", "ListClients", "Audit",
-    "SummarizeCatalog", "ListStoreRows", "SumUpStores", "ListSubscriptionRows", "ChangedStores", "Pull",
+    "SummarizeCatalog", "ListStoreRows", "SumUpStores", "ListSubscriptionRows", "ChangedStores",
+    "Pull",
 }  # fmt: skip
 """Their answers have only what the client may see (tests/unit/server/test_tenants.py)."""
 OF_A_TRANSFER = {"FetchPart", "EndTransfer", "SendPart", "RestoreSent"}

@@ -109,3 +109,13 @@ def test_a_later_check_is_not_lost_in_a_turn_and_does_not_shorten_a_pause() -> N
     schedule.end_turn(job, 1.0, 5.0, paused=True)
     schedule.set_due([job], 2.0)
     assert (schedule.take(4.9), schedule.take(5.0)) == (None, [job])
+
+
+def test_a_timer_that_fires_during_a_turn_is_not_lost() -> None:
+    schedule = started("a")
+    schedule.end_turn(take(schedule), 0, 1.0)
+    report(schedule, "a")
+    job = take(schedule)
+    assert schedule.take(1.0) is None
+    schedule.end_turn(job, 0.99, 1.0)
+    assert schedule.take(1.0) == [job]

@@ -18,9 +18,9 @@ from typing import NamedTuple
 
 from msgspec.structs import force_setattr
 
-from pyesdb.model.commands import Nack
+from pyesdb.model.commands import Nack, to_reason
 from pyesdb.model.errors import RequestError
-from pyesdb.model.limits import CLAIM_EVENTS_MAX, REASON_CHARACTERS_MAX
+from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, Lease
 from pyesdb.runtime.telemetry.clock import now_us
@@ -267,7 +267,7 @@ class InFlight:
                 return
             if previous is not None:
                 self._late[delivery.position] = previous  # the earlier delivery may still be acked
-            nack = Nack(delivery.position, action, reason[:REASON_CHARACTERS_MAX], delay_us)
+            nack = Nack(delivery.position, action, to_reason(reason), delay_us)
             self._nacks.append(nack)
             blocks = action in ("retry", "return") or (action == "park" and self._parks_streams)
             if self._in_order and blocks:

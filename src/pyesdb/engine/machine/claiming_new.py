@@ -73,7 +73,7 @@ def claim_new(tx: Tx, command: c.ClaimNew, newest: NewestEvents) -> Done | Refus
     if command.subscription != rules.number(id_) or has_pending_task(tx, id_):
         return Done()
     rows = newest.read(after)
-    selected = None if rows is None else _select(decode_clauses(subscription.clauses), rows)
+    selected = None if rows is None else _select_events(decode_clauses(subscription.clauses), rows)
     if rows is None or selected is None or not _may_deliver(deliveries, command, selected):
         return Done()
     values: list[Any] = []
@@ -93,7 +93,7 @@ def _held_positions(deliveries: Deliveries, consumer: bytes) -> list[int]:
     return sorted([position for position, delivery in in_flight if delivery[1] == consumer])
 
 
-def _select(clauses: tuple[Clause, ...], rows: list[Row]) -> list[Row] | None:
+def _select_events(clauses: tuple[Clause, ...], rows: list[Row]) -> list[Row] | None:
     """Return the selected events, or None if that depends on the data of an event.
 
     The machine does not parse data here, because the limits of a parser differ between nodes.

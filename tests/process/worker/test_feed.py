@@ -1,0 +1,341 @@
+"""Events that reach a running worker through its feed are treated like those that it polls."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+from collections.abc import Callable
+from datetime import timedelta
+from math import inf
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.upkeep.detector import CommitDetector
+from pyesdb.engine.node.watching import feeds
+from pyesdb.engine.store.reading import answers
+from pyesdb.server.access.rights import Identity
+from pyesdb.worker import Defer, Worker, detaching, feed
+from pyesdb.worker.fed_claims import FedClaims
+from pyesdb.worker.polling import Poller
+from tests.support.server.proxy import through_proxy
+from tests.support.server.tools import serving
+from tests.support.waiting import until
+from tests.support.worker.harness import Harness, counted
+
+E = select.event_type("E")
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Neither a pause of this process nor a spurious report may make the worker poll."""
+    monkeypatch.setattr(CommitDetector, "iter_changed", lambda *_: ())
+    monkeypatch.setattr(feeds, "STALLED_S", 3600)
+    monkeypatch.setattr(feeds, "ABANDONED_S", 3600)
+    monkeypatch.setattr(feed, "START_S", 3600)
+
+
+def is_claiming(hub: feeds.FeedHub, *store_ids: str) -> bool:
+    with hub.mutex:
+        is_drained = all(one.notified_at == inf for one in hub.feeds)
+        return is_drained and all(
+            any(one.serves(id_) and one.build_claims(id_) for one in hub.feeds) for id_ in store_ids
+        )
+
+
+def wait_for_feed(rig: Harness, worker: Any, *store_ids: str) -> None:
+    """Wait until the node claims in these stores, and the worker has nothing else to do."""
+    rig.until(lambda: is_claiming(node_of(rig.db).feeds, *store_ids) and not worker.status().busy)
+
+
+def write(store: Any, stream: str = "s", count: int = 1) -> None:
+    store.append(stream, [NewEvent("E", {"secret": "x"}) for _ in range(count)])
+
+
+def positions(rig: Harness) -> list[int]:
+    return [position for _, position in rig.handled]
+
+
+class Gate:
+    """A handler that waits in its first call for the event at position 1, and then may fail."""
+
+    def __init__(self, rig: Harness, then: Callable[[], object] = lambda: None) -> None:
+        self.rig, self.then = rig, then
+        self.entered, self.opened = threading.Event(), threading.Event()
+        self.events: list[Any] = []
+
+    def __call__(self, store: Any, event: Any) -> object:
+        if event.position == 1 and not self.entered.is_set():
+            self.entered.set()
+            self.opened.wait(100)
+            if result := self.then():
+                return result
+        self.events.append(event)
+        return self.rig.note(store, event)
+
+
+def queued_count(worker: Any) -> int:
+    return sum(claims.ready_count for claims in list(worker._run._feed.state.ready))
+
+
+@pytest.fixture
+def never_detach(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(detaching, "SLOW_S", 3600)
+
+
+@pytest.mark.usefixtures("never_detach")
+def test_a_new_event_costs_no_query(rig: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    stores, worker = [rig.db.create_store(f"t-{n}") for n in range(3)], rig.worker()
+    worker.consumer("notes", E, ack_timeout=3600)(rig.note)
+    worker.projection(rig.projection(), into=rig.into("all"))
+    queries = Counter[str]()
+
+    def count(kind: type, answer: Any) -> None:
+        handler = lambda *args: queries.update([kind.__name__]) or answer(*args)  # noqa: E731
+        monkeypatch.setitem(answers._ANSWERS, kind, handler)
+
+    with rig.running(worker):
+        wait_for_feed(rig, worker, "t-0", "t-1", "t-2")
+        for kind, answer in list(answers._ANSWERS.items()):
+            count(kind, answer)
+        for store in stores * 5:
+            write(store)
+        rig.until(lambda: len(rig.handled) == 15)
+        rig.until(lambda: all(counted(rig.into("all"), s.id) == (5, 15) for s in stores))
+        assert not queries
+        rig.until(lambda: not any(s.subscription_info("notes").in_flight for s in stores))
+
+
+@pytest.mark.usefixtures("never_detach")
+@pytest.mark.parametrize(
+    ("then", "expected"),
+    [(lambda: 1 / 0, [1, 2, 3]), (lambda: Defer(timedelta(0)), [2, 3, 1])],
+    ids=["fails", "defers"],
+)
+def test_queued_events_wait_for_a_retry_but_not_for_a_deferral(
+    local: Harness, then: Any, expected: list[int]
+) -> None:
+    store, worker, gate = local.db.create_store("t-1"), local.worker(), Gate(local, then)
+    worker.consumer("notes", E, ack_timeout=3600)(gate)
+    with local.running(worker):
+        wait_for_feed(local, worker, "t-1")
+        for _ in range(3):
+            write(store)
+        local.until(lambda: queued_count(worker) == 2)
+        gate.opened.set()
+        local.until(lambda: len(local.handled) == 3 and not worker.status().failures)
+    assert positions(local) == expected
+    assert [event.attempt for event in gate.events if event.position > 1] == [1, 1]
+
+
+def test_other_streams_pass_a_hanging_call(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(detaching, "SLOW_S", 0.05)
+    store, worker, gate = local.db.create_store("t-1"), local.worker(), Gate(local)
+    worker.consumer("notes", E, ack_timeout=3600)(gate)
+    with local.running(worker):
+        wait_for_feed(local, worker, "t-1")
+        for stream in "aab":
+            write(store, stream)
+        local.until(lambda: local.handled)
+        for stream in "ac":
+            write(store, stream)
+        local.until(lambda: len(local.handled) == 2)
+        gate.opened.set()
+        local.until(lambda: len(local.handled) == 5)
+        wait_for_feed(local, worker, "t-1")
+    assert positions(local) == [3, 5, 1, 2, 4]
+
+
+@pytest.mark.usefixtures("never_detach")
+def test_a_queued_event_is_read_again_after_a_redaction(local: Harness) -> None:
+    store, worker = local.db.create_store("t-1", allow_redaction=True), local.worker()
+    gate = worker.consumer("notes", E, ack_timeout=3600)(Gate(local))
+    with local.running(worker):
+        wait_for_feed(local, worker, "t-1")
+        write(store, count=2)
+        local.until(lambda: queued_count(worker) == 1)
+        store.redact(E, data={"secret": None}, reason="a request")
+        local.until(lambda: queued_count(worker) == 0)
+        gate.opened.set()
+        local.until(lambda: len(local.handled) == 2)
+    assert (gate.events[1].json(), gate.events[1].attempt) == ({"secret": None}, 1)
+
+
+@pytest.mark.usefixtures("never_detach")
+def test_events_that_cannot_start_go_to_another_consumer(local: Harness) -> None:
+    busy, store = local.db.create_store("t-0"), local.db.create_store("t-1")
+    worker, gate = local.worker(concurrency=1), Gate(local)
+    worker.consumer("notes", E)(gate)
+    with local.running(worker):
+        wait_for_feed(local, worker, "t-0", "t-1")
+        store.update_subscription("notes", ack_timeout=4)
+        wait_for_feed(local, worker, "t-0", "t-1")
+        write(busy)
+        local.until(gate.entered.is_set)
+        write(store)
+        local.until(lambda: not store.subscription_info("notes").in_flight)
+        with store.consume("notes") as consumer:
+            assert next(consumer).attempt == 1
+        gate.opened.set()
+
+
+def test_stop_stores_the_acks_and_returns_the_other_events(rig: Harness) -> None:
+    store, worker = rig.db.create_store("t-1"), rig.worker()
+    worker.consumer("notes", E)(lambda *given: rig.note(*given) or worker.stop())
+    with rig.running(worker) as run:
+        wait_for_feed(rig, worker, "t-1")
+        write(store, count=5)
+        run.result()
+    info = store.subscription_info("notes")
+    assert (rig.handled, info.lag, info.in_flight) == ([("t-1", 1)], 4, 0)
+    assert not node_of(rig.db).feeds.feeds
+
+
+@pytest.mark.usefixtures("never_detach")
+def test_a_handler_cannot_write_to_the_successor_of_its_store(local: Harness) -> None:
+    store, worker, errors = local.db.create_store("t-1"), local.worker(), list[Exception]()
+    gate = Gate(local)
+
+    @worker.consumer("notes", E)
+    def reply(own: Any, event: Any) -> None:
+        gate(own, event)
+        try:
+            own.append("s", NewEvent("Reply"))
+        except pyesdb.StoreRemoved as error:
+            errors.append(error)
+
+    with local.running(worker):
+        wait_for_feed(local, worker, "t-1")
+        worker._run.schedule.find("t-1").store = None  # as after the worker has closed the store
+        write(store)
+        local.until(gate.entered.is_set)
+        local.db.remove_store("t-1", purge=True)
+        successor = local.db.create_store("t-1")
+        gate.opened.set()
+        local.until(lambda: errors or successor.stats().events)
+    assert successor.stats().events == 0
+
+
+def test_the_events_of_a_lost_answer_do_not_wait_for_their_lease(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, pull, lost = local.db.create_store("t-1"), feeds.FeedClient.pull, list[Any]()
+    with (
+        serving(local.db, authenticate=lambda _: Identity("worker")) as server,
+        through_proxy(server.port) as proxy,
+    ):
+
+        def lose_first_claim(client: Any, request: Any) -> Any:
+            pulled = pull(client, request)
+            if pulled and pulled.commits and not lost:
+                lost.append(pulled)
+                proxy.cut()
+            return pulled
+
+        monkeypatch.setattr(feeds.FeedClient, "pull", lose_first_claim)
+        worker = Worker(proxy.url, prefix="t-")
+        gate = worker.consumer("notes", E, ack_timeout=3600)(Gate(local))
+        gate.opened.set()
+        with local.running(worker):
+            wait_for_feed(local, worker, "t-1")
+            write(store)
+            local.until(lambda: lost)
+            write(store)
+            local.until(lambda: len(local.handled) == 2)
+    assert [(event.position, event.attempt) for event in gate.events] == [(1, 1), (2, 1)]
+
+
+@pytest.mark.parametrize("is_fed", [False, True])
+def test_any_error_text_can_be_a_reason(local: Harness, *, is_fed: bool) -> None:
+    store, worker = local.db.create_store("t-1"), local.worker()
+
+    @worker.consumer("notes", E, max_retries=0)
+    def fail(*_: Any) -> None:
+        raise ValueError("half \ud83d")
+
+    if not is_fed:
+        write(store)
+    with local.running(worker):
+        if is_fed:
+            wait_for_feed(local, worker, "t-1")
+            write(store)
+        local.until(lambda: any(info.parked for info in store.subscriptions()))
+    assert next(store.parked("notes")).reason == "ValueError: half ?"
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_closing_the_database_stores_the_acks(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_remote: bool
+) -> None:
+    monkeypatch.setattr(FedClaims, "take_unsent", lambda *_: [])
+    monkeypatch.setattr("pyesdb.worker.running.CLOSING_S", 100)
+    store = local.db.create_store("t-1")
+    with serving(local.db, authenticate=lambda _: Identity("worker")) as server:
+        local.target = pyesdb.open(server.url() if is_remote else local.target)
+        worker = local.worker()
+        worker.consumer("notes", E, ack_timeout=3600)(local.note)
+        with pytest.raises(pyesdb.DatabaseClosed), local.running(worker) as run:  # noqa: PT012
+            wait_for_feed(local, worker, "t-1")
+            write(store)
+            local.until(lambda: local.handled)
+            local.target.close()
+            run.result()
+    assert store.subscription_info("notes").in_flight == 0
+
+
+def test_a_cancelled_worker_returns_the_claims_of_its_last_request(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(feed, "CANCELLED_S", 100)
+    local.is_async = True
+    store, worker, pull = local.db.create_store("t-1"), local.worker(), feeds.FeedClient.pull
+    worker.consumer("notes", E, ack_timeout=3600)(local.note)
+
+    async def run() -> None:
+        task, loop = asyncio.create_task(worker.run()), asyncio.get_running_loop()
+
+        def cancel_before_answer(client: Any, request: Any) -> Any:
+            pulled = pull(client, request)
+            if pulled and pulled.commits:
+                loop.call_soon_threadsafe(task.cancel)
+                until(lambda: worker._run._stopped)
+            return pulled
+
+        monkeypatch.setattr(feeds.FeedClient, "pull", cancel_before_answer)
+        hub = node_of(local.db).feeds
+        await asyncio.to_thread(until, lambda: is_claiming(hub, "t-1"))
+        write(store)
+        await asyncio.wait([task])
+
+    asyncio.run(run())
+    info = store.subscription_info("notes")
+    assert (local.handled, info.lag, info.in_flight) == ([], 1, 0)
+
+
+def test_one_failing_store_does_not_cost_the_others_their_last_acks(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stores, worker = (
+        [local.db.create_store(f"t-{n}") for n in range(3)],
+        local.worker(concurrency=1),
+    )
+    worker.consumer("notes", E, ack_timeout=3600)(local.note)
+    store_settlements = Poller.store_settlements
+
+    async def fail_for_first(poller: Poller, job: Any) -> None:
+        if job.tenant.store_id == "t-0":
+            raise pyesdb.Corrupt("The file is damaged.")
+        await store_settlements(poller, job)
+
+    with local.running(worker):
+        wait_for_feed(local, worker, "t-0", "t-1", "t-2")
+        monkeypatch.setattr(FedClaims, "take_unsent", lambda *_: [])
+        for store in stores:
+            write(store)
+        local.until(lambda: len(local.handled) == 3)
+        monkeypatch.setattr(Poller, "store_settlements", fail_for_first)
+    assert [store.subscription_info("notes").in_flight for store in stores] == [1, 0, 0]
