@@ -74,6 +74,8 @@ class LocalStore:
 
     def read_key(self) -> str:
         """See `Span.key`."""
+        if not os.path.lexists(f"{self.folder}/{cipher.CHECK}"):  # much cheaper than a failed read
+            return ""
         check = cipher.read_check(self.folder / "store.db")
         return check.salt if check else ""
 

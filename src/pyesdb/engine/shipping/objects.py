@@ -2,6 +2,7 @@
 
 import re
 import sys
+import threading
 from collections.abc import Iterable, Iterator
 from functools import cache
 from importlib import import_module
@@ -27,6 +28,7 @@ PACK_NAME = re.compile(r"log/pack\.([^./]+)\.([0-9]+)")
 _STORE_OBJECT = re.compile(
     r"stores/([0-9]+)/(([0-9]+)-([0-9]+)-[0-9a-f]+)\.(base|entries)\.([0-9]+)\.([0-9]+)(\..*)?"
 )
+_compressors = threading.local()
 
 
 class CatalogState(msgspec.Struct, frozen=True):
@@ -153,7 +155,10 @@ def load_zstd() -> Any:
 
 def to_frame(content: bytes) -> bytes:
     """Compress bytes, and add their length and checksum."""
-    body: bytes = load_zstd().compress(content, 1)
+    zstd = load_zstd()
+    if not hasattr(_compressors, "own"):  # creating one takes longer than a small frame
+        _compressors.own = zstd.ZstdCompressor(1)
+    body: bytes = _compressors.own.compress(content, zstd.ZstdCompressor.FLUSH_FRAME)
     return FRAME.pack(len(body), crc32(body)) + body
 
 
