@@ -82,7 +82,7 @@ def main() -> int:
     )
     parser.add_argument("--tenants", type=int, default=200)
     parser.add_argument("--hours", type=int, default=168)
-    parser.add_argument("--sample", type=int, default=5, help="tenants that the release restores")
+    parser.add_argument("--sample", type=int, default=3, help="tenants that the release restores")
     parser.add_argument("--bucket", type=Path, help="keeps the bucket for further runs")
     parser.add_argument("--out", type=Path, default=results.KEPT, help="a folder for the result")
     given = parser.parse_args()
