@@ -29,8 +29,8 @@ CALLERS, SERVER, WORKER, READ_MODEL = "callers", "server", "worker", "read model
 JOURNEY, HANDLE, APPEND = "journey", "handle", "append"
 """The loads. `HANDLE` and `APPEND` are for a contestant without workers."""
 _CALLERS = "benchmarks.journey_callers"
-_SETTLE_S = 0.3
-"""How long the costs are counted after a round, so that they include late acknowledgements."""
+_SETTLE_S = 2.0
+"""How long the costs are counted after a round. An idle server stores 1,280 acks a second."""
 
 
 @dataclass(frozen=True)
@@ -124,7 +124,7 @@ class Application:
 
     def measure(self, load: str, seconds: float) -> Round:
         """Like `rate`, with the costs."""
-        time.sleep(_SETTLE_S)
+        time.sleep(_SETTLE_S)  # so that the acks of a warm-up do not count
         roles = [role for role in self.pids if role != CALLERS and syncs.can_count()]
         counters: dict[str, syncs.SyncCounter] = {}
         try:

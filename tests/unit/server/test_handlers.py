@@ -16,6 +16,7 @@ from pyesdb.wire import files
 
 def test_each_request_has_one_handler() -> None:
     kinds = [handler.kind for handler in HANDLERS] + list(get_args(files.TransferRequest))
+    kinds.append(a.Pull)  # each connection or database handle answers it from its own feeds
     for owner in StoreSampler, ClusterAdmin, LostLogRecovery, MemberAdmin:
         kinds += [handler.kind for handler in object.__new__(owner).handlers()]
     assert sorted(kinds, key=str) == sorted(a.Request.__subclasses__(), key=str)
