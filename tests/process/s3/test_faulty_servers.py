@@ -24,6 +24,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import bucket as buckets
 from pyesdb.engine.shipping import cloud_errors, folding, probe, span_reader
 from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.parallel import call_interruptibly
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.clock import Clock
 from tests.support.fake_s3 import Answer, FakeS3, Request, refusal
@@ -462,3 +463,20 @@ def test_ctrl_c_does_not_wait_for_a_request(
         finally:
             process.kill()
             released.set()
+
+
+def test_a_signal_that_reaches_another_thread_ends_the_wait() -> None:
+    def request() -> None:
+        time.sleep(0.05)  # the main thread most likely waits by then
+        signal.pthread_kill(threading.get_ident(), signal.SIGUSR1)
+        is_released.append(released.wait(25))
+
+    released, is_released = threading.Event(), list[bool]()
+    previous = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            call_interruptibly(request)
+        assert not is_released
+    finally:
+        released.set()
+        signal.signal(signal.SIGUSR1, previous)

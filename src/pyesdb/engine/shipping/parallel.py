@@ -11,11 +11,11 @@ from functools import partial
 from itertools import islice
 from typing import Generic, TypeVar
 
-from pyesdb.platform.signals import wait_interruptibly
 from pyesdb.runtime.concurrency.threads import run_on_thread
 
 T = TypeVar("T")
 R = TypeVar("R")
+_SLICE_S = 0.2
 
 
 class _Call(Generic[R]):
@@ -35,7 +35,9 @@ class _Call(Generic[R]):
         self._done.set()
 
     def wait(self) -> None:
-        wait_interruptibly(self._done.wait, None)
+        # A signal may reach another thread. Its handler then runs only when this thread wakes up.
+        while not self._done.wait(_SLICE_S):
+            pass
 
     def result(self) -> R:
         self.wait()
