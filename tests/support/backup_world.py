@@ -219,7 +219,8 @@ class World:
         self.change_template()
         incarnation = self.db.list_stores()[store_id].incarnation
         (window,) = [w for w in operations.backup_windows(self.db) if w.incarnation == incarnation]
-        moment = self.random.choice([m for m in self.shipped if covers(window, m.time)])
+        covered = [moment for moment in self.shipped if covers(window, moment.time)]
+        moment = self.random.choice(covered or self.shipped[-1:])  # it ends at the last change
         current = texts_in(self.db.store(store_id))
         self.db.remove_store(store_id)
         restored = operations.restore_store(self.db, store_id, at=moment.time)
