@@ -30,6 +30,13 @@ T = TypeVar("T")
 
 IDLE_S = 30.0
 """A read model is closed when it has had no transaction for this long."""
+EARLY_S = 2.0
+"""A SQLite file may be closed after this long, because only a closed file can be replaced safely.
+
+Emptying its log would cost the same syncs, and would leave an index with the old file's size."""
+EARLY_PAUSE_S, EARLY_PAUSE_FACTOR = 0.2, 20
+"""After an early close, the next waits this long, or this many times the duration of the close. So
+a busy worker keeps nearly all files open."""
 FILE_DESCRIPTORS, FILE_BYTES = 4, 384 << 10
 """The cost of an open SQLite read model. It has a database, a log, an index and a lock file."""
 FILES_MAX = 20_000
@@ -122,6 +129,7 @@ class ModelCache:
         self._entries: dict[ModelKey, list[_Entry]] = {}
         self._files, self._connections = _IdleEntries(files_max()), _IdleEntries(CONNECTIONS_MAX)
         self._threads = ShrinkingPool(_THREADS_MAX, "pyesdb-projection")
+        self._early_not_before = 0.0
 
     def _idle(self, key: ModelKey) -> _IdleEntries:
         return self._connections if key.kind == "postgres" else self._files
@@ -246,15 +254,32 @@ class ModelCache:
         """When `close_idle` has work (monotonic), or inf."""
         with self._mutex:
             firsts = self._files.first(), self._connections.first()
-        return min((first[1] for first in firsts if first), default=inf)
+            early_time = self._early_close_time()
+        return min([early_time, *(first[1] for first in firsts if first)])
+
+    def _early_close_time(self) -> float:
+        first = self._files.first()
+        return max(first[1] - IDLE_S + EARLY_S, self._early_not_before) if first else inf
 
     async def close_idle(self) -> None:
-        """Close read models that have been idle for `IDLE_S`. Some may remain for the next call."""
+        """Close the idle read models that are due. Some may remain for the next call."""
         now = time.monotonic()
         while entry := self._remove_first(lambda close_time: close_time <= now):
             await self._close(entry)
             if time.monotonic() >= now + CLOSING_S:
                 return
+        await self._close_early()
+
+    async def _close_early(self) -> None:
+        start = time.monotonic()
+        with self._mutex:
+            if self._early_close_time() > start:
+                return
+            entry = self._remove(next(iter(self._files.close_times)))
+            self._early_not_before = start + EARLY_PAUSE_S
+        await self._close(entry)
+        pause_s = min(IDLE_S, EARLY_PAUSE_FACTOR * (time.monotonic() - start))
+        self._early_not_before = max(self._early_not_before, start + pause_s)
 
     async def close(self) -> None:
         """Close all read models. Call this after the last transaction."""

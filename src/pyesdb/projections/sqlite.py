@@ -132,6 +132,28 @@ class WriteAheadLog:
                     remove_file(name)
 
 
+def _remove_stale_index(path: str) -> None:
+    """Remove the `-shm` file of a removed database, which another process may still have open.
+
+    SQLite removes only the `-wal` file of an empty database, and would trust the old index.
+    """
+    if not _is_empty(path):
+        return
+    name = f"{os.path.realpath(path)}-shm"
+    index = _inode(name)
+    # checked again, because another process may be creating the database, and then its index
+    if index is not None and _is_empty(path) and _inode(name) == index:
+        with suppress(OSError):
+            remove_file(name)
+
+
+def _is_empty(file: str) -> bool:
+    try:
+        return not os.stat(file).st_size
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+
+
 def _inode(file: str) -> tuple[int, int] | None:
     try:
         stat = os.stat(file)
@@ -379,6 +401,8 @@ def _check_usable(connection: sqlite3.Connection) -> sqlite3.Connection:
 def _connect(path: str, *, reading: bool) -> sqlite3.Connection:
     if reading and not os.path.exists(path):
         path = ":memory:"  # nothing was projected yet, and reading must not create a file
+    elif not reading:
+        _remove_stale_index(path)
     try:
         connection = inherited.connect(
             path, timeout=BUSY_S, isolation_level=None, check_same_thread=False

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
+import subprocess
+import sys
 import threading
+import time
 from contextlib import closing
 from math import inf
 from pathlib import Path
@@ -38,6 +41,7 @@ def test_a_file_closes_when_it_is_idle_or_its_store_is_removed(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(model_cache, "IDLE_S", 0.0)
+    monkeypatch.setattr(model_cache, "EARLY_S", 3600.0)
     worker, opened = file_per_store(workers)
     assert worker.turns.next_close_time() == inf
     worker.start("a")
@@ -237,3 +241,51 @@ def test_an_unfinished_query_does_not_lock_out_its_connection(workers: Workers) 
     assert worker.run(change, turn_s=0)[0].blocked
     worker.finish(change)
     assert workers.kit.totals() == {"a": (11, 2)}
+
+
+KEEP_OPEN = """
+import sqlite3, sys
+connection = sqlite3.connect(sys.argv[1], isolation_level=None)
+connection.execute("CREATE TABLE other AS SELECT zeroblob(100000)")
+print(flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize("was_read", [False, True])
+def test_a_removed_file_is_created_again_while_another_process_has_it_open(
+    workers: Workers, *, was_read: bool
+) -> None:
+    worker, file = workers.new(), workers.kit.file
+    worker.start("a")
+    worker.finish(worker.append("a", 1))
+    command = [sys.executable, "-I", "-S", "-c", KEEP_OPEN, str(file)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
+        assert other.stdout
+        assert other.stdout.readline()
+        if not was_read:
+            worker.call(worker.turns.drop_store, "a")
+        file.unlink()
+        if was_read:  # a reader creates an empty file, and removes only the `-wal` file
+            with closing(sqlite3.connect(file)) as reader:
+                assert reader.execute("SELECT * FROM sqlite_master").fetchall() == []
+        worker.finish(worker.append("a", 2))
+    assert total(file) == (3, 2)
+
+
+def test_files_close_early_but_one_at_a_time(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(model_cache, "IDLE_S", 3600.0)
+    monkeypatch.setattr(model_cache, "EARLY_S", 600.0)
+    monkeypatch.setattr(model_cache, "EARLY_PAUSE_S", 3600.0)
+    worker, opened = file_per_store(workers)
+    worker.start("ab")
+    worker.call(worker.turns.close_idle)
+    assert opened("ab") == "ab"
+    monkeypatch.setattr(model_cache, "EARLY_S", 0.0)
+    assert worker.turns.next_close_time() <= time.monotonic()
+    for _ in range(2):
+        worker.call(worker.turns.close_idle)
+        assert opened("ab") == "b"
+    assert worker.turns.next_close_time() > time.monotonic()
