@@ -75,6 +75,8 @@ class StoreProgress:
     is_owner: bool = False
     """Whether this worker wrote `position`. If not, its writer has probably moved it since."""
     was_busy: bool = False
+    is_slow: bool = False
+    """Whether its last batch in PostgreSQL took a whole turn. If so, it shares no turn."""
     gapless: tuple[Release, int] | None = None
     """Another release in the checkpoint, and the position up to which it has skipped nothing."""
     last_served: float = 0.0
@@ -501,8 +503,11 @@ class ProjectionTurn:
             upto, events = store.window.upto, store.window.events
             if len(events) > limit:
                 upto, events = events[limit].position - 1, events[:limit]
+            turn_end = time.monotonic() + self._turn_s
             with process_span(self._name, events):
                 await handlers.handle(events)
+            if events and self._key.kind == "postgres":  # SQLite has only one writer
+                store.progress.is_slow = time.monotonic() >= turn_end
             moves[store] = Move(store.change.store_id, row, upto)
         if not moves:
             return

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
 import threading
+from contextlib import closing
 from dataclasses import replace
 from math import inf
 from typing import Any
@@ -473,3 +475,32 @@ def test_a_node_that_lacks_the_head_is_read_again_later(workers: Workers) -> Non
     worker.append("a", 1)
     [result] = worker.run(replace(worker.change("a"), head=2, after=2))
     assert (result.wait_s, result.position, result.blocked) == (projecting.RETRY_S, 1, False)
+
+
+def test_a_locked_file_is_reported_although_a_turn_tries_only_one_store(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.projections.sqlite.BUSY_S", 0.001)
+    monkeypatch.setattr(projecting, "STALLED_S", 0.0)
+    workers.new().start("ab")
+    worker = workers.new()
+    changes = [worker.append(store_id, 1) for store_id in "ab"]
+    with closing(sqlite3.connect(workers.kit.file)) as writer:
+        writer.execute("BEGIN IMMEDIATE")
+        worker.run(*changes, turn_s=0)
+        for _ in range(2):
+            results = worker.run(*changes, turn_s=0)
+            assert [type(result.error) for result in results] == [pyesdb.ProjectionBusy] * 2
+    worker.finish(*changes)
+
+
+@on("psycopg")
+def test_a_slow_store_has_its_own_turns_until_it_is_quick_again(workers: Workers) -> None:
+    worker = workers.new()
+    worker.start("ab")
+    changes = [worker.append(store_id, 1) for store_id in "ab"]
+    slow, waiting = worker.run(*changes, turn_s=0)
+    assert (slow.position, slow.model) == (1, None)
+    assert waiting.model is not None
+    assert worker.run(changes[0])[0].model is None
+    assert worker.run(worker.append("a", 1))[0].model == waiting.model
