@@ -138,7 +138,8 @@ class ConsumerTurns:
                 wait_s, polls = await self._poller.poll(job, is_due=is_due), polls + 1
                 if wait_s > 0:
                     due = time.monotonic() + await self._check_idle(job, wait_s)
-                elif polls == 1:  # a turn that only claims would make no progress
+                elif polls == 1:  # after a slow claim, the turn would end with its first event
+                    end = time.monotonic() + schedule.TURN_S
                     continue
             else:
                 return due

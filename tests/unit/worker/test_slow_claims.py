@@ -1,0 +1,31 @@
+"""A store that a turn leaves may be closed, which returns the events that the turn has claimed."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.worker import Worker, schedule
+from pyesdb.worker.polling import Poller
+
+
+def test_a_slow_claim_does_not_use_up_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first turn's time is over before its claim, and no later time limit is reached."""
+    poll, handled = Poller.poll, list[str]()
+
+    def poll_and_lift_the_limit(poller: Poller, *arguments: Any, **options: Any) -> Any:
+        monkeypatch.setattr(schedule, "TURN_S", 3600)
+        return poll(poller, *arguments, **options)
+
+    monkeypatch.setattr(schedule, "TURN_S", 0)
+    monkeypatch.setattr(Poller, "poll", poll_and_lift_the_limit)
+    with pyesdb.open(":memory:") as db:
+        for store_id in "t-1", "t-2":
+            db.create_store(store_id).append("s", [NewEvent("E")] * 3)
+        worker = Worker(db, prefix="t-", concurrency=1)
+        worker.consumer("notes", select.everything)(lambda store, _: handled.append(store.id))
+        worker.run_until_idle()
+    assert handled in (["t-1"] * 3 + ["t-2"] * 3, ["t-2"] * 3 + ["t-1"] * 3)
