@@ -34,3 +34,7 @@ threads, tasks = Worker(prefix="t-"), AsyncWorker(prefix="t-")
 for worker, kind in (threads, Projection), (tasks, AsyncProjection):
     worker.consumer("notes", select.everything, ack_timeout=2, max_retries=100)(handle)
     worker.projection(counting(kind), into=lambda store_id: f"{store_id}.db")
+
+default_lease = Worker(prefix="t-")
+default_lease.consumer("notes", select.everything)(handle)
+default_lease.projection(counting(), into=lambda store_id: f"{store_id}.db")
