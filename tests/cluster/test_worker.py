@@ -13,7 +13,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.cluster.logs.receiver import EntryReceiver
+from pyesdb.engine.node.watching.feeds import FeedHub
 from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.model.commands import Claim, ClaimNew
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served, overview
@@ -87,6 +89,36 @@ def test_a_turn_makes_no_linearizable_read(
                 rig.until(lambda: [one.parked for one in store.subscriptions()] == [parked])  # noqa: B023
                 counts.append(reads.count("t-1"))
     assert 0 < counts[0] == reads.count("t-1")
+
+
+def test_the_feed_claims_only_after_the_upgrade(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node of the previous release could not apply an entry with `ClaimNew`."""
+    commands, record = set[type](), FeedHub.record
+
+    def recording(hub: FeedHub, store_id: str, applied: Any) -> Any:
+        commands.update(map(type, applied.entry.commands if applied else ()))
+        return record(hub, store_id, applied)
+
+    monkeypatch.setattr(FeedHub, "record", recording)
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        rig = Harness(db, served.url(0), tmp_path, is_async=False)
+        stores, worker = [db.create_store(f"t-{number}") for number in range(6)], rig.worker()
+        worker.consumer("notes", select.everything)(rig.note)
+
+        def handle_an_event_in_each_store() -> None:
+            rig.until(lambda: worker.status().stores == 6 and not worker.status().busy)
+            appended = {(store.id, store.append("s", NewEvent("E")).position) for store in stores}
+            rig.until(lambda: appended <= set(rig.handled))
+
+        with rig.running(worker):
+            for _ in range(3):
+                handle_an_event_in_each_store()
+            assert (Claim in commands, ClaimNew in commands) == (True, False)
+            overview(served.nodes).upgrade()
+            while ClaimNew not in commands:
+                handle_an_event_in_each_store()
 
 
 def test_a_consumer_is_replaced(served: Served, tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -30,7 +31,7 @@ def wait_for(
         time.sleep(0.05)
 
 
-class Service:
+class Service(ABC):
     """A command of `pyesdb` that answers /health/ready on `port`. It runs and logs in `folder`."""
 
     def __init__(self, folder: Path, name: str, sources: Path = TODAY) -> None:
@@ -41,8 +42,8 @@ class Service:
         """A command that runs the command."""
         self._process: subprocess.Popen[bytes] | None = None
 
-    def _arguments(self) -> list[str]:
-        raise NotImplementedError
+    @abstractmethod
+    def _arguments(self) -> list[str]: ...
 
     def begin(self) -> None:
         variables = {
