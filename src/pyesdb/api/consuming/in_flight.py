@@ -355,6 +355,11 @@ class InFlight:
         """The number of unsent acks and nacks."""
         return len(self._acks) + len(self._nacks)
 
+    @property
+    def has_sent_nacks(self) -> bool:
+        """Whether a batch in flight has a nack. For the `take` of `send`, which holds the mutex."""
+        return any(batch.nacks for batch in self._sent.values())
+
     def pending_acks(self) -> tuple[int, frozenset[int]]:
         """Return `unsent_count` and the numbers of the batches in flight, read atomically."""
         with self._mutex:

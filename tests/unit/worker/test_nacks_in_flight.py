@@ -1,0 +1,31 @@
+"""Until a nack is stored, the machine gives its consumer the next events of that stream."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.embedded.store import EmbeddedStore
+from tests.support.waiting import until
+
+
+@pytest.mark.slow
+def test_a_claim_does_not_overtake_a_nack(monkeypatch: pytest.MonkeyPatch) -> None:
+    delayed, post = list[Any](), EmbeddedStore.post
+    with pyesdb.open(":memory:") as db:
+        store = db.store()
+        store.save_subscription("notes", select.everything, ack_timeout=3600)
+        store.append("s", NewEvent("E"))
+        with store.consume("notes") as consumer:
+            with monkeypatch.context() as patch:
+                patch.setattr(EmbeddedStore, "post", lambda *arguments: delayed.append(arguments))
+                consumer.nack(consumer.get(60), "retry", delay=0)
+                until(lambda: delayed)
+            store.append("s", NewEvent("E"))
+            early = consumer.get(timeout=0)
+            post(*delayed[0])
+            assert early is None
+            assert consumer.get(60).position == 1
