@@ -297,7 +297,7 @@ class World:
             operations.restore_if_empty(self.db, self.url)
             assert contents_of(self.db) in possible
         self.begin_folder()
-        if self.shorter is not None:  # the successor has the shorter window at once
+        if self.shorter is not None:  # the successor may have the shorter window at once
             self.window, self.shorter = self.shorter[0], None
         self.ship()
 

@@ -13,6 +13,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups.events import read_state
 from pyesdb.engine.shipping import control, databases, lineage
 from pyesdb.engine.shipping.bucket import open_bucket
+from pyesdb.engine.shipping.packing import PackWriter
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.continuous_backup import parse_bucket_url
@@ -79,7 +80,13 @@ def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupF
             f"The directory {address.prefix} does not exist, so nothing was restored. Mount its "
             "disk. Before the very first start, create the directory."
         )
-    folders = databases.read_folders(url, skip=control.folder_name(node))
+    own = control.folder_name(node)
+    if PackWriter(node, BucketView(open_bucket(url, own)).refresh(), "single").has_other_shipper():
+        raise pyesdb.RequestError(
+            f"The directory is an outdated copy of database {own}, such as an early snapshot. Its "
+            "backup has later changes. Nothing was restored. Use a new, empty directory."
+        )
+    folders = databases.read_folders(url, skip=own)
     latest = databases.choose_latest(url, folders, wanted)
     is_new = not (node.catalog.is_guarded() or control.bucket_url(node))
     if latest is None or (latest.summary.empty and not is_new):

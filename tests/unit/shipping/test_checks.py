@@ -109,3 +109,14 @@ def test_nothing_is_shipped_to_a_missing_disk(stopped: Site, has_mount_point: bo
     folder.mkdir(parents=True)
     shell("backup", "ship", stopped.url, "--once")
     assert stopped.restored("acme") == ["a", "b"]
+
+
+def test_a_failed_run_does_not_extend_the_limit(site: Site) -> None:
+    site.write("acme", "a")
+    site.shipper.close()
+    site.write("acme", "b", ship=False)
+    site.clock.move(days=30)
+    site.bucket.rename(site.bucket.with_name("unmounted"))
+    with pytest.raises(pyesdb.Unavailable):
+        operations.ship(site.db, site.url)
+    assert operations.backup_status(site.db).overdue

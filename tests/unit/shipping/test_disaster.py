@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from itertools import count
@@ -142,7 +143,7 @@ def test_a_successor_without_all_its_bases_is_skipped(site: Site, new_disk: NewD
     assert texts_in(later.store("zeta")) == ["z"]
 
 
-@pytest.mark.parametrize("damage", ["not mounted", "a file", "index", "pack", "base"])
+@pytest.mark.parametrize("damage", ["not mounted", "a file", "index", "pack", "log", "base"])
 def test_an_unreadable_bucket_is_an_error(site: Site, new_disk: NewDisk, damage: str) -> None:
     if damage == "index":
         site.shipper.fold()
@@ -150,6 +151,7 @@ def test_an_unreadable_bucket_is_an_error(site: Site, new_disk: NewDisk, damage:
     lost = {
         "index": lambda: site.objects("index.*"),
         "pack": lambda: site.objects("pack.*")[:1],
+        "log": lambda: site.objects("log"),
         "base": lambda: site.objects("*.base.*", "zeta"),
     }.get(damage, lambda: [site.bucket])()
     aside = {path: path.rename(site.data.with_name(f"aside-{path.name}")) for path in lost}
@@ -163,6 +165,41 @@ def test_an_unreadable_bucket_is_an_error(site: Site, new_disk: NewDisk, damage:
         path.unlink(missing_ok=True)
         moved.rename(path)
     assert (recover(site, db)[0], texts_in(db.store("zeta"))) == ("a", ["z"])
+
+
+def test_an_early_copy_of_the_directory_does_not_start_empty(site: Site, tmp_path: Path) -> None:
+    image = shutil.copytree(site.data, tmp_path / "image")
+    site.write("acme", "a")
+    with pyesdb.open(image) as db, pytest.raises(pyesdb.RequestError, match="outdated copy"):
+        operations.restore_if_empty(db, site.url)
+
+
+def test_a_lost_default_store_does_not_get_the_state_of_an_ancestor(
+    site: Site, tmp_path: Path
+) -> None:
+    site.write("default", "a")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        assert operations.restore_if_empty(db, site.url)
+        db.store("default").append("s", NewEvent("E", b"b"))
+        operations.ship(db, site.url)
+    shutil.rmtree(tmp_path / "new" / "stores" / "default")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        assert operations.restore_if_empty(db, site.url) is None
+        operations.restore_store(db, "default")
+        assert texts_in(db.store("default")) == ["a", "b"]
+
+
+def test_a_configured_database_is_followed_past_a_take_back(
+    site: Site, new_disk: NewDisk, tmp_path: Path
+) -> None:
+    wanted = identity_of(site.db)
+    recover(site, db := new_disk(), wanted)
+    continue_with(site, db, "b")
+    with pyesdb.open(shutil.copytree(tmp_path / "disk-0", tmp_path / "copy")) as copy:
+        continue_with(site, copy, "of the copy")
+    operations.ship(db, site.url, take_back=True)
+    continue_with(site, db, "c")
+    assert recover(site, new_disk(), wanted) == ["a", "b", "c"]
 
 
 def test_the_first_start_is_empty_and_keeps_its_tokens(site: Site) -> None:

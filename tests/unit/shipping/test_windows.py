@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import shutil
 from datetime import datetime, timedelta
 
 import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.engine.node.catalog.shipping import Window
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.backups.events import append_event
+from pyesdb.engine.node.catalog.shipping import WINDOW_SET, Window
 from pyesdb.engine.shipping import shipper, windows
 from tests.support.cli.fixtures import Shell
 from tests.support.shipping import Site
@@ -68,6 +71,55 @@ def test_a_slip_in_a_variable_can_be_corrected(site: Site, monkeypatch: pytest.M
     site.clock.move(days=2)
     assert not shell("backup", "ship", site.url, "--once").err
     assert site.window("acme").since == first
+
+
+@pytest.mark.slow
+def test_a_rebuilt_catalog_does_not_apply_a_slip(site: Site) -> None:
+    first = write_weeks(site, window=timedelta(days=90))
+    operations.ship(site.db, site.url, window=3)
+    site.close()
+    shutil.rmtree(site.data / "stores" / "$system")
+    operations.rebuild_catalog(site.data)
+    site.clock.move(hours=2)
+    with pyesdb.open(site.data, durability="os") as db:
+        operations.ship(db, site.url)
+    assert site.window("acme").since == first
+
+
+@pytest.mark.slow
+def test_a_database_that_has_started_empty_inherits_the_window(site: Site) -> None:
+    site.shipper.close()
+    site.write("acme", "a", ship=False)
+    operations.ship(site.db, site.url, window=timedelta(days=90))
+    with pyesdb.open(":memory:") as new:
+        operations.ship(new, site.url)
+        assert operations.restore_if_empty(new, site.url)
+        operations.ship(new, site.url, window=timedelta(days=30))
+        assert ["shrinks" in each for each in operations.backup_status(new).notices] == [True]
+
+
+def test_a_default_does_not_replace_the_window_of_another_node(site: Site) -> None:
+    node, longer = node_of(site.db), Window(90 * windows.GRACE_US)
+    with pytest.MonkeyPatch.context() as before_upgrade:
+        before_upgrade.setattr(shipper, "records_history", lambda _: False)
+        site.write("acme", "a")
+    folder = {"url": site.url, "database": node.database}
+    append_event(node, WINDOW_SET, {"window": {"length": longer.length}, "folder": folder})
+    site.shipper.ship()
+    assert node.catalog.shipping.window == longer
+
+
+@pytest.mark.slow
+def test_a_longer_window_saves_a_replaced_store_in_its_first_round(site: Site) -> None:
+    early = site.write("acme", "a")
+    site.clock.move(seconds=10)
+    site.db.remove_store("acme")
+    operations.restore_store(site.db, "acme", at=early)
+    site.db.store("acme").scavenge()
+    site.shipper.close()
+    site.clock.move(days=8)
+    operations.ship(site.db, site.url, window=timedelta(days=90))
+    assert site.restored("acme", early) == ["a"]
 
 
 @pytest.mark.parametrize(("value", "warns"), [("6m", True), ("2d", False)])

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyesdb.engine.shipping.bucket import open_bucket
-from pyesdb.engine.shipping.objects import Index
+from pyesdb.engine.shipping.objects import STORES, Index
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.shipping.windows import format_second
 from pyesdb.model.backup_folders import DATABASE_ID, BackedUpDatabase, BackupFolder, Lineage
@@ -65,7 +65,9 @@ def iter_folders(url: str, skip: str = "") -> Iterator[Folder]:
     for name in list_ids(url):
         if name != skip:
             view = BucketView(open_bucket(url, name)).refresh()
-            yield _to_folder(name, view.index, is_damaged=bool(view.lost))
+            # A shipper's first pack precedes its bases, so bases alone mean that the log is lost.
+            is_damaged = bool(view.lost or (not view.index.packs and view.bucket.names(STORES)))
+            yield _to_folder(name, view.index, is_damaged=is_damaged)
 
 
 def _to_folder(name: str, index: Index, *, is_damaged: bool) -> Folder:

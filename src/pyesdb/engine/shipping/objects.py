@@ -37,7 +37,7 @@ class CatalogState(msgspec.Struct, frozen=True):
     position: int
     summary: CatalogSummary
     window: int = 0
-    """The length of the backup window; 0 if it is not recorded."""
+    """The length of the backup window that applies; 0 if it is not recorded."""
     lineage: Lineage = Lineage()
 
 

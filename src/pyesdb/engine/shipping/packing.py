@@ -84,7 +84,8 @@ class PackWriter:
         if lineage.finished > self.position:  # the bucket does not know the last stores yet
             lineage = replace(lineage, finished=0)
         stored = self._view.index.catalog
-        window = state.window.length if state.window else stored.window if stored else 0
+        # Not a shorter window that is still pending: the reader would apply it without the delay.
+        window = state.window.at(now_us()) if state.window else stored.window if stored else 0
         return replace(self._catalog, window=window, lineage=lineage)
 
     def _is_newer(self, own: CatalogState) -> bool:

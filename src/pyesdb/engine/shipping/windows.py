@@ -4,12 +4,10 @@ Invariant: only an explicit value shortens the window, and only a day after it w
 """
 
 from pyesdb.config.sample import format_duration
-from pyesdb.engine.node.catalog.shipping import Window
+from pyesdb.engine.node.catalog.shipping import DEFAULT_WINDOW_US, Window
 from pyesdb.engine.shipping.objects import Index
-from pyesdb.model.continuous_backup import WINDOW_S
 from pyesdb.model.durations import SECONDS_MAX, to_datetime
 
-DEFAULT_US = round(WINDOW_S * 1e6)
 FOREVER_US = SECONDS_MAX * 1_000_000
 GRACE_US = 86_400_000_000
 _HOUR_US = 3_600_000_000
@@ -28,7 +26,7 @@ def _first_window(wanted: int | None, index: Index, now: int) -> Window:
     """The window to assume for a new backup, or for one whose release has not recorded it."""
     if index.catalog is not None and index.catalog.window:  # the catalog was rebuilt
         return Window(index.catalog.window)
-    length = wanted if wanted is not None and wanted >= GRACE_US else DEFAULT_US
+    length = wanted if wanted is not None and wanted >= GRACE_US else DEFAULT_WINDOW_US
 
     def has_expired(time: int) -> bool:
         return any(history.has_expired(time - length) for history in index.stores.values())
