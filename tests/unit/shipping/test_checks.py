@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.engine.shipping import bases
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.shipping import bases, probe
+from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.cli.fixtures import Shell, run_here
+from tests.support.fake_s3 import FakeS3
 from tests.support.shipping import Site
 
 CHANGES: dict[str, Callable[[pyesdb.Database], object]] = {
@@ -120,3 +124,21 @@ def test_a_failed_run_does_not_extend_the_limit(site: Site) -> None:
     with pytest.raises(pyesdb.Unavailable):
         operations.ship(site.db, site.url)
     assert operations.backup_status(site.db).overdue
+
+
+def test_a_removal_does_not_hide_the_wait(stopped: Site) -> None:
+    CHANGES["append"](stopped.db)
+    stopped.clock.move(hours=25)
+    stopped.db.remove_store("acme")
+    assert is_overdue(stopped)
+
+
+@pytest.mark.slow
+def test_a_right_to_delete_that_is_revoked_later_only_warns(fake_s3: FakeS3) -> None:
+    with pyesdb.open(":memory:") as db, closing(Shipper(node_of(db), fake_s3.url)) as shipper:
+        shipper.ship()
+        fake_s3.denies_deletes = True
+        shipper.fold()
+        shipper.ship()
+        status = operations.backup_status(db)
+    assert (status.error, status.notices) == ("", (probe.CANNOT_DELETE,))

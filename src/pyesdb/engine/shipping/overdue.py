@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog, shipping, tokens
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping.report import Report
@@ -31,6 +32,7 @@ def is_overdue(node: Node, report: Report, now: int) -> bool:
     if report.waiting or node.system.ask(partial(_has_catalog_change, node, report, cutoff)):
         return True
     records = [record for record in node.catalog.records().values() if record.ready]
+    records += [record for record in node.catalog.trash() if record.removed >= cutoff]
     return any(_has_store_change(node, record, report, cutoff) for record in records)
 
 
@@ -50,10 +52,13 @@ def _has_catalog_change(node: Node, report: Report, cutoff: int, reader: Reader)
 def _has_store_change(node: Node, record: catalog.Record, report: Report, cutoff: int) -> bool:
     since, shipped = report.complete_until, report.recent.get(record.incarnation, 0)
     with suppress(PyesdbError, OSError):  # `doctor` and the calls report an unreadable store
-        records = _read_journal(node.layout.folder(record.store_id))
+        folder = node.layout.folder(record.store_id)
+        records = _read_journal(folder if record.ready else reconcile.trash_folder(node, record))
         oldest = next((each for each in records if each.time >= since and each.seq > shipped), None)
         if oldest is None or oldest.time < cutoff:
             return oldest is not None
+        if not record.ready:
+            return False
         # A scavenge or the size limit may have dropped the older records.
         with node.open_stores.visit(record.store_id):
             return node.runtime(record.store_id).peek(
