@@ -48,6 +48,14 @@ class CheckpointChecks:
                 "events that were projected, so rebuild() the projection."
             ) from None
 
+    def check_replaced(self, row: CheckpointRow, lost_row: CheckpointRow | None) -> None:
+        """Raise HistoryChanged until a rebuild has replaced a checkpoint that was past the head."""
+        if row == lost_row:
+            raise pyesdb.HistoryChanged(
+                f"{self._label} is at {row.position}, which was past the store's end: the store "
+                "has lost events that were projected, so rebuild() the projection."
+            )
+
     def check_version(self, release: Release) -> None:
         """Raise ProjectionSuperseded if a higher version has run."""
         if release.version > self._declared.version:

@@ -80,6 +80,8 @@ class StoreProgress:
     gapless: tuple[Release, int] | None = None
     """Another release in the checkpoint, and the position up to which it has skipped nothing."""
     last_served: float = 0.0
+    lost_row: CheckpointRow | None = None
+    """A checkpoint that was past the head. It stays wrong when new events reach its position."""
 
 
 class Step(Enum):
@@ -121,6 +123,7 @@ class StoreTurn:
         "feed",
         "is_alone",
         "progress",
+        "row",
         "step",
         "window",
     )
@@ -132,6 +135,8 @@ class StoreTurn:
         self.error: Error | None = None
         self.busy_row: CheckpointRow | None = None
         """The checkpoint of a busy store, if it exists and could be read."""
+        self.row: CheckpointRow | None = None
+        """The checkpoint as this turn has last read it."""
         self.is_alone = False
         """Whether the store needs its own transaction, because a shared one has failed."""
         self.window = _Window(change.head, change.head, ())
@@ -328,7 +333,7 @@ class ProjectionTurn:
     def _accept(self, store: StoreTurn, locked: LockedRows) -> CheckpointRow | None:
         """Choose a store's next step. Return its checkpoint if this release may continue it."""
         store_id, progress = store.change.store_id, store.progress
-        row = locked.rows.get(store_id)
+        row = store.row = locked.rows.get(store_id)
         if store_id in locked.busy:
             self._leave_busy(store, row)
             return None
@@ -361,7 +366,7 @@ class ProjectionTurn:
     async def _check_head(self, store: StoreTurn) -> None:
         checks, progress = CheckpointChecks(self._declared, store.change.store_id), store.progress
         position, progress.position = progress.position or 0, None
-        await checks.check_head(store.origin, progress.history, position)
+        await _refuse_lost_events(store, checks, position)
         store.step, progress.position, self._has_progressed = Step.DONE, position, True
 
     # -- taking over
@@ -375,7 +380,7 @@ class ProjectionTurn:
         row = await self._transact(lambda opened: self._set_up_and_take(opened, store, checks))
         if row is not None:
             origin, history = store.origin, progress.history
-            await checks.check_head(origin, history, row.position)
+            await _refuse_lost_events(store, checks, row.position)
             after = _gapless_position(progress, row)
             checked = await checks.check_gap(
                 origin, history, row.release, after, row.position, self._is_overdue
@@ -398,7 +403,7 @@ class ProjectionTurn:
             if not progress.is_set_up:  # before the row's lock, because this may alter the table
                 await checkpoint.make_table(declared.version)
             locked = await opened.lock_rows(self._name, [store_id])
-        row = locked.rows.get(store_id)
+        row = store.row = locked.rows.get(store_id)
         if locked.busy or (row is None and progress.is_set_up):
             self._accept(store, locked)
             return None
@@ -411,6 +416,7 @@ class ProjectionTurn:
         position, has_gap = 0 if row is None else row.position, False
         if row is not None:
             checks.check_history(row, progress.history)
+            checks.check_replaced(row, progress.lost_row)
         is_taking = row is None or not self._is_current(row)
         if row is not None and is_taking:
             has_gap = checks.may_have_gap(release, _gapless_position(progress, row), position)
@@ -524,6 +530,14 @@ class ProjectionTurn:
                 store.continue_at(move.after)
             self._has_progressed = True
             self._projection.on_batch(now - start)
+
+
+async def _refuse_lost_events(store: StoreTurn, checks: CheckpointChecks, position: int) -> None:
+    try:
+        await checks.check_head(store.origin, store.progress.history, position)
+    except pyesdb.HistoryChanged:
+        store.progress.lost_row = store.row
+        raise
 
 
 def _gapless_position(progress: StoreProgress, row: CheckpointRow) -> int:

@@ -85,7 +85,10 @@ async def rebuild_stores(
         except (StoreNotFound, StoreRemoved):
             pass  # the store was removed after the list was made
         except Exception as error:
-            error.add_note(f"In store {store_id!r}; the stores before it are rebuilt")
+            error.add_note(
+                f"In store {store_id!r}. The rebuild has stopped after {done - 1} of "
+                f"{len(store_ids)} stores, and the stores with later ids are unchanged"
+            )
             raise
         await result_of(watched_backend(database).close_files(store_id))
         report(done, len(store_ids))

@@ -122,7 +122,7 @@ class FedClaims:
         self._unsent_deadline = inf
         """By when the unsent acks must be stored, so that no lease expires."""
         self.lost_consumers: tuple[bytes, ...] = ()
-        """The consumers of earlier feeds. They may hold events that never reached the worker."""
+        """The consumers that may hold events which never reached the worker."""
         self._warn_at = 0.0
 
     @property
@@ -155,8 +155,9 @@ class FedClaims:
         """Ask the feed to claim, now that a poll has found the subscription in order."""
         with self._feed.mutex:
             self.settings = row.kept
-            if (row.number, row.kept.epoch) != self._holder[:2]:
-                self._replace_holder(_Holder(row.number, row.kept.epoch, self._feed.consumer))
+            holder = _Holder(row.number, row.kept.epoch, self._feed.consumer)
+            if holder != self._holder:
+                self._replace_holder(holder)
             self._announce(subscription)
 
     def pause(self) -> None:
@@ -167,6 +168,16 @@ class FedClaims:
             old = self._subscription
             place = old.store_id, old.incarnation, old.index, old.number, old.epoch
             self._announce(FedSubscription(*place, old.hidden, is_on=False))
+
+    def on_store_away(self) -> None:
+        """Pause in a frozen or removed store, where the node cannot return undelivered claims."""
+        self.pause()
+        with self._feed.mutex:
+            self._add_lost_consumer()
+
+    def _add_lost_consumer(self) -> None:
+        if self._holder.consumer not in self.lost_consumers:
+            self.lost_consumers = (*self.lost_consumers, self._holder.consumer)[-LOST_MAX:]
 
     def _announce(self, subscription: FedSubscription) -> None:
         if subscription != self._subscription or not self._is_announced:
@@ -181,7 +192,7 @@ class FedClaims:
         """Move to the next feed's consumer. The caller holds the mutex."""
         previous = self._holder
         if previous.consumer != self._feed.consumer:
-            self.lost_consumers = (*self.lost_consumers, previous.consumer)[-LOST_MAX:]
+            self._add_lost_consumer()
             self._replace_holder(previous._replace(consumer=self._feed.consumer))
         self._is_announced = False
         self._feed.mark_unsent(self)

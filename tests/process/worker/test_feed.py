@@ -7,6 +7,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable
 from datetime import timedelta
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -130,6 +131,35 @@ def test_queued_events_wait_for_a_retry_but_not_for_a_deferral(
         local.until(lambda: len(local.handled) == 3 and not worker.status().failures)
     assert positions(local) == expected
     assert [event.attempt for event in gate.events if event.position > 1] == [1, 1]
+
+
+@pytest.mark.usefixtures("never_detach")
+@pytest.mark.parametrize(
+    ("leave", "come_back"), [("freeze_store", "thaw_store"), ("remove_store", "recover_store")]
+)
+def test_a_store_that_returns_gets_its_acks_and_waits_for_no_lease(
+    rig: Harness, leave: str, come_back: str
+) -> None:
+    store, worker, gate = rig.db.create_store("t-1"), rig.worker(), Gate(rig)
+    handler = partial(asyncio.to_thread, gate) if rig.is_async else gate
+    worker.consumer("notes", E, ack_timeout=3600)(handler)
+    with rig.running(worker):
+        wait_for_feed(rig, worker, "t-1")
+        for _ in range(3):
+            write(store)
+        rig.until(lambda: queued_count(worker) == 2)
+        getattr(rig.db, leave)("t-1")
+        rig.until(lambda: not worker.status().stores)
+        gate.opened.set()
+        rig.until(lambda: rig.handled and worker._run.schedule.is_idle())
+        getattr(rig.db, come_back)("t-1")
+        rig.until(lambda: len(rig.handled) == 3)
+        wait_for_feed(rig, worker, "t-1")
+        write(rig.db.store("t-1"))
+        rig.until(lambda: len(rig.handled) == 4)
+    assert [(event.position, event.attempt) for event in gate.events] == [
+        (position, 1) for position in (1, 2, 3, 4)
+    ]
 
 
 def test_other_streams_pass_a_hanging_call(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
+import sqlite3
 import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -82,6 +83,21 @@ def test_the_command_rebuilds_a_projection(start: Start, tmp_path: Path, data_di
     assert [path.name for path in tmp_path.glob("t-*.db")] == ["t-2.db"]
     assert start("tasks", "--data", data_dir, "--rebuild", "counts").wait() == 0
     assert counted(tmp_path / "t-1.db", "t-1") == (2, 3)
+
+
+def test_a_failed_rebuild_says_how_far_it_has_come(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, data_dir: Path
+) -> None:
+    monkeypatch.syspath_prepend(ROOT)
+    monkeypatch.chdir(tmp_path)
+    with pyesdb.open(data_dir) as db:
+        for store_id in "t-1", "t-2", "t-3":
+            db.create_store(store_id).append("s", NewEvent("E"))
+    with closing(sqlite3.connect("t-2.db")) as connection:  # the handler needs more columns
+        connection.execute("CREATE TABLE counts (store TEXT)")
+    answer = run_here("work", f"{APPLICATION}:threads", "--data", data_dir, "--rebuild", "counts")
+    assert answer.code == 9
+    assert "In store 't-2'. The rebuild has stopped after 1 of 3 stores" in answer.err
 
 
 @pytest.mark.parametrize(

@@ -469,6 +469,19 @@ def test_a_checkpoint_past_the_head_is_refused_only_if_the_store_has_lost_events
     assert (a.wait_s, a.position, "has lost events" in str(b.error)) == (inf, 2, True)
 
 
+def test_a_store_that_has_lost_events_is_refused_until_its_checkpoint_is_replaced(
+    workers: Workers,
+) -> None:
+    worker = workers.new()
+    worker.start("a")
+    workers.kit.change("UPDATE pyesdb_checkpoint SET position = 2")
+    for _ in range(4):  # the new events reach the checkpoint, and pass it
+        assert isinstance(worker.run(worker.append("a", 1))[0].error, pyesdb.HistoryChanged)
+    workers.kit.change("DELETE FROM pyesdb_checkpoint")
+    worker.finish(worker.change("a"))
+    assert workers.kit.totals() == {"a": (4, 4)}
+
+
 def test_a_node_that_lacks_the_head_is_read_again_later(workers: Workers) -> None:
     worker = workers.new()
     worker.start("a")
