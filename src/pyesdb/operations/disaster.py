@@ -6,16 +6,23 @@ the bucket was read and has nothing to restore.
 
 import os
 from collections.abc import Callable
+from itertools import count
+
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups.events import read_state
+from pyesdb.engine.node.lifecycle.summary import restore_missing
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import control, databases, lineage
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.packing import PackWriter
 from pyesdb.engine.shipping.view import BucketView
+from pyesdb.model.administration import RestoreCatalog
 from pyesdb.model.backup_folders import BackupFolder
+from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.operations import restore_records
 from pyesdb.operations.bucket_restore import RestoreReport, restore_database
@@ -80,6 +87,7 @@ def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupF
             f"The directory {address.prefix} does not exist, so nothing was restored. Mount its "
             "disk. Before the very first start, create the directory."
         )
+    logger.info("The directory is empty. Looking for a backup at %s.", url)
     own = control.folder_name(node)
     if PackWriter(node, BucketView(open_bucket(url, own)).refresh(), "single").has_other_shipper():
         raise pyesdb.RequestError(
@@ -90,7 +98,11 @@ def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupF
     latest = databases.choose_latest(url, folders, wanted)
     is_new = not (node.catalog.is_guarded() or control.bucket_url(node))
     if latest is None or (latest.summary.empty and not is_new):
-        logger.info("The bucket has no data to restore, so the database starts empty.")
+        logger.warning(
+            "There is no data to restore at %s, so the database starts empty. Unless this is its "
+            "first start, stop it before clients write to it, and check the URL.",
+            url,
+        )
         return None
     folder = BackupFolder(url, latest.summary.database)
     logger.info("Restoring database %s.", databases.describe(latest))
@@ -98,5 +110,26 @@ def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupF
         if folder.database in other.lineage.ancestors and not other.summary.finished:
             logger.warning("Database %s is skipped.", databases.describe(other))
     index = BucketView(open_bucket(url, folder.database)).refresh().index
+    if index.catalog is not None and not read_state(node).lineage.ancestors:
+        _restore_clashing_tokens(node, index.catalog.summary.tokens or ())
     restore_records.record_start(db, folder, index, is_latest=True, chosen=wanted or "")
     return folder
+
+
+def _restore_clashing_tokens(node: Node, tokens: tuple[TokenDigest, ...]) -> None:
+    """Restore under another name each token whose name the empty database has used.
+
+    A start without the restore may have added `admin`. Clients may hold either secret by now.
+    """
+    names, digests = {token.name for token in tokens}, {t.digest for t in node.catalog.tokens()}
+    for token in tokens:
+        if node.catalog.token(token.name) is not None and token.digest not in digests:
+            candidates = (f"{token.name[:50]}-restored-{number}" for number in count(1))
+            name = next(n for n in candidates if n not in names and not node.catalog.token(n))
+            restore_missing(node, RestoreCatalog(tokens=(replace(token, name=name),)))
+            logger.warning(
+                "The access token %s is restored as %s, because this database has used its name. "
+                "Its secret is unchanged.",
+                token.name,
+                name,
+            )

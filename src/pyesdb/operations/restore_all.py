@@ -105,7 +105,8 @@ class CatalogRestore:
         if not summary.guarded:
             return
         before = set(self._target.tokens or ()) if self._target else set[TokenDigest]()
-        missing = [token for token in summary.tokens or () if token not in before]
+        digests = {token.digest for token in before}  # `restore_if_empty` may have renamed one
+        missing = [token for token in summary.tokens or () if token.digest not in digests]
         batches = list(_batch_tokens(missing))
         try:
             for batch in batches:

@@ -1,20 +1,24 @@
 """A dry run of a restore: which stores it would create, as of which time, and what it would read.
 
 Nothing is changed, and no backup is verified. `db` is None if the restore would create it.
+`keys` are those that the restore would have, or None if a server has them.
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
+from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.shipping import replay
 from pyesdb.engine.shipping.databases import choose_database
 from pyesdb.engine.shipping.parallel import map_ahead
+from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.archive import read_manifest
 from pyesdb.model import administration as a
 from pyesdb.model.continuous_backup import PlannedStore
@@ -36,27 +40,33 @@ class RestorePlan:
     warnings: list[str] = field(default_factory=list[str])
 
 
-def plan_file(db: pyesdb.Database | None, path: Path, as_: str | None = None) -> PlannedStore:
+def plan_file(
+    db: pyesdb.Database | None, path: Path, as_: str | None, keys: Keyring | None
+) -> PlannedStore:
     """Plan `Database.restore_backup`. Raises the errors that can be foreseen."""
     manifest = read_manifest(path)
     wanted = WantedStore.of(manifest)._replace(store_id=check_store_id(as_ or manifest.store_id))
     _check_unused(db, wanted)
+    if manifest.key is not None and keys is not None:
+        cipher.key_for(manifest.key, keys.of(wanted.store_id, manifest.store_id), path)
     written = datetime.fromisoformat(manifest.created)
     return PlannedStore(wanted.store_id, written, path.stat().st_size)
 
 
-def plan_directory(db: pyesdb.Database | None, directory: Path) -> RestorePlan:
+def plan_directory(
+    db: pyesdb.Database | None, directory: Path, keys: Keyring | None
+) -> RestorePlan:
     """Plan the restore of a directory of backups."""
     if db is None:
         with pyesdb.open(":memory:") as empty:
-            return plan_directory(empty, directory)
+            return plan_directory(empty, directory, keys)
     work = Restore(db, directory)
     plan = RestorePlan(warnings=work.outcome.warnings)
     if work.record is not None:
         plan.stores.append(PlannedStore(SYSTEM, work.record.written, 0))
     for path in work.backups:
         with bucket_restore.collect_error(plan.errors, path.parent.name):
-            plan.stores.append(plan_file(db, path))
+            plan.stores.append(plan_file(db, path, None, keys))
     return plan
 
 
@@ -68,6 +78,7 @@ def plan_store(
     as_: str | None,
     url: str | None,
     database: str | None,
+    keys: Keyring | None = None,
 ) -> PlannedStore:
     """Plan `restore_store`. Raises the errors that can be foreseen."""
     target = check_store_id(check_store_id(store_id) if as_ is None else as_)
@@ -79,12 +90,18 @@ def plan_store(
     with replay.open_source(url, database, None, time) as source:
         incarnation = source.find(store_id)
         _check_unused(db, bucket_restore.to_wanted(source, incarnation, target))
-        planned = source.plan(incarnation)
+        keys = keys or bucket_restore.load_keys(None)
+        planned = source.plan(incarnation, partial(keys.of, target))
         return replace(planned, store_id=target, bytes=planned.bytes + source.log_bytes())
 
 
 def plan_database(
-    db: pyesdb.Database | None, url: str, *, at: datetime | None, database: str | None
+    db: pyesdb.Database | None,
+    url: str,
+    *,
+    at: datetime | None,
+    database: str | None,
+    keys: Keyring | None,
 ) -> RestorePlan:
     """Plan `restore_database`."""
     time, database = bucket_restore.to_epoch_us(at), choose_database(url, database)
@@ -98,7 +115,8 @@ def plan_database(
             with bucket_restore.collect_error(plan.errors, store_id):
                 _check_unused(db, bucket_restore.to_wanted(source, incarnation, store_id))
                 missing[store_id] = incarnation
-        for store_id, result in zip(missing, _plan_each(source, missing.values()), strict=True):
+        results = _plan_each(source, missing.values(), keys or bucket_restore.load_keys(None))
+        for store_id, result in zip(missing, results, strict=True):
             if isinstance(result, PlannedStore):
                 plan.stores.append(result)
             else:
@@ -107,11 +125,11 @@ def plan_database(
 
 
 def _plan_each(
-    source: replay.RestoreSource, incarnations: Iterable[int]
+    source: replay.RestoreSource, incarnations: Iterable[int], keys: Keyring
 ) -> Iterable[PlannedStore | pyesdb.PyesdbError]:
     def attempt(incarnation: int) -> PlannedStore | pyesdb.PyesdbError:
         try:
-            return source.plan(incarnation)
+            return source.plan(incarnation, keys.of)
         except pyesdb.PyesdbError as error:
             return error
 

@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.node.backups.backup import settings_in
 from pyesdb.engine.node.backups.restore import ORIGIN
-from pyesdb.engine.node.catalog.catalog import UPDATED
+from pyesdb.engine.node.catalog.catalog import CREATED, UPDATED
 from pyesdb.engine.sqlite.archive import Manifest
 
 _COMPLETE = pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN
@@ -50,6 +50,15 @@ def find_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore | N
         if wanted.store_id != backend_of(db).default or _has_events(db, wanted.store_id):
             return describe_existing(db, wanted)
     return None
+
+
+def restored_incarnations(db: pyesdb.Database) -> set[int]:
+    """The incarnations whose backups the database has restored, even if it has removed them."""
+    failed = {
+        info.incarnation for info in db.list_stores().values() if info.status not in _COMPLETE
+    }
+    created = [e.json() for e in db.audit() if e.type == CREATED and e.position not in failed]
+    return {data[ORIGIN]["incarnation"] for data in created if ORIGIN in data}
 
 
 def _has_events(db: pyesdb.Database, store_id: str) -> bool:

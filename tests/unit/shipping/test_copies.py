@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -66,7 +67,20 @@ def test_the_original_erases_without_a_shipper_until_a_reboot(
 def test_a_copy_does_not_show_the_shipper_of_its_original(site: Site, tmp_path: Path) -> None:
     site.write("acme", "a")
     with pyesdb.open(shutil.copytree(site.data, tmp_path / "copy")) as db:
-        assert not operations.backup_status(db).running
+        status = operations.backup_status(db)
+    assert (status.running, "is the original's" in status.notices[0]) == (False, True)
+    assert not operations.backup_status(site.db).notices
+
+
+@pytest.mark.slow
+def test_a_refused_copy_does_not_promise_to_ship_later(
+    site: Site, copy: pyesdb.Database, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.write("acme", "later", ship=False)
+    operations.ship(site.db, site.url)
+    with operations.shipping(copy, site.url):
+        pass
+    assert re.match("The bucket may lack the last changes.*--take-back", caplog.messages[-1])
 
 
 def test_a_copy_with_its_own_url_erases_only_there(

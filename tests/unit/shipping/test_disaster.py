@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from datetime import datetime
 from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
@@ -13,10 +15,12 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.cli.options.first_start import FirstStart
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.shipper import Shipper
-from pyesdb.operations.catalog_record import identity_of
+from pyesdb.operations.catalog_record import identity_of, summarize
+from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.cli.fixtures import run_here
 from tests.support.shipping import Site, texts_in
 
@@ -118,6 +122,91 @@ def test_a_restore_is_not_resumed_after_the_database_was_used(
         operations.restore_if_empty(new_disk(), site.url)
 
 
+def test_single_stores_can_complete_a_restore(site: Site, new_disk: NewDisk) -> None:
+    site.write("omega", "o")
+    interrupt_restore(site, db := new_disk())
+    operations.ship(db, site.url)
+    source, tested = identity_of(site.db), identity_of(db)
+    for store_id in "default", "omega", "zeta":
+        assert "has not finished" in operations.backup_status(db).notices[0]
+        answer = run_here("backup", "test", "--from", site.url, "--database", tested)
+        assert "has not finished" in answer.err
+        operations.restore_store(db, store_id, url=site.url, database=source)
+    continue_with(site, db, "b")
+    assert not operations.backup_status(db).notices
+    assert recover(site, new_disk()) == ["a", "b"]
+
+
+def test_the_line_is_followed_after_its_first_folder_was_deleted(
+    site: Site, new_disk: NewDisk, tmp_path: Path
+) -> None:
+    first, ids = identity_of(site.db), list[str]()
+    for text in "bc":
+        recover(site, db := new_disk())
+        continue_with(site, db, text)
+        ids.append(identity_of(db))
+    assert run_here("backup", "databases", site.url).lines[1].endswith(f"continued by {ids[0]}")
+    for command in (
+        ("backup", "test"),
+        ("store", "restore", "--dry-run", "--data", str(tmp_path / "x")),
+    ):
+        answer = run_here(*command, "--from", site.url)
+        assert (answer.code, f"--database {ids[1]}" in answer.err) == (0, True)
+    shutil.rmtree(site.bucket / first)
+    assert recover(site, new_disk(), first) == ["a", "b", "c"]
+
+
+def test_a_token_survives_a_start_without_the_option(
+    site: Site, new_disk: NewDisk, tmp_path: Path
+) -> None:
+    def digests(db: pyesdb.Database) -> dict[str, bytes]:
+        summary = summarize(db)
+        assert summary is not None
+        return {token.name: token.digest for token in summary.tokens or ()}
+
+    operations.add_token(site.db, "admin", stores=["*"], may=["admin"])
+    site.shipper.ship()
+    FirstStart(False, site.url, None, str(tmp_path / "token")).prepare(db := new_disk())
+    own = digests(db)
+    report = operations.restore_if_empty(db, site.url)
+    assert report is not None
+    assert not report.catalog.warnings
+    assert digests(db) == own | {"admin-restored-1": digests(site.db)["admin"]}
+
+
+def test_each_lost_pack_is_corrupt_and_its_named_time_works(site: Site, new_disk: NewDisk) -> None:
+    site.shipper.close()
+    for text in "bc":
+        with pytest.MonkeyPatch.context() as patch:  # a pack is later than the start of its round
+            patch.setattr("pyesdb.engine.shipping.packing.now_us", lambda: now_us() + 1000)
+            continue_with(site, site.db, text)
+    named = 0
+    for pack in site.objects("pack.*")[:-1]:
+        aside = pack.rename(site.data.with_name("aside"))
+        for database in None, identity_of(site.db):
+            with pyesdb.open(":memory:") as db, pytest.raises(pyesdb.Corrupt) as failure:
+                operations.restore_if_empty(db, site.url, database=database)
+            for time in re.findall(r"\S+Z$", str(failure.value)):
+                named += 1
+                assert not operations.verify_restore(
+                    site.url, at=datetime.fromisoformat(time)
+                ).errors
+        errors = operations.verify_restore(site.url).errors.values()
+        assert all(isinstance(error, pyesdb.Corrupt) for error in errors)
+        aside.rename(pack)
+    assert named
+
+
+def test_only_a_directory_with_stores_is_offered_for_serving(
+    site: Site, new_disk: NewDisk, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.objects("*.base.*", "zeta")[0].unlink()
+    for url, has_stores in (site.url + "-unmounted", False), (site.url, True):
+        with pytest.raises(pyesdb.PyesdbError):
+            FirstStart(True, url, None, None).prepare(new_disk())
+        assert ("start without --restore-if-empty" in caplog.messages[-1]) == has_stores
+
+
 def test_a_database_that_is_still_empty_can_begin_again(site: Site, new_disk: NewDisk) -> None:
     db = new_disk()
     with pytest.raises(Killed):
@@ -202,9 +291,12 @@ def test_a_configured_database_is_followed_past_a_take_back(
     assert recover(site, new_disk(), wanted) == ["a", "b", "c"]
 
 
-def test_the_first_start_is_empty_and_keeps_its_tokens(site: Site) -> None:
+def test_the_first_start_is_empty_and_keeps_its_tokens(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
     site.bucket.mkdir()
     assert operations.restore_if_empty(site.db, site.url) is None
+    assert (caplog.records[-1].levelname, site.url in caplog.text) == ("WARNING", True)
     operations.add_token(site.db, "admin", stores=["*"], may=["admin"])
     site.shipper.ship()
     with pyesdb.open(":memory:") as db:

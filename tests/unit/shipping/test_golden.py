@@ -12,6 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.golden.bucket import CONFIG, describe
 from tests.support.golden.look import HERE, tokens
@@ -45,6 +46,14 @@ def test_each_recorded_time_restores(golden: Golden, store_id: str) -> None:
         with pyesdb.open(":memory:", config=CONFIG if store_id == "encrypted" else None) as db:
             operations.restore_store(db, store_id, at=datetime.fromisoformat(time), url=url)
             assert describe(db, store_id) == state, time
+
+
+@pytest.mark.slow
+def test_a_dry_run_notices_a_missing_key(golden: Golden, tmp_path: Path) -> None:
+    words = "store", "restore", "--from", golden[0], "--data", str(tmp_path / "new"), "--dry-run"
+    for options in (), ("--store", "encrypted"):
+        answer = run_here(*words, *options)
+        assert (answer.code, "no key was given" in answer.err) == (5, True), answer
 
 
 def test_the_catalog_a_gap_and_a_purge_are_read(golden: Golden) -> None:

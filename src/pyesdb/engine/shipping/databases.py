@@ -11,13 +11,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyesdb.engine.shipping.bucket import open_bucket
-from pyesdb.engine.shipping.objects import STORES, Index
-from pyesdb.engine.shipping.view import BucketView
+from pyesdb.engine.shipping.objects import Index
+from pyesdb.engine.shipping.view import LOST_LOG, BucketView, has_lost_log
 from pyesdb.engine.shipping.windows import format_second
 from pyesdb.model.backup_folders import DATABASE_ID, BackedUpDatabase, BackupFolder, Lineage
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import named
-from pyesdb.model.errors import DatabaseNotFound, PyesdbError, RequestError
+from pyesdb.model.errors import Corrupt, DatabaseNotFound, PyesdbError, RequestError
 
 _STORES_SHOWN = 3
 
@@ -31,6 +31,8 @@ class Folder(NamedTuple):
     has_base: bool
     has_changes: bool
     """Whether the database has shipped anything besides the first bases of its restored stores."""
+    damage: str
+    """What its log has lost; "" if nothing."""
 
 
 def list_ids(url: str) -> list[str]:
@@ -65,18 +67,19 @@ def iter_folders(url: str, skip: str = "") -> Iterator[Folder]:
     for name in list_ids(url):
         if name != skip:
             view = BucketView(open_bucket(url, name)).refresh()
-            # A shipper's first pack precedes its bases, so bases alone mean that the log is lost.
-            is_damaged = bool(view.lost or (not view.index.packs and view.bucket.names(STORES)))
-            yield _to_folder(name, view.index, is_damaged=is_damaged)
+            damage = LOST_LOG if has_lost_log(view) else ""
+            if view.lost:
+                damage = f"The object {view.lost[0]} is missing or damaged"
+            yield _to_folder(name, view.index, damage)
 
 
-def _to_folder(name: str, index: Index, *, is_damaged: bool) -> Folder:
+def _to_folder(name: str, index: Index, damage: str) -> Folder:
     lineage = index.catalog.lineage if index.catalog else Lineage()
     stores = {key: history for key, history in index.stores.items() if history.descriptions}
     existing = {key: history for key, history in stores.items() if history.exists_at(None)}
     spans = [span for history in stores.values() for span in history.spans]
     ids = sorted(history.descriptions[-1].store_id for history in existing.values())
-    is_empty = len(stores) <= 1 and not is_damaged and not any(span.end.seq for span in spans)
+    is_empty = len(stores) <= 1 and not damage and not any(span.end.seq for span in spans)
     is_finished = bool(spans)
     if lineage.ancestors:
         restored = [history for key, history in existing.items() if key < lineage.finished]
@@ -86,7 +89,7 @@ def _to_folder(name: str, index: Index, *, is_damaged: bool) -> Folder:
     )
     written = to_datetime(index.time) if index.time else None
     summary = BackedUpDatabase(name, tuple(ids), written, is_empty, is_finished)
-    return Folder(summary, index.time, lineage, bool(spans), has_changes or is_damaged)
+    return Folder(summary, index.time, lineage, bool(spans), has_changes or bool(damage), damage)
 
 
 def read_folders(url: str, skip: str = "") -> list[Folder]:
@@ -99,10 +102,11 @@ def read_folders(url: str, skip: str = "") -> list[Folder]:
 
 
 def _successors(folder: Folder, folders: list[Folder]) -> tuple[str, ...]:
+    """The databases that continue a folder, a direct successor first."""
     name = folder.summary.database
     return tuple(
         other.summary.database
-        for other in folders
+        for other in sorted(folders, key=lambda other: len(other.lineage.ancestors))
         if other is not folder
         and other.summary.finished
         and other.lineage.ancestors.get(name, -1) >= folder.written
@@ -114,13 +118,14 @@ def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder
 
     `wanted` limits the line to that database, and to those that a server has restored with the
     same value. So the option can stay in a configuration, and a second disaster loses nothing.
+    If all those folders were deleted, the line consists of that database's other successors.
     """
     names = {folder.summary.database for folder in folders}
     line = [
         folder
         for folder in folders
         if wanted in (None, folder.summary.database) or wanted == folder.lineage.chosen
-    ]
+    ] or [folder for folder in folders if wanted in folder.lineage.ancestors]
     if wanted is not None and not line:
         raise choice_error(url, f"no database {wanted!r:.60}", folders)
     usable = [
@@ -133,6 +138,13 @@ def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder
     ]
     ends = [folder for folder in usable if not _successors(folder, usable)]
     with_data = [folder for folder in ends if not folder.summary.empty]
+    for folder in with_data:  # a lost pack can make a finished backup look unfinished
+        if folder.damage and not (folder.summary.finished or folder.summary.database == wanted):
+            raise Corrupt(
+                f"{folder.damage} in the folder of database {describe(folder)}. Nothing was "
+                "restored. Put back what is missing, or choose a database with --database. "
+                "`pyesdb backup databases URL` lists them."
+            )
     if len(with_data) > 1:
         raise choice_error(url, "several databases with data of their own", folders)
     if not with_data:  # an empty database may have templates and tokens
@@ -140,6 +152,14 @@ def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder
     if not (with_data[0].summary.finished or with_data[0].summary.database == wanted):
         raise choice_error(url, "only an unfinished backup, which lacks stores", folders)
     return with_data[0]
+
+
+def choose_successor(url: str) -> Folder | None:
+    """Like `choose_latest`, but None unless the URL has several folders and a recorded restore."""
+    folders = read_folders(url) if len(list_ids(url)) > 1 else []
+    if any(folder.lineage.ancestors for folder in folders):
+        return choose_latest(url, folders, None)
+    return None
 
 
 def neighbour_notice(own: BackupFolder, *, is_node: bool) -> str:
@@ -169,7 +189,7 @@ def describe(folder: Folder) -> str:
     """A database's id, with the facts by which an operator recognizes it."""
     summary = folder.summary
     written = f"last written {format_second(folder.written)}" if folder.written else ""
-    facts = list_stores(summary), written, state_of(summary)
+    facts = list_stores(summary), written, "damaged" if folder.damage else state_of(summary)
     return f"{summary.database} ({', '.join(filter(None, facts))})"
 
 
@@ -183,5 +203,5 @@ def list_stores(summary: BackedUpDatabase) -> str:
 def state_of(summary: BackedUpDatabase) -> str:
     """Why a database is probably not the one to restore; "" if nothing speaks against it."""
     if summary.continued_by:
-        return f"continued by {summary.continued_by[-1]}"
+        return f"continued by {summary.continued_by[0]}"
     return "empty" if summary.empty else "" if summary.finished else "unfinished"

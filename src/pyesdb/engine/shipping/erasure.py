@@ -1,6 +1,7 @@
 """Erases a store's past from the bucket, and explains why a bucket may still have it.
 
-Invariant: an erasure is confirmed only if no known folder can restore the erased data.
+Invariant: an erasure is confirmed only if no former folder and no relative's folder at the URL
+can restore the erased data.
 """
 
 import os
@@ -11,11 +12,11 @@ from math import inf
 from pathlib import Path
 
 from pyesdb.engine.node.backups import journals
-from pyesdb.engine.node.backups.events import append_event
+from pyesdb.engine.node.backups.events import append_event, read_state
 from pyesdb.engine.node.catalog import shipping
 from pyesdb.engine.node.lifecycle.handlers import RequestContext
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.shipping import control, folding, lineage, objects
+from pyesdb.engine.shipping import control, folding, lineage, objects, relatives
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.history import PURGED, Change
 from pyesdb.engine.shipping.probe import probe
@@ -49,7 +50,7 @@ def request_erasure(node: Node, store_id: str) -> None:
     elif not (
         _erase_unknown(node, store_id)
         or requested_erasures(node, store_id)
-        or _former_copies(node, store_id)
+        or _other_copies(node, store_id)
     ):
         raise StoreNotFound(f"Neither the database nor its bucket has a store {store_id!r}.")
 
@@ -109,13 +110,49 @@ def list_obstacles(node: Node, store_id: str) -> list[str]:
     if url and erasures:
         is_copy = control.may_be_copy(node)
         obstacles += [_copy_obstacle(node)] if is_copy else _probe(control.own_folder(node))
-    return obstacles + [
-        f"The earlier backup {folder.url.partition('?')[0].rstrip('/')}/{folder.database} may "
-        f"still have store {id_}. Unless another database still backs up there, run `pyesdb backup "
-        f"erase {id_} --from {folder.as_options()}`. If you have deleted that folder, run `pyesdb "
-        f"backup forget {folder.as_options()}`."
-        for folder, id_ in _former_copies(node, store_id)
+    try:
+        return obstacles + _other_copies(node, store_id)
+    except PyesdbError as error:
+        return [*obstacles, f"The other backups at the URL cannot be checked. {error}"]
+
+
+def _other_copies(node: Node, store_id: str) -> list[str]:
+    """Describe each other folder that may have a store of an id. Raises if the listing fails."""
+    formers = _former_copies(node, store_id)
+    texts = [
+        f"The earlier backup {_path_of(folder)} may still have store {id_}. "
+        f"{_erasure_remedy(folder, id_)} If you have deleted that folder, run `pyesdb backup "
+        f"forget {folder.as_options()}`."
+        for folder, id_ in formers
     ]
+    own = control.own_folder(node)
+    if not own.url or control.may_be_copy(node):
+        return texts
+    ids = {store_id}.union(*node.catalog.ids_by_incarnation(store_id).values())
+    named = {(folder.key, id_) for folder, id_ in formers}
+    for folder, found in relatives.find_copies(own, read_state(node).lineage, ids):
+        if isinstance(found, PyesdbError):
+            texts.append(
+                f"The backup {_path_of(folder)} cannot be read, and may have store {store_id}. "
+                f"{found} If you no longer need that folder, delete it."
+            )
+        elif (folder.key, found) not in named:
+            texts.append(
+                f"The backup {_path_of(folder)} is linked to this database by a restore, and may "
+                f"still have store {found}. {_erasure_remedy(folder, found)}"
+            )
+    return texts
+
+
+def _path_of(folder: BackupFolder) -> str:
+    return f"{folder.url.partition('?')[0].rstrip('/')}/{folder.database}"
+
+
+def _erasure_remedy(folder: BackupFolder, store_id: str) -> str:
+    return (
+        "Unless another database still backs up there, run "
+        f"`pyesdb backup erase {store_id} --from {folder.as_options()}`."
+    )
 
 
 def _probe(folder: BackupFolder) -> list[str]:

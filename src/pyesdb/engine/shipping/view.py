@@ -21,8 +21,9 @@ from pyesdb.model.continuous_backup import BackupWindow
 from pyesdb.model.errors import Corrupt
 from pyesdb.runtime.telemetry.log import logger
 
-_HEADER_BYTES = 64 << 10
+HEADER_BYTES = 64 << 10
 """The first frame of most packs fits into this size."""
+LOST_LOG = "The backup's index and all its packs are missing"
 
 
 class _FoldedError(Exception):
@@ -119,7 +120,7 @@ class BucketView:
             self._reset(self._read_index(number))
         matches = filter(None, map(objects.PACK_NAME.fullmatch, self.names))
         packs = sorted((int(match[2]), match[1]) for match in matches)
-        size = None if self._spool else _HEADER_BYTES
+        size = None if self._spool else HEADER_BYTES
         for node, last in {node: last for last, node in packs}.items():
             numbers = range(self.index.packs.get(node, 0) + 1, last + 1)
             names = map(partial(objects.pack_name, node), numbers)
@@ -168,7 +169,7 @@ class BucketView:
 
     def _read_pack(self, node: str, name: str) -> tuple[Pack, bytes]:
         chunks = next(self._downloads.get(node, iter(())), None)  # None: it was not listed
-        data = b"".join(chunks or self.bucket.read(name, None if self._spool else _HEADER_BYTES))
+        data = b"".join(chunks or self.bucket.read(name, None if self._spool else HEADER_BYTES))
         if (size := objects.frame_size(data)) > len(data):
             data = b"".join(self.bucket.read(name, size))
         return objects.decode(name, data, Pack), data[size:]
@@ -260,6 +261,11 @@ class BucketView:
             if history.descriptions and store_id in (None, history.descriptions[-1].store_id)
         ]
         return sorted(windows, key=lambda window: (window.store_id, window.incarnation))
+
+
+def has_lost_log(view: BucketView) -> bool:
+    """Whether a folder has only bases. A shipper's first pack precedes them."""
+    return not view.index.packs and bool(view.bucket.names(objects.STORES))
 
 
 def _lost_index_error(number: int) -> Corrupt:

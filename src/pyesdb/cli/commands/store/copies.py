@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.backup import as_of_suffix, at_option, database_id_option
+from pyesdb.cli.commands.backup import as_of_suffix, at_option, choose_successor, database_id_option
 from pyesdb.cli.failures import FailureReporter, report_warning
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.selection import build_selector, selection_options
@@ -33,6 +33,7 @@ from pyesdb.model.error_text import named
 from pyesdb.model.names import SYSTEM
 
 if TYPE_CHECKING:
+    from pyesdb.engine.node.keyring import Keyring
     from pyesdb.operations import BackedUp
     from pyesdb.operations.restore_all import Outcome
     from pyesdb.operations.restore_plan import RestorePlan
@@ -334,15 +335,24 @@ def _open_target() -> Generator[pyesdb.Database | None]:
         yield db
 
 
+def _local_keys() -> "Keyring | None":
+    from pyesdb.operations.bucket_restore import load_keys
+
+    return None if is_remote() else load_keys(current().config)
+
+
 def _plan_from_bucket(
     url: str | None, store_id: str | None, as_: str | None, at: datetime | None, source: str | None
 ) -> int:
     from pyesdb.operations.restore_plan import RestorePlan, plan_database, plan_store
 
+    if url is not None:
+        source = source or choose_successor(url)
     with database(read_only=True) if url is None else _open_target() as db:
+        keys = _local_keys()
         if store_id is None:
-            return _print_plan(plan_database(db, url or "", at=at, database=source))
-        store = plan_store(db, store_id, at=at, as_=as_, url=url, database=source)
+            return _print_plan(plan_database(db, url or "", at=at, database=source, keys=keys))
+        store = plan_store(db, store_id, at=at, as_=as_, url=url, database=source, keys=keys)
     return _print_plan(RestorePlan([store]))
 
 
@@ -351,8 +361,8 @@ def _plan_from_files(path: str | None, directory: str | None, as_: str | None) -
 
     with _open_target() as db:
         if directory is not None:
-            return _print_plan(plan_directory(db, Path(directory)))
-        return _print_plan(RestorePlan([plan_file(db, Path(path or ""), as_)]))
+            return _print_plan(plan_directory(db, Path(directory), _local_keys()))
+        return _print_plan(RestorePlan([plan_file(db, Path(path or ""), as_, _local_keys())]))
 
 
 def _print_plan(plan: "RestorePlan") -> int:

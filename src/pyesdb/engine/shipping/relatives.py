@@ -1,0 +1,109 @@
+"""Finds the folders at a database's URL that share its data, even if its catalog lacks them.
+
+Two databases are *relatives* if one was restored from the other, or both from a third one. A
+restore changes incarnations, so only the recorded lineage tells a relative from an unrelated
+database that uses the same store ids.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from pyesdb.engine.shipping import folding, objects
+from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError, open_bucket
+from pyesdb.engine.shipping.databases import list_ids
+from pyesdb.engine.shipping.view import HEADER_BYTES, BucketView
+from pyesdb.model.backup_folders import BackupFolder, Lineage
+from pyesdb.model.errors import AccessDenied, PyesdbError
+
+
+class Relative(NamedTuple):
+    """A relative's folder, with the time of its last pack."""
+
+    folder: BackupFolder
+    written: int
+    lineage: Lineage
+
+
+def _other_folders(own: BackupFolder) -> list[BackupFolder]:
+    with suppress(AccessDenied):  # the credentials may reach only the database's own folder
+        return [BackupFolder(own.url, name) for name in list_ids(own.url) if name != own.database]
+    return []
+
+
+def _read_relative(folder: BackupFolder, own: BackupFolder, lineage: Lineage) -> Relative | None:
+    """None if the folder is unrelated, or if the credentials do not reach it."""
+    with suppress(AccessDenied):
+        written, other = _read_last_state(open_bucket(folder.url, folder.database))
+        sources = {folder.database, *other.ancestors, *(each.database for each in other.formers)}
+        if not sources.isdisjoint({own.database, *lineage.ancestors}):
+            return Relative(folder, written, other)
+    return None
+
+
+def _read_last_state(bucket: Bucket) -> tuple[int, Lineage]:
+    """A folder's last time and its lineage. Each node's last pack usually has both."""
+    matches = filter(None, map(objects.PACK_NAME.fullmatch, sorted(bucket.names(objects.LOG))))
+    with suppress(DamagedObjectError):
+        packs = [
+            objects.decode(name, b"".join(bucket.read(name, HEADER_BYTES)), objects.Pack)
+            for name in {match[1]: match[0] for match in matches}.values()
+        ]
+        if (last := max(packs, key=lambda pack: pack.time, default=None)) and last.catalog:
+            return last.time, last.catalog.lineage
+    index = BucketView(bucket).refresh().index
+    return index.time, index.catalog.lineage if index.catalog else Lineage()
+
+
+def find_copies(
+    own: BackupFolder, lineage: Lineage, ids: set[str]
+) -> Iterator[tuple[BackupFolder, str | PyesdbError]]:
+    """Yield each relative that may have a store with one of `ids`, with the store's id there.
+
+    A folder that cannot be read comes with its error instead.
+    """
+    for folder in _other_folders(own):
+        try:
+            if _read_relative(folder, own, lineage) is None:
+                continue
+            view = BucketView(open_bucket(folder.url, folder.database)).refresh()
+        except PyesdbError as error:
+            yield folder, error
+            continue
+        kept = {
+            history.descriptions[-1].store_id
+            for history in view.index.stores.values()
+            if any(record.store_id in ids for record in history.descriptions)
+        }
+        if not kept and (view.lost or folding.is_erasing(view)):
+            kept = ids
+        yield from ((folder, store_id) for store_id in sorted(kept))
+
+
+def split_notices(own: BackupFolder, lineage: Lineage, since: int) -> tuple[str, ...]:
+    """A warning for each relative with a history of its own. Raises if the URL cannot be listed.
+
+    A database with the same source counts only if it has written after the time `since`.
+    """
+    notices: list[str] = []
+    for folder in _other_folders(own):
+        with suppress(PyesdbError):  # another database's damage is not a fault of this backup
+            relative = _read_relative(folder, own, lineage)
+            if relative and (fact := _describe_split(relative, own, lineage, since)):
+                notices.append(
+                    f"Database {folder.database} {fact}. Both may be in use, and their data may "
+                    "differ. Stop the one that you do not need and delete its folder, or move it "
+                    "to another URL."
+                )
+    return tuple(notices)
+
+
+def _describe_split(other: Relative, own: BackupFolder, lineage: Lineage, since: int) -> str:
+    if own.database in other.lineage.ancestors:
+        return "was restored from this database's backup, and continues it at the same URL"
+    if (restored := lineage.ancestors.get(other.folder.database)) is not None:
+        fact = "has backed up further changes since this database was restored from it"
+        return fact if other.written > restored else ""
+    if other.written > since and not other.lineage.ancestors.keys().isdisjoint(lineage.ancestors):
+        return "was restored from the same source as this database, and backs up to the same URL"
+    return ""
