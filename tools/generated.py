@@ -57,6 +57,7 @@ _LIMITS = {
     "ACK_TIMEOUT_MIN_US": ("`ack_timeout`, at least", "InvalidConfig"),
     "ACK_TIMEOUT_MAX_US": ("`ack_timeout`, at most", "InvalidConfig"),
     "REASON_CHARACTERS_MAX": ("`reason` of a nack", "cut off"),
+    "FEED_CONSUMERS_MAX": ("consumers of one worker", "the worker is slower"),
     "QUEUE_CALLS_MAX": ("calls that wait for a store", "DeadlineExceeded"),
     "QUEUE_BYTES_MAX": ("bytes that wait for a store", "DeadlineExceeded"),
     "FIRST_VERSION_MAX": ("`first_version` of an `Append`", "RequestError"),
