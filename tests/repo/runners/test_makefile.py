@@ -10,6 +10,8 @@ import pytest
 
 ROOT = Path(__file__).parents[3]
 FILES = sorted(path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py"))
+VARIANTS = "-k", "--target", "--kind", "--seaweedfs"
+"""With these options, a stage repeats some tests against another database or server."""
 
 
 def list_commands(*arguments: str) -> list[list[str]]:
@@ -44,7 +46,7 @@ def list_files(command: list[str]) -> list[Path]:
 def test_each_test_file_is_in_one_unfiltered_stage(target: str, full: str, marks: str) -> None:
     runs: Counter[Path] = Counter()
     for command in list_commands(f"FULL={full}", *list_stages(target)):
-        is_filtered = any(word.startswith(("-k", "--target", "--kind")) for word in command)
+        is_filtered = any(word.startswith(VARIANTS) for word in command)
         if marks in command and not is_filtered:
             runs.update(list_files(command))
     assert {file: runs[file] for file in FILES if runs[file] != 1} == {}

@@ -36,7 +36,9 @@ LINES: dict[str, list[str]] = {
     "backup list": ["backup list a", "backup list --from BUCKET"],
     "backup test": ["backup test a"],
     "backup erase": ["backup erase a"],
+    "backup databases": ["backup databases BUCKET"],
     "backup stop": ["backup stop"],
+    "backup forget": ["backup forget BUCKET --database FOLDER"],
     "bench": ["bench --seconds 0.005"],
     "config show": ["config show", "config show --store a"],
     "read": ["read s --store a", "read --all --store a --type Placed"],
@@ -135,7 +137,10 @@ def test_every_answer_is_what_its_schema_says(
     for name, line in SESSION:
         stdin = '{"type": "Placed"}\n' if " - " in line else ""
         words = line.replace("BUCKET", (tmp_path / "bucket").as_uri()).split()
-        documents = shell(*words, "--json", stdin=stdin).documents
+        if words[-1] == "FOLDER":
+            [words[-1]] = [folder.name for folder in (tmp_path / "bucket").iterdir()]
+        run = run_here if name == "backup databases" else shell  # it takes no --data
+        documents = run(*words, "--json", stdin=stdin).documents
         if not documents:
             empty.append(line)
         for document in documents:
