@@ -25,7 +25,7 @@ COUNT = (
     "INSERT INTO orders VALUES (%s, 1) ON CONFLICT (id) DO UPDATE SET events = orders.events + 1"
 )
 BACKLOG_MAX = 256
-"""The callers pause while a handler is this many events behind them."""
+"""The callers pause while a handler has a backlog of this many events."""
 EVENTS_PER_ORDER = 5
 POLL_S = 0.005
 STALLED_S = 180.0

@@ -87,12 +87,16 @@ class Stage:
         return result
 
 
+_signals: list[int] = []
+"""The signals that end the run. An exception could arrive before a started stage is recorded."""
+
+
 def run(folder: Path, names: list[str], waiting: list[str], limit_s: float, slots: int) -> None:
     """Runs the stages in order, but only one of the `waiting` stages at a time."""
     pending = list(names)
     running: list[Stage] = []
     try:
-        while pending or running:
+        while (pending or running) and not _signals:
             blocked = waiting if any(stage.name in waiting for stage in running) else []
             ready = [name for name in pending if name not in blocked]
             if ready and len(running) < slots:
@@ -142,14 +146,13 @@ def main() -> int:
     for name in (setup, *selected):
         (folder / f"{name}.json").unlink(missing_ok=True)
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
+        signal.signal(number, lambda number, _: _signals.append(number))
     start = time.monotonic()
     print(f"The logs are in {folder}.", flush=True)
-    with suppress(KeyboardInterrupt):
-        run(folder, [setup], [], options.limit, 1)
-        # After a failed setup, two stages could install into the same environment at once.
-        slots = options.slots if has_passed(setup) else 1
-        run(folder, selected, options.waiting, options.limit, slots)
+    run(folder, [setup], [], options.limit, 1)
+    # After a failed setup, two stages could install into the same environment at once.
+    slots = options.slots if has_passed(setup) else 1
+    run(folder, selected, options.waiting, options.limit, slots)
     print_table(folder, names)
     passed, minutes = sum(map(has_passed, names)), (time.monotonic() - start) / 60
     print(f"{passed} of {len(names)} stages have passed. This run took {minutes:.1f} minutes.")

@@ -264,15 +264,18 @@ class ProjectorCall(ModelAccess):
     async def _set_up_and_take(self, *, rebuilding: bool) -> CheckpointRow | None:
         """Run `setup` and take the checkpoint, in the open transaction. Returns the old row."""
         checkpoint = self._checkpoint
-        await checkpoint.make_table(self._declared.version)
-        row = await checkpoint.read(lock=not rebuilding)
+        row = await checkpoint.read(lock=True) if self._declared.resumes else None
+        if needs_setup := row is None:
+            await checkpoint.make_table(self._declared.version)
+            row = await checkpoint.read(lock=not rebuilding)
         # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
         if rebuilding:
             self._setup_error = await self._try_setup()
         else:
             self._checks.check_version(release)
-            await self._handlers.run_setup()
+            if needs_setup:
+                await self._handlers.run_setup()
         if row is None:
             await checkpoint.take_ownership(self._history, None)
             await self._record(release, 0)

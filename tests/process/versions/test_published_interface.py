@@ -12,6 +12,18 @@ from tests.support.surface import published
 from tests.support.surface.spec import load_surface
 from tests.support.versions.fixtures import LATEST, OLDER, RELEASES, ROOT, Sources, rare, surface_of
 
+CHANGED = {
+    # this default deleted the older backups of a database with a longer window
+    *(f"pyesdb.operations.{name}: window=604800.0" for name in ("ship", "shipping")),
+    # these took and held a worker's internal state, which no public call could create
+    *(
+        f"pyesdb.projections.{kind}{fact}"
+        for kind in ("Projection", "AsyncProjection")
+        for fact in (".in_turn: ", ".in_turn: turn", ".in_turn: turn@1", ": in_turn", ": turn")
+    ),
+}
+"""What has changed on purpose. CHANGELOG.md lists each case."""
+
 
 @pytest.mark.parametrize("release", RELEASES[1:])
 def test_the_interface_has_everything(sources: Sources, release: str) -> None:
@@ -39,7 +51,8 @@ def test_modules_commands_settings_and_json_have_everything(
         text=True,
     )
     assert "command cluster status:" in before
-    assert published.lost(published.read(before), published.facts()) == []
+    lost = published.lost(published.read(before), published.facts())
+    assert [fact for fact in lost if fact not in CHANGED] == []
 
 
 @pytest.mark.release

@@ -1,4 +1,4 @@
-"""Workers and servers of the latest release work with those of today.
+"""Workers and servers of the latest release work with the current ones.
 
 `tests/soak/worker` runs a released worker beside one of today under all faults.
 """

@@ -39,6 +39,17 @@ async def stray_async(tx: Any, event: Any) -> Any:
     yield tx, event
 
 
+def test_a_resuming_copy_runs_setup_only_without_a_checkpoint(tmp_path: Path) -> None:
+    projection, setups, counts = Projection("p"), list[object](), list[int]()
+    projection.on("E")(nothing)
+    projection.setup(lambda tx: setups.append(tx))  # noqa: PLW0108
+    with pyesdb.open(":memory:") as db:
+        for declared in projection.resuming(), projection.resuming(), projection:
+            declared.catch_up(db.store(), tmp_path / "read.db")
+            counts.append(len(setups))
+    assert counts == [1, 1, 2]
+
+
 class Waiting:
     async def __call__(self, tx: Any, event: Any) -> None:
         del tx, event
