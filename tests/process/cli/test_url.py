@@ -110,6 +110,7 @@ LINES = (
     "backup test --json",
     "backup erase acme --json",
     "backup stop --json",
+    f"backup forget file:///nowhere --database {'0' * 8}-0000-0000-0000-{'0' * 12} --json",
     "audit --store acme --json",
     "access add billing --store acme --may read --json",
     "access list --json",
@@ -120,6 +121,7 @@ LINES = (
 """Run in this order, with the same result on both sides."""
 
 ELSEWHERE = {
+    "backup databases file:///nowhere": "no database",
     "backup ship file:///nowhere": "the server's machine",
     "bench": "the server's machine",
     "cluster dev": "no database",

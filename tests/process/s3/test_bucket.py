@@ -219,7 +219,10 @@ def test_a_refusal_shows_in_the_status_and_the_log(
             write(shop, "acme", "b")
             status = operations.backup_status(shop)
     assert status.lag > 0
-    assert caplog.text.count(status.error) == 1
+    assert [message for message in caplog.messages if status.error in message] == [
+        f"Continuous backup fails: {status.error}",
+        f"The bucket may lack the last changes. {status.error}",
+    ]
     assert "dummy" not in caplog.text + repr(status)
     operations.ship(shop, s3.url())
     assert restored(s3, "acme") == ["a", "b"]

@@ -280,7 +280,10 @@ def test_the_events_of_a_lost_answer_do_not_wait_for_their_lease(
 
 
 @pytest.mark.parametrize("is_fed", [False, True])
-def test_any_error_text_can_be_a_reason(local: Harness, *, is_fed: bool) -> None:
+def test_any_error_text_can_be_a_reason(
+    local: Harness, caplog: pytest.LogCaptureFixture, *, is_fed: bool
+) -> None:
+    caplog.set_level("CRITICAL", "pyesdb")  # a parallel run cannot report a log with this text
     store, worker = local.db.create_store("t-1"), local.worker()
 
     @worker.consumer("notes", E, max_retries=0)
