@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+import socket
 import sqlite3
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -99,4 +101,53 @@ def caused(by: Exception) -> Exception:
     ids=lambda value: repr(value)[:40],
 )
 def test_errors_that_say_that_something_is_away(error: Exception, expected: bool) -> None:
+    assert is_outage(error) is expected
+
+
+def named(*names: str, args: tuple[object, ...] = ()) -> Exception:
+    """An error of a library that is not installed. Each class derives from the next one."""
+    kind: type[Exception] = Exception
+    for name in reversed(names):
+        kind = type(name, (kind,), {})
+    return kind(*args)
+
+
+def of_confluent(code: str) -> Exception:
+    return named("KafkaException", args=(SimpleNamespace(name=lambda: code),))
+
+
+def in_own_group() -> Exception:
+    error = ValueError()
+    error.__context__ = group = ExceptionGroup("", [error])
+    return group
+
+
+BROKER_ERRORS = {
+    "kafka-python, down": (named("KafkaTimeoutError", "RetriableError", "KafkaError"), True),
+    "aiokafka, down": (named("KafkaConnectionError", "KafkaError"), True),
+    "kafka, too few replicas": (named("NotEnoughReplicasError", "KafkaError"), True),
+    "kafka, large message": (named("MessageSizeTooLargeError", "KafkaError"), False),
+    "kafka, no topic": (named("UnknownTopicOrPartitionError", "RetriableError"), False),
+    "confluent, down": (of_confluent("_MSG_TIMED_OUT"), True),
+    "confluent, full queue": (BufferError("Local: Queue full"), True),
+    "confluent, large message": (of_confluent("MSG_SIZE_TOO_LARGE"), False),
+    "confluent, no code": (named("SerializationError", "KafkaException", args=("text",)), False),
+    "confluent, no argument": (named("KafkaException"), False),
+    "another buffer": (BufferError("Existing exports of data"), False),
+    "pika, down": (named("StreamLostError", "AMQPConnectionError", "AMQPError"), True),
+    "pika, lost channel": (named("ChannelWrongStateError", "AMQPChannelError"), True),
+    "pika, large message": (named("FrameTooLargeError", "AMQPConnectionError"), False),
+    "pika, no route": (named("UnroutableError", "AMQPChannelError"), False),
+    "nats, down": (named("NoServersError", "Error"), True),
+    "redis, silent": (named("TimeoutError", "RedisError"), True),
+    "no address": (socket.gaierror(socket.EAI_AGAIN, "Try again"), True),
+    "group, down": (ExceptionGroup("", [ConnectionError(), TimeoutError()]), True),
+    "group, mixed": (ExceptionGroup("", [ConnectionError(), ValueError()]), False),
+    "group, cycle": (in_own_group(), False),
+}
+
+
+@pytest.mark.parametrize("case", BROKER_ERRORS)
+def test_a_broker_that_is_down_differs_from_a_bad_message(case: str) -> None:
+    error, expected = BROKER_ERRORS[case]
     assert is_outage(error) is expected

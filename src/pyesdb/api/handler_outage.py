@@ -5,15 +5,35 @@ Only the error is inspected. The libraries that raise such errors are not import
 
 import errno
 import sqlite3
+from typing import cast
 
 _OUTAGE_NAMES = {
-    "OperationalError",
-    "InterfaceError",
-    "ConnectionError",
-    "ConnectError",
-    "TransportError",
-}
-"""The names that database drivers (PEP 249) and service clients use for connection errors."""
+    # database drivers (PEP 249), HTTP clients, Redis and Celery
+    "OperationalError", "InterfaceError", "ConnectionError", "ConnectError", "TransportError",
+    "TimeoutError", "gaierror",
+    # kafka-python and aiokafka
+    "KafkaConnectionError", "KafkaTimeoutError", "KafkaUnavailableError", "KafkaStorageError",
+    "NoBrokersAvailable", "NodeNotReadyError", "MetadataEmptyBrokerList", "StaleMetadata",
+    "BrokerNotAvailableError", "LeaderNotAvailableError", "NotLeaderForPartitionError",
+    "NetworkExceptionError", "RequestTimedOutError", "NotEnoughReplicasError",
+    "NotEnoughReplicasAfterAppendError",
+    # pika and aio-pika; a channel is in the wrong state after its connection was lost
+    "AMQPConnectionError", "AMQPConnectorException", "ChannelWrongStateError",
+    "ChannelInvalidStateError",
+    # nats-py
+    "NoServersError", "NoStreamResponseError", "ConnectionClosedError", "StaleConnectionError",
+    "ConnectionReconnectingError", "OutboundBufferLimitError", "ServiceUnavailableError",
+}  # fmt: skip
+"""The names of the classes that clients raise if their service is down, or of their bases."""
+_MESSAGE_NAMES = {"FrameTooLargeError", "MessageBodyTooLargeError"}
+"""pika derives these from its connection error, although the message is the cause."""
+_KAFKA_CODES = {
+    "_ALL_BROKERS_DOWN", "_TRANSPORT", "_RESOLVE", "_TIMED_OUT", "_TIMED_OUT_QUEUE",
+    "_MSG_TIMED_OUT", "_QUEUE_FULL", "BROKER_NOT_AVAILABLE", "LEADER_NOT_AVAILABLE",
+    "NOT_LEADER_FOR_PARTITION", "NETWORK_EXCEPTION", "REQUEST_TIMED_OUT", "NOT_ENOUGH_REPLICAS",
+    "NOT_ENOUGH_REPLICAS_AFTER_APPEND", "KAFKA_STORAGE_ERROR",
+}  # fmt: skip
+"""confluent-kafka raises one class for all errors, with a `KafkaError` as its argument."""
 _NETWORK = {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH}
 _SQLITE = {
     sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_IOERR,
@@ -37,15 +57,36 @@ def stray_cancellation_error() -> RuntimeError:
 
 
 def is_outage(error: BaseException | None) -> bool:
-    """Return True if the error, or an error in its chain of causes, indicates an outage."""
+    """Return True if the error, or an error in its chain of causes, indicates an outage.
+
+    A group of errors does so if all of its errors do.
+    """
+    return _is_outage(error, ())
+
+
+def _is_outage(error: BaseException | None, groups: tuple[int, ...]) -> bool:
     is_down = False
     for _ in range(100):  # the chain may contain a cycle
-        if error is None:
+        if error is None or id(error) in groups:
             break
         if isinstance(error, sqlite3.Error):  # SQLite also uses OperationalError for missing tables
             return getattr(error, "sqlite_errorcode", 0) & 0xFF in _SQLITE
-        names = {cls.__name__ for cls in type(error).__mro__}
-        is_down = is_down or isinstance(error, TimeoutError) or bool(names & _OUTAGE_NAMES)
-        is_down = is_down or (isinstance(error, OSError) and error.errno in _NETWORK)
+        if isinstance(error, BaseExceptionGroup):
+            group = cast("BaseExceptionGroup[BaseException]", error)
+            enclosing = *groups, id(group)
+            return is_down or all(_is_outage(member, enclosing) for member in group.exceptions)
+        is_down = is_down or _is_connection_error(error)
         error = error.__cause__ or error.__context__
     return is_down
+
+
+def _is_connection_error(error: BaseException) -> bool:
+    names = {cls.__name__ for cls in type(error).__mro__}
+    if "KafkaException" in names:
+        code_name = getattr(error.args[0], "name", None) if error.args else None
+        return callable(code_name) and code_name() in _KAFKA_CODES
+    if isinstance(error, BufferError):  # confluent-kafka's queue fills while no broker answers
+        return "Queue full" in str(error)
+    if isinstance(error, OSError) and error.errno in _NETWORK:
+        return True
+    return bool(names & _OUTAGE_NAMES) and not names & _MESSAGE_NAMES
