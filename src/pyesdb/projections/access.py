@@ -1,6 +1,7 @@
 """Read model operations that need no store: running hooks, reading checkpoints, and `forget`."""
 
 import os
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar
@@ -10,11 +11,16 @@ from pyesdb.platform.forks import leak
 from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, new_owner
 from pyesdb.projections.checks import CheckpointChecks
 from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.failures import FailureKind, to_failure
 from pyesdb.projections.handlers import HandlerRunner
-from pyesdb.projections.readmodel import ReadModel
+from pyesdb.projections.readmodel import ReadModel, is_lock_timeout, pause
 from pyesdb.runtime.concurrency.blocking import run_inline
 
 T = TypeVar("T")
+
+FORGET_WAIT_S = 10.0
+"""How long `forget` waits for a store's lock. A worker holds it only for a transaction."""
+FORGET_PAUSE_S = 0.03
 
 
 class StepRunner(Protocol):
@@ -72,6 +78,10 @@ class ModelAccess:
             return None
         return await self._run_shielded(step)
 
+    async def _pause_until(self, end: float) -> None:
+        while not self.stopped and time.monotonic() < end:
+            await pause(blocking=self._model.blocking)
+
     # -- public operations
 
     async def stores(self) -> list[str]:
@@ -94,8 +104,11 @@ class ModelAccess:
     async def _forget(self) -> bool:
         model, checkpoint = self._model, self._checkpoint
         await model.open(reading=False)
-        if not await self._shield(model.lock(self._name, self._store_id)):
-            raise checkpoint.busy_error("another projector runs it", await self._read_owner())
+        end = time.monotonic() + FORGET_WAIT_S
+        while not await self._shield(model.lock(self._name, self._store_id)):
+            if self.stopped or time.monotonic() >= end:
+                raise checkpoint.busy_error("another projector runs it", await self._read_owner())
+            await self._pause_until(time.monotonic() + FORGET_PAUSE_S)
         if not await self._shield(model.begin(lambda: self.stopped)):
             return False
         try:
@@ -140,6 +153,20 @@ class ModelAccess:
             return row.owner if row else ""
         return ""
 
+    async def _record_failure(self, kind: FailureKind, error: Exception, position: int) -> None:
+        """Record an error in this owner's row if possible, without hiding it behind another."""
+        model, checkpoint = self._model, self._checkpoint
+        with suppress(Exception):
+            if not await self._shield(model.begin(lambda: True)):
+                return
+            try:
+                await checkpoint.lock_row(position)
+                await checkpoint.record_failure(to_failure(kind, error, position, checkpoint.owner))
+                await self._shield(model.commit(lambda: True))
+            except BaseException:
+                await self._shield(model.rollback())
+                raise
+
     # -- hooks
 
     async def _try_setup(self) -> Exception | None:
@@ -150,6 +177,8 @@ class ModelAccess:
         except pyesdb.RequestError:  # the hook is wrong for any tables
             raise
         except Exception as error:
+            if is_lock_timeout(error):  # the caller tries again
+                raise
             with suppress(Exception):  # this fails if the connection or the transaction is lost
                 await self._model.execute("ROLLBACK TO SAVEPOINT pyesdb_setup")
                 return error

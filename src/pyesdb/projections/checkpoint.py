@@ -8,10 +8,15 @@ projector writes its own, so a projector that lost its lock unnoticed cannot cha
 import os
 import socket
 import uuid
+from collections.abc import Sequence
+from enum import IntEnum
+from functools import cache
+from typing import Any
 
 import msgspec
 
 import pyesdb
+from pyesdb.projections.failures import KnownFailure, decode_failure, encode_failure
 from pyesdb.projections.readmodel import ReadModel
 from pyesdb.projections.selections import Uses, decode_uses, encode_uses
 
@@ -30,16 +35,22 @@ CREATE TABLE {TABLE} (
 ADD_COLUMNS = (
     f"ALTER TABLE {TABLE} ADD COLUMN version BIGINT NOT NULL DEFAULT 0",
     f"ALTER TABLE {TABLE} ADD COLUMN selections TEXT",
+    f"ALTER TABLE {TABLE} ADD COLUMN built BIGINT",
+    f"ALTER TABLE {TABLE} ADD COLUMN failure TEXT",
 )
-"""PyESDB 0.1.0 creates the table without these columns, and ignores them."""
-_READ = f"""
-SELECT incarnation, created, position, owner, {{release}} FROM {TABLE}
-WHERE name = :name AND store = :store"""
+"""Two for each `Layout`. Earlier releases of PyESDB ignore the columns that they do not know."""
+SELECT_ROWS = f"""
+SELECT store, incarnation, created, position, owner, {{added}} FROM {TABLE}
+WHERE name = :name AND """
+READ_ONE = SELECT_ROWS + "store = :store"
 _NEWEST = f"""
 SELECT store, version, selections FROM {TABLE} WHERE name = :name
 ORDER BY version DESC, coalesce(length(selections), 0) DESC LIMIT 1"""
 _RECORD = f"""
-UPDATE {TABLE} SET version = :version, selections = :selections
+UPDATE {TABLE} SET version = :version, selections = :selections{{built}}
+WHERE name = :name AND store = :store"""
+_RECORD_FAILURE = f"""
+UPDATE {TABLE} SET failure = :failure
 WHERE name = :name AND store = :store"""
 _DELETE = f"DELETE FROM {TABLE} WHERE name = :name AND store = :store"
 _INSERT = f"""
@@ -52,8 +63,29 @@ _CLAIM = f"""
 UPDATE {TABLE} SET owner = :owner
 WHERE name = :name AND store = :store AND owner = :owner AND position = :position"""
 _ADVANCE = f"""
-UPDATE {TABLE} SET incarnation = :incarnation, created = :created, position = :after
+UPDATE {TABLE} SET incarnation = :incarnation, created = :created, position = :after{{clear}}
 WHERE name = :name AND store = :store AND owner = :owner AND position = :position"""
+
+
+class Layout(IntEnum):
+    """The columns of a checkpoint table. A PostgreSQL user may lack the right to add columns."""
+
+    POSITIONS = 0
+    """As created by PyESDB 0.1.0."""
+    RELEASES = 1
+    """With `version` and `selections`, as created by 0.2.0."""
+    COMPLETE = 2
+    """Also with `built` and `failure`."""
+
+
+@cache
+def for_layout(statement: str, layout: Layout) -> str:
+    """Fill in the parts of a statement that depend on the table's columns."""
+    if layout is Layout.COMPLETE:
+        added = "version, selections, built, failure"
+        return statement.format(added=added, built=", built = :built", clear=", failure = NULL")
+    release = "version, selections" if layout is Layout.RELEASES else "0, NULL"
+    return statement.format(added=f"{release}, NULL, NULL", built="", clear="")
 
 
 class History(msgspec.Struct, frozen=True):
@@ -82,6 +114,28 @@ class CheckpointRow(msgspec.Struct, frozen=True):
     position: int
     owner: str
     release: Release
+    built: int | None = None
+    """The version that has started or rebuilt the rows. None: an earlier PyESDB has done that."""
+    failure: KnownFailure | None = None
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether a projector has found this checkpoint past the store's end."""
+        return self.failure is not None and self.failure.kind == "lost"
+
+
+def to_row(values: Sequence[Any]) -> CheckpointRow:
+    """Decode a row of `SELECT_ROWS`."""
+    store_id, incarnation, created, position, owner, version, selections, built, failure = values
+    return CheckpointRow(
+        History(incarnation, created),
+        position,
+        owner,
+        Release(store_id, version, decode_uses(selections)),
+        # only a rebuild lowers the version, and 0.2.0 leaves `built` as it is
+        None if built is None or built > version else built,
+        decode_failure(failure, position, owner) if failure else None,
+    )
 
 
 def new_owner() -> str:
@@ -96,42 +150,48 @@ class Checkpoint:
         self._model = model
         self._key = {"name": name, "store": store}
         self.owner = owner
-        self.records_releases = False
-        """Whether the table had the columns `version` and `selections` when it was last read."""
+        self.layout = Layout.POSITIONS
+        """The table's columns when it was last read."""
+
+    @property
+    def records_releases(self) -> bool:
+        """Whether the table has the columns `version` and `selections`."""
+        return self.layout >= Layout.RELEASES
 
     async def _has_table(self) -> bool:
         row = await self._model.fetch(self._model.dialect.has_table)
-        self.records_releases = bool(row and row[0])
+        self.layout = Layout(row[0] if row else 0)
         return row is not None
 
     async def read(self, *, lock: bool = False) -> CheckpointRow | None:
         """Return the row, or None. `lock` locks the row until the transaction ends."""
         if not await self._has_table():
             return None
-        query = _READ.format(release="version, selections" if self.records_releases else "0, NULL")
         suffix = self._model.dialect.lock_row if lock else ""
-        row = await self._model.fetch(query + suffix, **self._key)
-        if row is None:
-            return None
-        release = Release(self._key["store"], row[4], decode_uses(row[5]))
-        return CheckpointRow(History(row[0], row[1]), row[2], row[3], release)
+        row = await self._model.fetch(for_layout(READ_ONE, self.layout) + suffix, **self._key)
+        return None if row is None else to_row(row)
+
+    async def lock_schema(self) -> None:
+        """Keep other projections from creating tables until this transaction ends.
+
+        On PostgreSQL, two concurrent CREATE ... IF NOT EXISTS statements conflict.
+        """
+        if self._model.dialect.lock_schema:
+            await self._model.fetch(self._model.dialect.lock_schema)
 
     async def make_table(self, version: int) -> None:
         """Create the table if it is missing, and add missing columns if this user may.
 
-        Other projections cannot create tables until this transaction ends, because on PostgreSQL
-        two concurrent CREATE ... IF NOT EXISTS statements conflict. Raises RequestError if the
-        projection has a `version`, and the table has no column for it.
+        Call `lock_schema` first. Raises RequestError if the projection has a `version`, and the
+        table has no column for it.
         """
         model = self._model
-        if model.dialect.lock_schema:
-            await model.fetch(model.dialect.lock_schema)
         if not await self._has_table():
             await model.execute(_CREATE)
-        if not self.records_releases and (await model.fetch(model.dialect.may_alter))[0]:
-            for statement in ADD_COLUMNS:
+        if self.layout < Layout.COMPLETE and (await model.fetch(model.dialect.may_alter))[0]:
+            for statement in ADD_COLUMNS[2 * self.layout :]:
                 await model.execute(statement)
-            self.records_releases = True
+            self.layout = Layout.COMPLETE
         if version and not self.records_releases:
             raise pyesdb.RequestError(
                 f"Projection {self._key['name']!r} has a version, but this database user may not "
@@ -149,11 +209,16 @@ class Checkpoint:
             return Release(row[0], row[1], decode_uses(row[2]))
         return Release()
 
-    async def record_release(self, version: int, uses: Uses) -> None:
+    async def record_release(self, version: int, uses: Uses, built: int | None) -> None:
         """Write the release into the row, which this transaction has locked."""
         if self.records_releases:
-            values = {"version": version, "selections": encode_uses(uses)}
-            await self._model.execute(_RECORD, **self._key, **values)
+            values = {"version": version, "selections": encode_uses(uses), "built": built}
+            await self._model.execute(for_layout(_RECORD, self.layout), **self._key, **values)
+
+    async def record_failure(self, failure: KnownFailure | None) -> None:
+        """Write or clear the failure of the row, which this transaction has locked."""
+        if self.layout is Layout.COMPLETE:
+            await self._model.execute(_RECORD_FAILURE, **self._key, failure=encode_failure(failure))
 
     async def delete(self) -> None:
         """Delete the row."""
@@ -196,7 +261,7 @@ class Checkpoint:
     async def advance(self, position: int, after: int, history: History) -> None:
         """Write the new position of this transaction. Raises ProjectionBusy."""
         changed = await self._model.execute(
-            _ADVANCE,
+            for_layout(_ADVANCE, self.layout),
             **self._key,
             owner=self.owner,
             position=position,

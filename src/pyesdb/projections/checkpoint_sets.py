@@ -4,34 +4,38 @@ Lists are passed as lines of one text, because every driver binds a text in the 
 """
 
 from collections.abc import Iterable, Sequence
-from functools import cache
 from typing import Any
 
 import msgspec
 
 from pyesdb.projections import postgres
-from pyesdb.projections.checkpoint import TABLE, CheckpointRow, History, Release
-from pyesdb.projections.readmodel import SQLITE, ReadModel
-from pyesdb.projections.selections import decode_uses
+from pyesdb.projections.checkpoint import (
+    READ_ONE,
+    SELECT_ROWS,
+    TABLE,
+    CheckpointRow,
+    Layout,
+    for_layout,
+    to_row,
+)
+from pyesdb.projections.readmodel import POSTGRES, SQLITE, ReadModel
 
 Rows = dict[str, CheckpointRow]
 """Checkpoints by the id of their store."""
 
 _STORES = "string_to_array(:stores, chr(10))"
-_SELECT = f"""
-SELECT store, incarnation, created, position, owner, {{release}} FROM {TABLE}
-WHERE name = :name AND """
-_READ_ONE = _SELECT + "store = :store"
-_READ_MANY = _SELECT + f"store = ANY({_STORES})"
-_LOCK_MANY = f"""{_SELECT} store = ANY(ARRAY(
+_READ_MANY = SELECT_ROWS + f"store = ANY({_STORES})"
+_FREE_ROWS = f"""store = ANY(ARRAY(
     SELECT id FROM unnest({_STORES}, CAST(string_to_array(:keys, chr(10)) AS bigint[]))
     AS wanted (id, key) WHERE pg_try_advisory_xact_lock(key)
 )) ORDER BY store FOR UPDATE SKIP LOCKED"""
+_LOCK_MANY = SELECT_ROWS + _FREE_ROWS
+_LOCK_AND_LIMIT_WAITS = f"{SELECT_ROWS} ({POSTGRES.limit_lock_waits}) IS NOT NULL AND {_FREE_ROWS}"
 _MOVE_ONE = f"""
-UPDATE {TABLE} SET position = :after, owner = :owner
+UPDATE {TABLE} SET position = :after, owner = :owner{{clear}}
 WHERE name = :name AND store = :store AND owner = :previous AND position = :position"""
 _MOVE_MANY = f"""
-UPDATE {TABLE} SET position = moved.after, owner = :owner
+UPDATE {TABLE} SET position = moved.after, owner = :owner{{clear}}
 FROM unnest(
     {_STORES},
     string_to_array(:owners, chr(10)),
@@ -55,45 +59,51 @@ class CheckpointSet:
 
     def __init__(self, model: ReadModel) -> None:
         self._model = model
-        self.records_releases = False
-        """Whether the table had the columns `version` and `selections` when it was last read."""
+        self.layout = Layout.POSITIONS
+        """The table's columns when it was last read."""
 
-    async def _find_columns(self) -> str | None:
-        """The columns of the release, or None without a table. A complete table is checked once."""
-        if not self.records_releases:
+    async def _has_table(self) -> bool:
+        """A table that records releases is checked once."""
+        if self.layout is Layout.POSITIONS:
             row = await self._model.fetch(self._model.dialect.has_table)
             if row is None:
-                return None
-            self.records_releases = bool(row[0])
-        return "version, selections" if self.records_releases else "0, NULL"
+                return False
+            self.layout = Layout(row[0])
+        return True
+
+    def recheck_layout(self) -> None:
+        """Make the next query check whether columns were added."""
+        if self.layout is not Layout.COMPLETE:
+            self.layout = Layout.POSITIONS
 
     async def read(self, name: str, store_ids: Sequence[str]) -> Rows:
         """Return the checkpoints that exist."""
-        model, columns = self._model, await self._find_columns()
-        if columns is None:
+        model = self._model
+        if not await self._has_table():
             return {}
         if model.dialect is SQLITE:
-            query = _with_columns(_READ_ONE, columns)
+            query = for_layout(READ_ONE, self.layout)
             rows: list[Sequence[Any]] = []
             for store_id in store_ids:
                 rows += await model.fetch_all(query, name=name, store=store_id)
             return _to_rows(rows)
-        query = _with_columns(_READ_MANY, columns)
+        query = for_layout(_READ_MANY, self.layout)
         return _to_rows(await model.fetch_all(query, name=name, stores=_lines(store_ids)))
 
-    async def try_lock(self, schema: str, name: str, store_ids: Sequence[str]) -> Rows:
+    async def try_lock(
+        self, schema: str, name: str, store_ids: Sequence[str], wait_s: float | None
+    ) -> Rows:
         """In PostgreSQL: return the checkpoints whose projector lock and row were both free.
 
-        Both stay locked until the transaction ends.
+        Both stay locked until the transaction ends. `wait_s` limits its later waits for locks.
         """
-        columns = await self._find_columns()
-        if columns is None:
+        if not await self._has_table():
             return {}
         keys = _lines([postgres.lock_key(schema, name, store_id) for store_id in store_ids])
-        query = _with_columns(_LOCK_MANY, columns)
-        return _to_rows(
-            await self._model.fetch_all(query, name=name, stores=_lines(store_ids), keys=keys)
-        )
+        query, values = _LOCK_MANY, {"name": name, "stores": _lines(store_ids), "keys": keys}
+        if wait_s is not None:
+            query, values["wait"] = _LOCK_AND_LIMIT_WAITS, f"{round(wait_s * 1000)}ms"
+        return _to_rows(await self._model.fetch_all(for_layout(query, self.layout), **values))
 
     async def advance(self, name: str, owner: str, moves: Sequence[Move]) -> bool:
         """Write the new positions and their owner. Returns False if a row has changed meanwhile."""
@@ -101,7 +111,7 @@ class CheckpointSet:
         if model.dialect is SQLITE or len(moves) == 1:
             for move in moves:
                 changed += await model.execute(
-                    _MOVE_ONE,
+                    for_layout(_MOVE_ONE, self.layout),
                     name=name,
                     store=move.store_id,
                     owner=owner,
@@ -111,7 +121,7 @@ class CheckpointSet:
                 )
         elif moves:
             changed = await model.execute(
-                _MOVE_MANY,
+                for_layout(_MOVE_MANY, self.layout),
                 name=name,
                 owner=owner,
                 stores=_lines([move.store_id for move in moves]),
@@ -122,22 +132,9 @@ class CheckpointSet:
         return changed == len(moves)
 
 
-@cache
-def _with_columns(query: str, columns: str) -> str:
-    return query.format(release=columns)
-
-
 def _lines(values: Iterable[str | int]) -> str:
     return "\n".join(map(str, values))
 
 
 def _to_rows(rows: Iterable[Sequence[Any]]) -> Rows:
-    return {
-        store_id: CheckpointRow(
-            History(incarnation, created),
-            position,
-            owner,
-            Release(store_id, version, decode_uses(selections)),
-        )
-        for store_id, incarnation, created, position, owner, version, selections in rows
-    }
+    return {row[0]: to_row(row) for row in rows}

@@ -48,9 +48,12 @@ class CheckpointChecks:
                 "events that were projected, so rebuild() the projection."
             ) from None
 
-    def check_replaced(self, row: CheckpointRow, lost_row: CheckpointRow | None) -> None:
-        """Raise HistoryChanged until a rebuild has replaced a checkpoint that was past the head."""
-        if row == lost_row:
+    def check_replaced(self, row: CheckpointRow, lost_row: CheckpointRow | None = None) -> None:
+        """Raise HistoryChanged until a rebuild has replaced a checkpoint that was past the head.
+
+        `lost_row` is what this process has found, in case that could not be recorded in the row.
+        """
+        if row.is_lost or row == lost_row:
             raise pyesdb.HistoryChanged(
                 f"{self._label} is at {row.position}, which was past the store's end: the store "
                 "has lost events that were projected, so rebuild() the projection."
@@ -119,6 +122,17 @@ class CheckpointChecks:
                 if stopped():
                     break
             return min(feed.position, upto)
+
+    async def find_gap(
+        self, origin: Origin, row: CheckpointRow, after: int, upto: int, stopped: Callable[[], bool]
+    ) -> int | ProjectionGap:
+        """Like `check_gap`, but return the error. The rows of a higher version have no gap."""
+        if row.release.version > self._declared.version:
+            return upto
+        try:
+            return await self.check_gap(origin, row.history, row.release, after, upto, stopped)
+        except ProjectionGap as gap:
+            return gap
 
     def _gap_error(self, event: pyesdb.RecordedEvent, previous: Release) -> ProjectionGap:
         advice = " A higher version= keeps the other release from skipping more events."

@@ -89,7 +89,7 @@ def files_max() -> int:
 
 
 class ModelInUseError(Exception):
-    """Another transaction of this worker still uses the only connection to a SQLite file."""
+    """Another turn of this worker uses the connection to a SQLite file, or has paused `setup`."""
 
 
 class _Entry:

@@ -115,26 +115,33 @@ class OpenModel:
                 raise
             return None
 
-    async def lock(self, name: str, store_ids: Sequence[str], stopped: Stopped) -> LockedRows:
-        """Begin a transaction, and lock the checkpoints that are free. It waits for no store."""
+    async def lock(
+        self, name: str, store_ids: Sequence[str], stopped: Stopped, wait_s: float | None = None
+    ) -> LockedRows:
+        """Begin a transaction, and lock the checkpoints that are free. It waits for no store.
+
+        In PostgreSQL, a later statement fails if it waits longer than `wait_s` for a lock.
+        """
 
         async def lock_rows() -> LockedRows:
             free = self._lock_bytes(name, store_ids)
             if not free or not await self._begin(stopped):
                 rows = await self._read_unlocked(name, store_ids, stopped)
                 return LockedRows(rows or {}, frozenset(store_ids))
-            locked = await self.lock_rows(name, store_ids)
+            locked = await self.lock_rows(name, store_ids, wait_s)
             if len(free) == len(store_ids):
                 return locked
             return LockedRows(locked.rows, frozenset(store_ids).difference(free))
 
         return await self._start(lock_rows)
 
-    async def lock_rows(self, name: str, store_ids: Sequence[str]) -> LockedRows:
+    async def lock_rows(
+        self, name: str, store_ids: Sequence[str], wait_s: float | None = None
+    ) -> LockedRows:
         """Lock the checkpoints that are free, in the open transaction."""
         if self.model.dialect is SQLITE:  # the transaction has locked the whole file
             return LockedRows(await self.checkpoints.read(name, store_ids), frozenset())
-        rows = await self.checkpoints.try_lock(self._scope, name, store_ids)
+        rows = await self.checkpoints.try_lock(self._scope, name, store_ids, wait_s)
         skipped = [store_id for store_id in store_ids if store_id not in rows]
         busy_rows = await self.checkpoints.read(name, skipped) if skipped else {}
         return LockedRows(rows | busy_rows, frozenset(busy_rows))

@@ -31,6 +31,7 @@ class Origin(Protocol):
     def id(self) -> str: ...  # noqa: D102
     async def history(self) -> History: ...  # noqa: D102
     async def head(self) -> int: ...  # noqa: D102
+    async def stats(self) -> pyesdb.StoreStats: ...  # noqa: D102
     async def sleep(self, seconds: float) -> None: ...  # noqa: D102
     def follow(  # noqa: D102
         self, selector: pyesdb.Selector, after: pyesdb.Cursor
@@ -70,6 +71,9 @@ class SyncOrigin:
     async def head(self) -> int:  # noqa: D102
         return self._store.stats().position
 
+    async def stats(self) -> pyesdb.StoreStats:  # noqa: D102
+        return self._store.stats()
+
     async def sleep(self, seconds: float) -> None:  # noqa: D102
         time.sleep(seconds)  # noqa: ASYNC251  (the sync API has no event loop)
 
@@ -92,6 +96,9 @@ class AsyncOrigin:
 
     async def head(self) -> int:  # noqa: D102
         return (await self._store.stats()).position
+
+    async def stats(self) -> pyesdb.StoreStats:  # noqa: D102
+        return await self._store.stats()
 
     async def sleep(self, seconds: float) -> None:  # noqa: D102
         import asyncio

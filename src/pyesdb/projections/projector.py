@@ -16,9 +16,12 @@ import pyesdb
 from pyesdb.projections.access import ModelAccess, StepRunner
 from pyesdb.projections.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.declaration import BaseProjection
+from pyesdb.projections.errors import HandlerFailed, ProjectionGap, ProjectionSuperseded
+from pyesdb.projections.failures import describe_error
 from pyesdb.projections.origin import Feed, Origin, ProjectionBatch, read_batch
-from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_retryable_conflict
+from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.selections import switch_selection
+from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.runtime.concurrency.blocking import run_inline
 from pyesdb.runtime.telemetry.spans import process_span
@@ -36,6 +39,8 @@ IDLE_MAX_S = 60.0
 """Without events, the wait grows from `IDLE_S` up to this, so that an idle store costs little."""
 POLL_S = 0.002, 0.05
 """The initial and maximum intervals at which `wait_for` polls the checkpoint."""
+GAP_CHECK_S = 0.5
+"""`wait_for` may search this long for skipped events, even if its timeout is shorter."""
 TRIES = 5
 """A batch that is rolled back by a deadlock or a conflict is tried at most this many times."""
 
@@ -65,6 +70,7 @@ class ProjectorCall(ModelAccess):
         """The error of the first `setup` in a rebuild, if it failed."""
         self._history = History(0, "")
         self._position = 0
+        self._built: int | None = None
         self._feed: Feed | None = None
 
     def stop(self) -> None:
@@ -136,7 +142,8 @@ class ProjectorCall(ModelAccess):
         self._declared.reset_hook()  # raises RequestError if there is none
         self._checkpoint.owner = REBUILD_PREFIX + self._checkpoint.owner
         async with self._as_owner(rebuilding=True):
-            head = await self._origin.head()
+            stats = await self._origin.stats()
+            head = stats.position
             await self._do(self._begin_rebuild())
             try:
                 await self._replay(head, on_progress)
@@ -149,6 +156,15 @@ class ProjectorCall(ModelAccess):
                 raise self._rebuild_stopped_error()
             self._position = head
             log.info("Projection %r of %r was rebuilt to %d.", self._name, self._origin.id, head)
+            if stats.events < head:
+                log.warning(
+                    "Projection %r of store %r was rebuilt without %d of its %d events, which a "
+                    "scavenge has removed. Totals that included these events have changed.",
+                    self._name,
+                    self._origin.id,
+                    head - stats.events,
+                    head,
+                )
             try:
                 return await self._catch_up(None)
             except pyesdb.ProjectionBusy:  # the projector that was running catches up
@@ -158,17 +174,21 @@ class ProjectorCall(ModelAccess):
         """The progress of the projection. The read model is not changed."""
         row = await self._do(self._read_checkpoint())
         history = await self._origin.history()
-        if row is not None:
-            self._checks.check_history(row, history)
-        head = await self._checks.check_head(
-            self._origin, history, 0 if row is None else row.position
-        )
+        if row is None:
+            return ProjectionStatus(self._name, self._origin.id, 0, await self._origin.head(), "")
+        self._checks.check_history(row, history)
+        head = await self._checks.check_head(self._origin, history, row.position)
+        self._checks.check_replaced(row)
+        gap = await self._checks.find_gap(self._origin, row, 0, row.position, lambda: False)
+        missed, error = None, row.failure.error if row.failure else None
+        if isinstance(gap, ProjectionGap):
+            missed, error = gap.position, describe_error(gap)
+        try:
+            self._checks.check_version(row.release)
+        except ProjectionSuperseded as refusal:
+            error = error or describe_error(refusal)
         return ProjectionStatus(
-            self._name,
-            self._origin.id,
-            0 if row is None else row.position,
-            head,
-            "" if row is None else row.owner,
+            self._name, self._origin.id, row.position, head, row.owner, row.built, missed, error
         )
 
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
@@ -184,25 +204,60 @@ class ProjectorCall(ModelAccess):
         end, pause = time.monotonic() + limit, POLL_S[0]
         self._history = await self._origin.history()
         needed = 0  # the checkpoint must reach this position before another check can succeed
+        gap: ProjectionGap | None = None
+        gap_release: Release | None = None  # the gap remains until a rebuild changes the release
         while True:
             row = await self._do(self._read_checkpoint())
+            if row is None or row.release != gap_release:
+                gap = None
             if row is not None:
                 self._checks.check_history(row, self._history)
-                if row.position >= needed:
+                self._checks.check_replaced(row)
+                if gap is None and row.position >= needed:
                     missing = await self._find_first_missing(row.position, position)
                     if missing is None:
-                        return
-                    needed = missing
+                        found = await self._find_skipped(row, position, end)
+                        if isinstance(found, ProjectionGap):
+                            gap, gap_release = found, row.release
+                        elif found:
+                            return
+                    needed = missing or 0
             remaining_s = end - time.monotonic()
             if remaining_s <= 0:
-                raise pyesdb.DeadlineExceeded(
-                    f"Projection {self._name!r} of store {self._origin.id!r} "
-                    f"{'has not started' if row is None else f'is at {row.position}'}, and did "
-                    f"not reach position {position} within {limit:g} s. Check that it runs, or "
-                    "wait again."
-                )
+                raise self._deadline_error(row, gap, position, limit) from gap
             await self._origin.sleep(min(pause, remaining_s))
             pause = min(pause * 2, POLL_S[1])
+
+    async def _find_skipped(
+        self, row: CheckpointRow, position: int, end: float
+    ) -> ProjectionGap | bool:
+        """Check that a checkpoint is as complete as its position suggests. False: no time is left.
+
+        Raises HistoryChanged if the checkpoint counts events that the store has lost.
+        """
+        if row.position > position:
+            await self._checks.check_head(self._origin, self._history, row.position)
+        upto, end = min(row.position, position), max(end, time.monotonic() + GAP_CHECK_S)
+        found = await self._checks.find_gap(
+            self._origin, row, 0, upto, lambda: time.monotonic() >= end
+        )
+        return found if isinstance(found, ProjectionGap) else found >= upto
+
+    def _deadline_error(
+        self, row: CheckpointRow | None, gap: ProjectionGap | None, position: int, limit: float
+    ) -> pyesdb.DeadlineExceeded:
+        label = f"Projection {self._name!r} of store {self._origin.id!r}"
+        if gap is not None:
+            return pyesdb.DeadlineExceeded(f"{label} is incomplete after {limit:g} s. {gap}")
+        advice = "Check that it runs, or wait again."
+        if row is not None and row.failure is not None:
+            advice = f"Its last attempt has failed with {row.failure.error}"
+        elif row is not None and row.position >= position:
+            advice = "Another release has run, and may have skipped events. Wait longer."
+        return pyesdb.DeadlineExceeded(
+            f"{label} {'has not started' if row is None else f'is at {row.position}'}, and did not "
+            f"reach position {position} within {limit:g} s. {advice}"
+        )
 
     async def _find_first_missing(self, checkpoint: int, position: int) -> int | None:
         """The first selected event after the checkpoint and up to `position`, or None.
@@ -236,12 +291,17 @@ class ProjectorCall(ModelAccess):
         try:
             await self._do(self._open(rebuilding=rebuilding))
             if not rebuilding:  # read the head after the checkpoint, which may just have moved
-                await call_store(
-                    lambda: self._checks.check_head(self._origin, self._history, self._position)
-                )
+                await call_store(self._check_head)
             yield
         finally:
             await self.close()
+
+    async def _check_head(self) -> None:
+        try:
+            await self._checks.check_head(self._origin, self._history, self._position)
+        except pyesdb.HistoryChanged as error:
+            await self._do(self._record_failure("lost", error, self._position))
+            raise
 
     async def _open(self, *, rebuilding: bool) -> None:
         model, checkpoint = self._model, self._checkpoint
@@ -249,39 +309,54 @@ class ProjectorCall(ModelAccess):
         has_lock = await self._shield(model.lock(self._name, self._origin.id))
         if not has_lock and not rebuilding:
             raise checkpoint.busy_error("another projector runs it", await self._read_owner())
-        if not await self._shield(model.begin(lambda: self.stopped)):
-            row = await self._select_checkpoint()
-            self._position = 0 if row is None else row.position
-            return
-        try:
-            row = await self._set_up_and_take(rebuilding=rebuilding)
-            await self._shield(model.commit(lambda: self.stopped))
-        except BaseException:
-            await self._shield(model.rollback())
-            raise
+        attempts = SetupAttempts()
+        while await self._shield(model.begin(lambda: self.stopped)):
+            try:
+                row = await self._set_up_and_take(attempts, rebuilding=rebuilding)
+                await self._shield(model.commit(lambda: self.stopped))
+            except BaseException as error:
+                await self._shield(model.rollback())
+                if not is_lock_timeout(error):
+                    raise
+            else:
+                self._position = 0 if row is None else row.position
+                return
+            attempts.on_timeout(self._name)
+            await self._pause_until(attempts.not_before)
+            if self.stopped:
+                break
+        row = await self._select_checkpoint()
         self._position = 0 if row is None else row.position
 
-    async def _set_up_and_take(self, *, rebuilding: bool) -> CheckpointRow | None:
+    async def _set_up_and_take(
+        self, attempts: SetupAttempts, *, rebuilding: bool
+    ) -> CheckpointRow | None:
         """Run `setup` and take the checkpoint, in the open transaction. Returns the old row."""
         checkpoint = self._checkpoint
         row = await checkpoint.read(lock=True) if self._declared.resumes else None
         if needs_setup := row is None:
+            await checkpoint.lock_schema()
+            await attempts.limit_waits(self._model)
             await checkpoint.make_table(self._declared.version)
             row = await checkpoint.read(lock=not rebuilding)
         # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
         if rebuilding:
-            self._setup_error = await self._try_setup()
+            self._setup_error = await self._try_setup() if needs_setup else None
         else:
             self._checks.check_version(release)
             if needs_setup:
                 await self._handlers.run_setup()
+        self._built = self._declared.version if row is None else row.built
         if row is None:
             await checkpoint.take_ownership(self._history, None)
             await self._record(release, 0)
         elif not rebuilding:  # a rebuild takes the checkpoint in its own transaction
             self._checks.check_history(row, self._history)
+            self._checks.check_replaced(row)
             await checkpoint.take_ownership(self._history, row)
+            if row.failure is not None and row.failure.kind == "setup":
+                await checkpoint.record_failure(None)
             self._previous_release = release if checkpoint.records_releases else None
         return row
 
@@ -307,6 +382,7 @@ class ProjectorCall(ModelAccess):
             await self._shield(model.rollback())
             raise
         self._position, self._previous_release = row.position, row.release
+        self._built = row.built
         return True
 
     # -- other releases of the projection
@@ -338,7 +414,7 @@ class ProjectorCall(ModelAccess):
 
     async def _record(self, previous: Release, position: int) -> None:
         uses = switch_selection(previous.uses, self._selection, position)
-        await self._checkpoint.record_release(self._declared.version, uses)
+        await self._checkpoint.record_release(self._declared.version, uses, self._built)
 
     # -- events
 
@@ -368,7 +444,7 @@ class ProjectorCall(ModelAccess):
     def _status(self, head: int) -> ProjectionStatus:
         head = max(head, self._position)
         return ProjectionStatus(
-            self._name, self._origin.id, self._position, head, self._checkpoint.owner
+            self._name, self._origin.id, self._position, head, self._checkpoint.owner, self._built
         )
 
     async def _replay(self, head: int, on_progress: OnProgress | None) -> None:
@@ -405,6 +481,8 @@ class ProjectorCall(ModelAccess):
                     await self._try_batch(batch)
             except Exception as error:
                 if not retries_left or self.stopped or not is_retryable_conflict(error):
+                    if isinstance(error, HandlerFailed):
+                        await self._record_failure("events", error, self._position)
                     raise
                 log.info("Projection %r of %r is retrying: %s", self._name, self._origin.id, error)
             else:
@@ -433,6 +511,7 @@ class ProjectorCall(ModelAccess):
             row = await self._checkpoint.read(lock=True)  # as the running projector has left it
             await self._checkpoint.take_ownership(self._history, row)
             self._position = 0 if row is None else row.position
+            self._built = self._declared.version
             await self._record(row.release if row else Release(), 0)
             await self._empty_tables()
         except BaseException:

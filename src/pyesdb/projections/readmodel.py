@@ -14,7 +14,7 @@ class Dialect:
     """SQL that differs between databases."""
 
     has_table: str
-    """Whether the checkpoint table has the column `selections`; no row if the table is missing."""
+    """Returns the checkpoint table's `Layout`; no row if the table is missing."""
     may_alter: str
     """Returns whether this user may add columns to that table."""
     join_texts: str
@@ -23,23 +23,26 @@ class Dialect:
     """The clause that makes a SELECT lock its row, after waiting for other writers."""
     lock_schema: str = ""
     """Prevents other projections from creating tables until the transaction ends."""
+    limit_lock_waits: str = ""
+    """Makes later statements of the transaction fail if they wait longer than `:wait`."""
 
 
 SQLITE = Dialect(
-    has_table="SELECT instr(sql, 'selections') FROM sqlite_master "
-    "WHERE type = 'table' AND name = 'pyesdb_checkpoint'",
+    has_table="SELECT (instr(sql, 'selections') > 0) + (instr(sql, 'failure') > 0) "
+    "FROM sqlite_master WHERE type = 'table' AND name = 'pyesdb_checkpoint'",
     may_alter="SELECT 1",
     join_texts="group_concat",
 )
 POSTGRES = Dialect(
-    has_table="SELECT EXISTS (SELECT 1 FROM pg_attribute "
-    "WHERE attrelid = to_regclass('pyesdb_checkpoint') AND attname = 'selections') "
+    has_table="SELECT (SELECT count(*) FROM pg_attribute "
+    "WHERE attrelid = to_regclass('pyesdb_checkpoint') AND attname IN ('selections', 'failure')) "
     "WHERE to_regclass('pyesdb_checkpoint') IS NOT NULL",
     may_alter="SELECT pg_has_role(relowner, 'USAGE') FROM pg_class "
     "WHERE oid = to_regclass('pyesdb_checkpoint')",
     join_texts="string_agg",
     lock_row=" FOR UPDATE",
     lock_schema="SELECT pg_advisory_xact_lock(3489274010291457)",
+    limit_lock_waits="SELECT set_config('lock_timeout', :wait, true)",
 )
 
 
@@ -160,6 +163,19 @@ def iter_causes(error: BaseException | None) -> Iterator[BaseException]:
         error = error.__cause__ or error.__context__
 
 
+def iter_sql_states(error: BaseException | None) -> Iterator[str]:
+    """Yield PostgreSQL's codes of an error and of its causes."""
+    while error is not None:
+        if state := getattr(error, "sqlstate", None) or getattr(error, "pgcode", None):
+            yield str(state)
+        error = error.__cause__
+
+
+def is_lock_timeout(error: BaseException | None) -> bool:
+    """Whether PostgreSQL has given up waiting for a lock."""
+    return "55P03" in iter_sql_states(error)
+
+
 _RETRYABLE_STATES = {"40001", "40P01"}
 
 
@@ -169,9 +185,4 @@ def is_retryable_conflict(error: BaseException | None) -> bool:
     After a deadlock or a serialization failure nothing is committed, and the transaction can be
     repeated. A broken connection does not count, because its commit may have arrived.
     """
-    while error is not None:
-        state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
-        if state in _RETRYABLE_STATES:
-            return True
-        error = error.__cause__
-    return False
+    return not _RETRYABLE_STATES.isdisjoint(iter_sql_states(error))

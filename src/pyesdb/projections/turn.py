@@ -13,7 +13,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any, TypeVar
@@ -21,18 +21,27 @@ from typing import Any, TypeVar
 import msgspec
 
 import pyesdb
-from pyesdb.projections.checkpoint import Checkpoint, CheckpointRow, History, Release, new_owner
+from pyesdb.projections.checkpoint import (
+    Checkpoint,
+    CheckpointRow,
+    History,
+    Layout,
+    Release,
+    new_owner,
+)
 from pyesdb.projections.checkpoint_sets import Move
 from pyesdb.projections.checks import CheckpointChecks
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import HandlerFailed
+from pyesdb.projections.failures import FailureKind, is_worth_recording, to_failure
 from pyesdb.projections.handlers import HandlerRunner
 from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
 from pyesdb.projections.open_model import LockedRows, OpenModel
 from pyesdb.projections.origin import BATCH_BYTES, AsyncOrigin, Feed, Origin, SyncOrigin, read_batch
 from pyesdb.projections.projector import TRIES
-from pyesdb.projections.readmodel import is_retryable_conflict
+from pyesdb.projections.readmodel import is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.selections import switch_selection
+from pyesdb.projections.setups import SetupAttempts, may_need_setup
 from pyesdb.projections.target import Target
 from pyesdb.runtime.telemetry.spans import process_span
 
@@ -47,6 +56,9 @@ STORES_MAX = 100
 SEPARATE_S = 60.0
 """After a deadlock, stores get their own transactions for this long. Handlers that update the same
 rows for different stores would deadlock again and again, and each deadlock takes a second."""
+BLOCKED_S = 1.2
+"""A store leaves a shared transaction in PostgreSQL if its handlers wait this long for a lock. This
+exceeds the second after which PostgreSQL reports a deadlock."""
 
 
 @dataclass(slots=True)
@@ -82,6 +94,15 @@ class StoreProgress:
     last_served: float = 0.0
     lost_row: CheckpointRow | None = None
     """A checkpoint that was past the head. It stays wrong when new events reach its position."""
+    built: int | None = None
+    """The version that has built the store's rows, as last read. None: unknown."""
+
+
+class _SlowStoreError(Exception):
+    """A store's handlers have held up a shared transaction."""
+
+    def __init__(self, store_id: str) -> None:
+        self.store = store_id
 
 
 class Step(Enum):
@@ -98,10 +119,13 @@ class Step(Enum):
     BUSY = auto()
     LAGGING = auto()
     """The node that was read does not have the head yet."""
+    POSTPONED = auto()
+    """The store would hold up the others, and needs its own turn."""
     FAILED = auto()
 
 
-_LAST_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.FAILED
+_LAST_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.FAILED
+_FAILURE_KINDS: dict[Step, FailureKind] = {Step.TAKE_OVER: "setup", Step.PROJECT: "events"}
 
 
 class _Window(msgspec.Struct, frozen=True):
@@ -120,6 +144,7 @@ class StoreTurn:
         "busy_row",
         "change",
         "error",
+        "failure_kind",
         "feed",
         "is_alone",
         "progress",
@@ -133,6 +158,8 @@ class StoreTurn:
         self.progress = progress
         self.step = Step.TAKE_OVER
         self.error: Error | None = None
+        self.failure_kind: FailureKind | None = None
+        """Set if `error` is to be recorded in the checkpoint."""
         self.busy_row: CheckpointRow | None = None
         """The checkpoint of a busy store, if it exists and could be read."""
         self.row: CheckpointRow | None = None
@@ -169,6 +196,8 @@ class StoreTurn:
 
     def fail(self, error: Error) -> None:
         """End this store's turn with an error."""
+        if is_worth_recording(error):
+            self.failure_kind = _FAILURE_KINDS.get(self.step)
         self.step, self.error = Step.FAILED, error
 
 
@@ -184,6 +213,12 @@ class WorkerProjection:
         """Gets the duration of each transaction that has advanced a checkpoint."""
         self.separate_until: dict[ModelKey, float] = {}
         """The read models in which a shared transaction has deadlocked; see `SEPARATE_S`."""
+        self.setups: dict[ModelKey, SetupAttempts] = {}
+
+    def leave_model(self, key: ModelKey, store_id: str) -> None:
+        """Forget a read model's `setup` if it ran for this store, which no longer uses it."""
+        if (attempts := self.setups.get(key)) and attempts.done_for in (None, store_id):
+            self.setups.pop(key, None)
 
     def handles(self, event: pyesdb.RecordedEvent) -> bool:
         """Whether a follower would return the event, and the event has a handler."""
@@ -233,10 +268,13 @@ class ProjectionTurn:
         try:
             while pending := [store for store in stores if store.step not in _LAST_STEPS]:
                 if self._stopped or (self._has_progressed and self._is_overdue()):
-                    return
+                    break
                 if len(pending) > 1:
                     pending.sort(key=lambda store: store.progress.last_served)
                 await self._run_step(pending)
+            for store in stores:
+                if store.failure_kind is not None:
+                    await self._record_failure(store, store.failure_kind)
         finally:
             if self._feeds is not None:
                 await self._feeds.aclose()
@@ -301,20 +339,46 @@ class ProjectionTurn:
 
     def _blame(self, stores: Sequence[StoreTurn], error: Error) -> None:
         self._has_progressed = True
+        if (attempts := self._projection.setups.get(self._key)) and may_need_setup(error):
+            attempts.done_for = None
         if len(stores) == 1 or (self._opened is not None and not self._opened.is_reachable):
             for store in stores:
                 store.fail(error)
             return
         if is_retryable_conflict(error):
             self._projection.separate_until[self._key] = time.monotonic() + SEPARATE_S
-        elif isinstance(error, HandlerFailed):
+        elif isinstance(error, (HandlerFailed, _SlowStoreError)):
             for store in stores:
-                if store.change.store_id == error.store:
+                if store.change.store_id != error.store:
+                    continue
+                if isinstance(error, _SlowStoreError) or is_lock_timeout(error):
+                    store.step, store.progress.is_slow = Step.POSTPONED, True
+                else:
                     store.fail(error)
-                    return
+                return
         log.info("Projection %r continues store by store: %s", self._name, error)
         for store in stores:
             store.is_alone = True
+
+    async def _record_failure(self, store: StoreTurn, kind: FailureKind) -> None:
+        """Record a store's error in its checkpoint, for other processes. This is best effort."""
+        store_id, seen, error = store.change.store_id, store.row, store.error
+        if seen is None or error is None:
+            return
+        failure = to_failure(kind, error, seen.position, seen.owner)
+
+        async def record(opened: OpenModel) -> None:
+            locked = await opened.lock(self._name, [store_id], lambda: True)
+            if not locked.busy and locked.rows.get(store_id) == seen:
+                checkpoint = Checkpoint(opened.model, self._name, store_id, seen.owner)
+                checkpoint.layout = opened.checkpoints.layout
+                await checkpoint.record_failure(failure)
+                await opened.commit(lambda: True)
+
+        is_reachable = self._opened is None or self._opened.is_reachable
+        if is_reachable and seen.failure != failure and not seen.is_lost:
+            with suppress(Exception):
+                await self._transact(record)
 
     def _leave_busy(self, store: StoreTurn, row: CheckpointRow | None) -> None:
         store.step, store.busy_row, store.progress.was_busy = Step.BUSY, row, True
@@ -334,6 +398,7 @@ class ProjectionTurn:
         """Choose a store's next step. Return its checkpoint if this release may continue it."""
         store_id, progress = store.change.store_id, store.progress
         row = store.row = locked.rows.get(store_id)
+        progress.built = None if row is None else row.built
         if store_id in locked.busy:
             self._leave_busy(store, row)
             return None
@@ -341,6 +406,8 @@ class ProjectionTurn:
         progress.is_owner = row is not None and row.owner == self._projection.owner
         if row is None:
             progress.is_set_up = False
+        elif row.failure is not None and row.failure.kind in ("setup", "lost"):
+            pass  # another process has found what only taking over checks
         elif row.history == progress.history and (progress.is_owner or self._is_current(row)):
             store.continue_at(row.position)
             return row
@@ -348,7 +415,7 @@ class ProjectionTurn:
         return None
 
     def _is_current(self, row: CheckpointRow) -> bool:
-        if self._opened is not None and not self._opened.checkpoints.records_releases:
+        if self._opened is not None and self._opened.checkpoints.layout is Layout.POSITIONS:
             return True
         return CheckpointChecks(self._declared, row.release.store).is_current(row.release)
 
@@ -377,8 +444,23 @@ class ProjectionTurn:
         Its new events are then checked in a further step.
         """
         progress, checks = store.progress, CheckpointChecks(self._declared, store.change.store_id)
-        row = await self._transact(lambda opened: self._set_up_and_take(opened, store, checks))
-        if row is not None:
+        attempts = self._projection.setups.setdefault(self._key, SetupAttempts())
+
+        async def take() -> CheckpointRow | None:
+            try:
+                return await self._transact(
+                    lambda opened: self._set_up_and_take(opened, store, checks, attempts)
+                )
+            except Exception as error:
+                if not is_lock_timeout(error):
+                    raise
+                attempts.on_timeout(self._name)
+                self._leave_busy(store, None)
+                return None
+
+        if not progress.is_set_up and time.monotonic() < attempts.not_before:
+            self._leave_busy(store, None)
+        elif (row := await take()) is not None:
             origin, history = store.origin, progress.history
             await _refuse_lost_events(store, checks, row.position)
             after = _gapless_position(progress, row)
@@ -387,46 +469,72 @@ class ProjectionTurn:
             )
             progress.gapless, progress.last_served = (row.release, checked), time.monotonic()
             if checked == row.position:
-                await self._transact(lambda opened: self._set_up_and_take(opened, store, checks))
+                await take()
             self._has_progressed = True
         elif store.step is Step.DONE:
             self._has_progressed = True
 
+    async def _prepare_setup(
+        self, opened: OpenModel, checkpoint: Checkpoint, attempts: SetupAttempts
+    ) -> bool:
+        """Return whether this read model needs `setup`. If so, make its checkpoint table."""
+        done_for = attempts.done_for
+        opened.checkpoints.layout = Layout.POSITIONS  # the table may be gone
+        if done_for is not None and await opened.checkpoints.read(self._name, [done_for]):
+            return False
+        await checkpoint.lock_schema()  # another turn may finish its attempt meanwhile
+        if attempts.done_for not in (done_for, None):
+            return False
+        if time.monotonic() < attempts.not_before:
+            raise ModelInUseError
+        await attempts.limit_waits(opened.model)
+        await checkpoint.make_table(self._declared.version)
+        return True
+
     async def _set_up_and_take(
-        self, opened: OpenModel, store: StoreTurn, checks: CheckpointChecks
+        self, opened: OpenModel, store: StoreTurn, checks: CheckpointChecks, attempts: SetupAttempts
     ) -> CheckpointRow | None:
         """Run `setup`, and record this release. Returns the row if a gap must be checked first."""
         store_id, progress, declared = store.change.store_id, store.progress, self._declared
         locked = await opened.lock_store(self._name, store_id, self._is_overdue)
         checkpoint = Checkpoint(opened.model, self._name, store_id, self._projection.owner)
+        needs_setup = False
         if not locked.busy:
-            if not progress.is_set_up:  # before the row's lock, because this may alter the table
-                await checkpoint.make_table(declared.version)
+            # before the row's lock, because this may alter the table
+            needs_setup = not progress.is_set_up and await self._prepare_setup(
+                opened, checkpoint, attempts
+            )
+            opened.checkpoints.recheck_layout()
             locked = await opened.lock_rows(self._name, [store_id])
         row = store.row = locked.rows.get(store_id)
         if locked.busy or (row is None and progress.is_set_up):
             self._accept(store, locked)
             return None
-        checkpoint.records_releases = opened.checkpoints.records_releases
+        checkpoint.layout = opened.checkpoints.layout
+        progress.built = declared.version if row is None else row.built
         # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
         checks.check_version(release)
-        if not progress.is_set_up:
+        if needs_setup:
             await HandlerRunner(declared, opened.model).run_setup()
         position, has_gap = 0 if row is None else row.position, False
         if row is not None:
             checks.check_history(row, progress.history)
             checks.check_replaced(row, progress.lost_row)
+            if row.failure is not None and row.failure.kind == "setup":
+                await checkpoint.record_failure(None)
         is_taking = row is None or not self._is_current(row)
         if row is not None and is_taking:
             has_gap = checks.may_have_gap(release, _gapless_position(progress, row), position)
         if is_taking and not has_gap:
             await checkpoint.take_ownership(progress.history, row)
             uses = switch_selection(release.uses, self._projection.selection, position)
-            await checkpoint.record_release(declared.version, uses)
+            await checkpoint.record_release(declared.version, uses, progress.built)
         if not await opened.commit(lambda: self._stopped):
             return None
         progress.is_set_up, progress.was_busy = True, False
+        if needs_setup:
+            attempts.on_success(store_id)
         if has_gap:
             return row
         progress.is_owner, progress.gapless = is_taking, None
@@ -496,7 +604,8 @@ class ProjectionTurn:
     async def _try_batch(self, opened: OpenModel, stores: Sequence[StoreTurn]) -> None:
         """Handle the events of the stores that are free, and advance their checkpoints."""
         store_ids = [store.change.store_id for store in stores]
-        locked = await opened.lock(self._name, store_ids, self._is_overdue)
+        wait_s = BLOCKED_S if len(stores) > 1 and self._key.kind == "postgres" else None
+        locked = await opened.lock(self._name, store_ids, self._is_overdue, wait_s)
         handlers, limit = HandlerRunner(self._declared, opened.model), self._declared.batch
         start = time.monotonic()
         moves: dict[StoreTurn, Move] = {}
@@ -509,11 +618,14 @@ class ProjectionTurn:
             upto, events = store.window.upto, store.window.events
             if len(events) > limit:
                 upto, events = events[limit].position - 1, events[:limit]
-            turn_end = time.monotonic() + self._turn_s
+            handlers_start = time.monotonic()
             with process_span(self._name, events):
                 await handlers.handle(events)
             if events and self._key.kind == "postgres":  # SQLite has only one writer
-                store.progress.is_slow = time.monotonic() >= turn_end
+                duration_s = time.monotonic() - handlers_start
+                store.progress.is_slow = duration_s >= self._turn_s
+                if wait_s and duration_s >= wait_s:  # a handler may have caught the lock's timeout
+                    raise _SlowStoreError(store.change.store_id)
             moves[store] = Move(store.change.store_id, row, upto)
         if not moves:
             return
@@ -536,7 +648,7 @@ async def _refuse_lost_events(store: StoreTurn, checks: CheckpointChecks, positi
     try:
         await checks.check_head(store.origin, store.progress.history, position)
     except pyesdb.HistoryChanged:
-        store.progress.lost_row = store.row
+        store.progress.lost_row, store.failure_kind = store.row, "lost"
         raise
 
 

@@ -45,7 +45,7 @@ def gap_of(kit: Kit, projection: Any) -> int:
 
 
 def restore_released_table(kit: Kit) -> None:
-    for column in "version", "selections":
+    for column in "version", "selections", "built", "failure":
         kit.change(f"ALTER TABLE pyesdb_checkpoint DROP COLUMN {column}")
 
 
@@ -261,7 +261,10 @@ def test_forget_deletes_the_rows_and_the_checkpoint_of_one_store(kit: Kit) -> No
     assert kit.call(projection.stores, kit.target) == ["kept"]
 
 
-def test_forget_creates_no_file_and_interrupts_no_projector(lite: Kit) -> None:
+def test_forget_creates_no_file_and_interrupts_no_projector(
+    lite: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyesdb.projections.access.FORGET_WAIT_S", 0.05)
     projection = lite.projection()
     assert not projection.forget("s", lite.file)
     assert not lite.file.exists()

@@ -1,0 +1,60 @@
+"""The failure that keeps a checkpoint from moving, as recorded in its row for other processes.
+
+A worker of 0.2.0 moves the checkpoint without clearing the failure. So a failure names the state of
+the row to which it applies. This module performs no I/O.
+"""
+
+from typing import Literal
+
+import msgspec
+
+import pyesdb
+from pyesdb.projections.errors import HandlerFailed
+
+ERROR_CHARS = 2_000
+"""A longer text is cut, because the row is read in each transaction."""
+
+FailureKind = Literal["events", "setup", "lost"]
+"""A batch has failed; `setup` has failed; or the checkpoint was past the store's end."""
+
+
+class KnownFailure(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An error, and the checkpoint's position when it occurred."""
+
+    kind: str
+    error: str
+    position: int
+    owner: str | None = None
+    """For lost events. A rebuild replaces the owner, but may reach the same position."""
+
+
+_decode = msgspec.json.Decoder(KnownFailure).decode
+
+
+def decode_failure(text: str | None, position: int, owner: str) -> KnownFailure | None:
+    """Decode the column `failure`. Returns None if it belongs to an earlier state of the row."""
+    if not text:
+        return None
+    failure = _decode(text)
+    return failure if failure.position == position and failure.owner in (None, owner) else None
+
+
+def encode_failure(failure: KnownFailure | None) -> str | None:
+    """Encode the column `failure`. JSON escapes NUL, which PostgreSQL refuses in a text."""
+    return None if failure is None else msgspec.json.encode(failure).decode()
+
+
+def describe_error(error: BaseException) -> str:
+    """Return the type and the text of an error, without lone surrogates."""
+    return f"{type(error).__name__}: {error}"[:ERROR_CHARS].encode(errors="replace").decode()
+
+
+def to_failure(kind: FailureKind, error: BaseException, position: int, owner: str) -> KnownFailure:
+    """Build the failure of a row with this position and owner."""
+    return KnownFailure(kind, describe_error(error), position, owner if kind == "lost" else None)
+
+
+def is_worth_recording(error: BaseException) -> bool:
+    """False for errors of the store, and for refusals that each release can find by itself."""
+    is_own = isinstance(error, (HandlerFailed, pyesdb.RequestError))
+    return is_own or not isinstance(error, pyesdb.PyesdbError)
