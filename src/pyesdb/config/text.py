@@ -1,4 +1,4 @@
-"""The text format of settings and durations in variables, options and files.
+"""The text format of settings, durations and times in variables, options, forms and files.
 
 Invariant: this module only parses settings. Only the checks in the settings table validate them.
 """
@@ -6,15 +6,18 @@ Invariant: this module only parses settings. Only the checks in the settings tab
 import codecs
 import json
 import re
-from datetime import datetime, tzinfo
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
 from pyesdb.model.config import ServerSettings
-from pyesdb.model.durations import Duration
+from pyesdb.model.durations import Duration, to_datetime
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig, RequestError
+from pyesdb.model.timestamps import parse_timestamp
 from pyesdb.model.token_expiry import Expiry, check_expiry
+from pyesdb.runtime.telemetry.clock import now_us
 
 Kind = Literal["duration", "size", "int", "bool", "list", "text"]
 
@@ -65,6 +68,35 @@ def explain_ambiguous_unit(lifetime: str) -> str:
     return f"{match[0]} could mean minutes or months. Write {match[1]}min, or days: 90d."
 
 
+def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
+    """Parse the time in an option or a form, and return it in UTC. Raises RequestError.
+
+    It is a timestamp, a time of today ("9:05", "14:02 UTC"), "10min ago" or "now". A text without a
+    zone is in `zone`.
+    """
+    words, now = " ".join(text.lower().split()), to_datetime(now_us())
+    try:
+        if words == "now":
+            return now
+        if words.endswith(" ago"):
+            return now - _parse_age(words.removesuffix(" ago"))
+        return parse_timestamp(text, zone, now).astimezone(UTC)
+    except ValueError as error:
+        cause = str(error)
+    except OverflowError:
+        cause = "It is not in the years 1 to 9999 of UTC."
+    raise RequestError(f"Invalid time {text.strip()!r:.60}. {cause}")
+
+
+def _parse_age(text: str) -> timedelta:
+    if problem := explain_ambiguous_unit(text):
+        raise ValueError(problem)
+    if not _PLAIN.fullmatch(text):
+        with suppress(InvalidConfig):
+            return timedelta(seconds=parse_duration(text, "it"))
+    raise ValueError("Write a number and a unit from seconds to weeks: 10min ago, 2h ago, 30d ago.")
+
+
 def parse_expiry(text: str, zone: tzinfo) -> Expiry:
     """Parse "90d", "2013-01-31 12:00" (in `zone`) or "never". Raises RequestError."""
     value = text.strip()
@@ -74,18 +106,14 @@ def parse_expiry(text: str, zone: tzinfo) -> Expiry:
         raise RequestError(f"The expiry {value} has no unit. Write 90d for days, or 12h for hours.")
     if problem := explain_ambiguous_unit(value):
         raise RequestError(f"The expiry {problem}")
-    try:
-        if re.match(r"[0-9]{4}-", value):
-            moment = datetime.fromisoformat(value)
-            expires = moment.replace(tzinfo=moment.tzinfo or zone)
-        else:
-            expires = parse_duration(value, "it")
-    except (InvalidConfig, ValueError):
-        raise RequestError(
-            f"{text!r:.60} is not an expiry. Write a duration in days or hours (90d, 12h), a time "
-            "(2013-01-31, 2013-01-31T12:00Z), or never."
-        ) from None
-    return check_expiry(expires)
+    with suppress(InvalidConfig):
+        return check_expiry(parse_duration(value, "it"))
+    if re.search(r"[0-9][-:.,/][0-9]|[0-9]{4}| ago$", value):
+        return parse_time(value, zone)
+    raise RequestError(
+        f"{text!r:.60} is not an expiry. Write a duration in days or hours (90d, 12h), a time "
+        "(2013-01-31, 2013-01-31T12:00Z), or never."
+    )
 
 
 _BYTES = {

@@ -14,7 +14,7 @@ created or extended, the metadata key "cloudevent" keeps what our events have no
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Literal, cast
 from uuid import NAMESPACE_URL, UUID, uuid5
 
@@ -23,6 +23,7 @@ import msgspec
 from pyesdb.model import encoding
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.timestamps import parse_timestamp
 
 METADATA_KEY = "cloudevent"
 _TAGS = "pyesdbtags"
@@ -261,13 +262,12 @@ def _parse_time(text: object) -> datetime | None:
     """Parse an RFC 3339 time. A leap second becomes the second after it."""
     if text is None or isinstance(text, datetime):
         return text
-    iso = str(text).upper()
-    is_leap = iso[16:19] == ":60"
     try:
-        moment = datetime.fromisoformat(iso[:16] + ":59" + iso[19:] if is_leap else iso)
-        return moment + timedelta(seconds=1) if is_leap else moment
-    except (ValueError, OverflowError):
-        raise InvalidEvent(f"time must be an RFC 3339 timestamp, not {text!r:.60}.") from None
+        return parse_timestamp(str(text))
+    except ValueError as error:
+        raise InvalidEvent(
+            f"time must be an RFC 3339 timestamp, not {text!r:.60}. {error}"
+        ) from None
 
 
 def _format_time(moment: datetime | None) -> str:

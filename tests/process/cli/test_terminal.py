@@ -107,7 +107,7 @@ def test_a_narrow_table_breaks_what_is_long(
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
     show.print_table(("when", "with"), [(moment, {"text": "wordy " * 20})])
     text = capsys.readouterr().out
-    assert "2026-01-02 03:04:05" in text
+    assert "2026-01-02 03:04:05Z" in text
     assert text.count("wordy") == 20
     assert text.count("\n") > 2
 
@@ -126,8 +126,8 @@ def test_a_table_for_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
     show.print_table(("store", "events"), [])
     assert capsys.readouterr().out.splitlines() == [
         "STORE  EVENTS  WHEN",
-        "a       1,234  2026-01-02 03:04:05",
-        "b              2026-01-02 03:04:05",
+        "a       1,234  2026-01-02 03:04:05Z",
+        "b              2026-01-02 03:04:05Z",
         "STORE  EVENTS",
     ]
 

@@ -10,6 +10,7 @@ import pyesdb
 from pyesdb import operations
 from pyesdb.engine.store.writing import journal
 from pyesdb.server.calls.shared import ServiceOptions
+from tests.support import spelled_times
 from tests.support.server.console import Browser, browser
 from tests.support.server.tools import Serving
 from tests.support.shipping import Site, bucket_content, site, texts_in
@@ -164,3 +165,17 @@ def test_pages_and_metrics_turn_red_without_a_shipper(
     assert "pyesdb_backup_failing 1.0" in lines
     with browser(port, token) as user:
         assert "Failing" in user.get("/server").one("#shipping").text
+
+
+@pytest.mark.slow
+def test_each_form_reads_a_time_as_it_was_meant(site: Site, operator: Browser) -> None:
+    """The times are before the window, and have passed, so the refusals show how each was read."""
+    table = spelled_times.WITH_ZONE | spelled_times.WITHOUT_ZONE | spelled_times.REFUSED
+    for text, right in table.items():
+        shown = right if isinstance(right, str) else f"{right:%Y-%m-%dT%H:%M:%S}"
+        assert shown in operator.act(f"{TAB}/restore", at=text).errors[0]
+        token = operator.act("/access/new-token", name="n", stores="*", expires=text)
+        assert shown in token.errors[0]
+        assert shown in operator.get("/stores/acme/code", as_of=text).text
+        if isinstance(right, str):
+            assert right in operator.act("/stores/acme/copy", id="copy", as_of=text).errors[0]

@@ -17,6 +17,7 @@ from pyesdb.model.events import with_metadata
 from pyesdb.server.http import paging
 from pyesdb.server.http.routes import reading
 from pyesdb.server.http.selectors import Select, selector_to_json, to_selector
+from tests.support import spelled_times
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
 
 __all__ = ["api", "shop"]
@@ -271,3 +272,20 @@ def test_json_comes_back_as_written(shop: Shop) -> None:
         assert line.decode().endswith(fields.decode().translate(ON_ONE_LINE))
 
     check()
+
+
+def test_a_time_is_read_as_it_was_meant_or_refused(shop: Shop) -> None:
+    """The API takes only RFC 3339."""
+    accepted = 0
+    for text, right in spelled_times.TYPED.items():
+        answer = shop.send(
+            "POST", "/stream/events", {"events": [{"type": "T", "time": text}]}, stream="a"
+        )
+        is_read = shop.send("GET", "/events", None, as_of=text).is_success
+        assert is_read == answer.is_success, text
+        if answer.is_success:
+            accepted += 1
+            assert list(shop.store.read("a"))[-1].time == right
+        else:
+            assert (answer.status_code, "time" in answer.json()["detail"]) == (400, True), text
+    assert accepted >= 3

@@ -74,7 +74,7 @@ def test_when_it_happened(shell: Shell) -> None:
     shell("append", "s", "T", "--time", "2024-01-02")
     (event,) = shell("read", "s", "--json").documents
     assert event["time"] == "2024-01-02T00:00:00+00:00"
-    assert "not a time" in shell("append", "s", "T", "--time", "yesterday", code=2).err
+    assert "Invalid time" in shell("append", "s", "T", "--time", "yesterday", code=2).err
 
 
 def test_habits(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:

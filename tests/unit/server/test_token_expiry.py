@@ -313,8 +313,9 @@ def test_the_command_takes_durations_and_times(database: Any, text: str, expecte
         ("0d", "more than 0"),
         ("9999d", "at most 3,660 days"),
         ("2099-12-31", "has passed"),
+        ("2100-02-30", "does not exist"),
         ("9999-12-31T23:00-07:00", "years 1 to 9999"),
-        *[(text, "not an expiry") for text in ("", "-1d", "1y", "P1M", "2100-02-30", "\udcff")],
+        *[(text, "not an expiry") for text in ("", "-1d", "1y", "P1M", "\udcff")],
     ],
 )
 def test_the_command_refuses_a_bad_expiry(database: Any, text: str, words: str) -> None:
@@ -334,7 +335,7 @@ def test_the_list_and_doctor_warn_two_weeks_before(clock: Clock, database: Any) 
     upcoming = "ok", "The next token to expire is shop, at 2100-01-16T00:00:00Z."
     listed = access(database, "list")
     assert (findings(), listed.err) == ([upcoming], "")
-    assert [line.split()[-1] for line in listed.lines] == ["EXPIRES", "never", "00:00:00"]
+    assert [line.split()[-1] for line in listed.lines] == ["EXPIRES", "never", "00:00:00Z"]
     clock.move(days=1)
     soon = "The token shop expires at 2100-01-16T00:00:00Z."
     assert findings() == [("hint", soon), upcoming]
@@ -388,7 +389,7 @@ def test_the_expiry_survives_backup_and_restore(
         assert expiries(new) == {}
         where = ("--url", server.url("own")) if way == "server" else ("--data", str(target))
         answer = run_here("store", "restore", "--from", str(folder), *where)
-        assert "may manage on *, until 2100-01-10 00:00:00\n" in answer.out, answer
+        assert "may manage on *, until 2100-01-10 00:00:00Z\n" in answer.out, answer
         assert expiries(new) == before
         with pytest.raises(pyesdb.Unauthenticated, match="expired"):
             pyesdb.open(server.url(secrets[0]))

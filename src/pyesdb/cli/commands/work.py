@@ -49,7 +49,9 @@ def work(name: str, rebuild: str | None, store_id: str | None, listen: str | Non
     worker, settings = _import_worker(name), current()
     target = settings.url or settings.data
     # basicConfig has no effect if the application has configured logging
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    logging.basicConfig(
+        format="%(asctime)s %(levelname)s %(name)s: %(message)s", datefmt="%Y-%m-%d %H:%M:%S%z"
+    )
     if rebuild is None:
         probes = nullcontext() if listen is None else _serving_probes(worker, listen)
         with probes, stop_on_signal(signal.SIGINT, worker.stop):

@@ -2,8 +2,9 @@
 
 import codecs
 import json
+import re
 from contextlib import suppress
-from datetime import UTC, datetime, time
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Literal, cast
 
 import click
@@ -11,10 +12,8 @@ import msgspec
 
 import pyesdb
 from pyesdb.config import text
-from pyesdb.model.durations import to_datetime
 from pyesdb.model.json_text import explain_malformed
 from pyesdb.model.token_expiry import Expiry
-from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]
@@ -22,8 +21,21 @@ else:
     ParamType = click.ParamType  # generic only since click 8.4
 
 
-class AsOf(ParamType):
-    """A position, or a time; a time without a zone is UTC."""
+class _Time(ParamType):
+    """A timestamp, a time of today, or an age such as `10min ago`. Without a zone it is UTC."""
+
+    name = "TIME"
+
+    def convert(self, value: Any, param: Any, ctx: Any) -> int | datetime:
+        """Parse the value into a timezone-aware datetime."""
+        try:
+            return text.parse_time(str(value))
+        except pyesdb.RequestError as error:
+            self.fail(str(error), param, ctx)
+
+
+class AsOf(_Time):
+    """A position, or a time."""
 
     name = "POSITION|TIME"
 
@@ -31,31 +43,9 @@ class AsOf(ParamType):
         """Return the position, or the time with its zone."""
         if str(value).isascii() and str(value).isdigit():
             return int(value)
-        try:
-            moment = datetime.fromisoformat(str(value))
-        except ValueError:
-            self.fail(f"{value!r} is not a position or a time like 2013-01-31T12:00Z.", param, ctx)
-        return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
-
-
-class Moment(ParamType):
-    """A timestamp, or a clock time such as 14:02 (today). A time without a zone is UTC."""
-
-    name = "TIME"
-
-    def convert(self, value: Any, param: Any, ctx: Any) -> datetime:
-        """Parse the value into a timezone-aware datetime."""
-        text = str(value)
-        try:
-            if text[2:3] == ":":
-                clock = time.fromisoformat(text)
-                today = to_datetime(now_us()).astimezone(clock.tzinfo or UTC)
-                moment = datetime.combine(today, clock)
-            else:
-                moment = datetime.fromisoformat(text)
-        except ValueError:
-            self.fail(f"{value!r} is not a time like 2013-01-31T14:02Z or 14:02.", param, ctx)
-        return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
+        if re.fullmatch(r"[-+]?[0-9,_]+", str(value)):
+            self.fail(f"{value!r} is not a position, which has only digits, or a time.", param, ctx)
+        return super().convert(value, param, ctx)
 
 
 class Start(ParamType):
@@ -113,20 +103,6 @@ class _Lifetime(_DurationWithUnit):
         if problem := text.explain_ambiguous_unit(str(value)):
             self.fail(problem, param, ctx)
         return super().convert(value, param, ctx)
-
-
-class _Time(ParamType):
-    """A time; without a zone it is UTC."""
-
-    name = "TIME"
-
-    def convert(self, value: Any, param: Any, ctx: Any) -> datetime:
-        """Parse the value into a timezone-aware datetime."""
-        try:
-            moment = datetime.fromisoformat(str(value))
-        except ValueError:
-            self.fail(f"{value!r} is not a time like 2013-01-31 or 2013-01-31T12:00Z.", param, ctx)
-        return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
 class _Expiry(ParamType):

@@ -5,7 +5,7 @@ Invariant: programs never have to parse this text. They read JSON, which `show` 
 
 import json
 import os
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 import click
@@ -51,8 +51,8 @@ def prettify_json(stored: bytes) -> str:
 
 
 def when(moment: datetime) -> str:
-    """Format a time in UTC."""
-    return moment.strftime("%Y-%m-%d %H:%M:%S")
+    """Format a time in UTC, with its zone, so that an option or a form reads it back correctly."""
+    return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S}Z"
 
 
 def setting(name: str, value: Any) -> str:

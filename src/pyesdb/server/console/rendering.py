@@ -83,6 +83,7 @@ def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
         "date": partial(formats.date, zone=visit.zone),
         "time": partial(formats.time, zone=visit.zone),
         "moment": partial(formats.moment, zone=visit.zone),
+        "zone_label": "UTC" if str(visit.zone) == "UTC" else "local",
         "titles": partial(formats.titles, zone=visit.zone),
         "local": partial(formats.in_zone, zone=visit.zone),
     }

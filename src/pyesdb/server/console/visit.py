@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TypeVar, cast, get_args
 from urllib.parse import quote, urlencode
 from zoneinfo import ZoneInfo
 
+from pyesdb.config.text import parse_time
 from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError, RequestError, StoreRemoved, Unauthenticated
 from pyesdb.model.monitoring import Period
@@ -76,16 +77,19 @@ class InputValues:
 
     def position_or_time(self, name: str) -> int | datetime | None:
         """Return a position or a time, or None. A time without a zone is in the user's zone."""
-        text = self.text(name).strip()
+        text = self.trimmed(name)
         if not text or parse_whole_number(text) is not None:
             return parse_whole_number(text)
-        try:
-            moment = datetime.fromisoformat(text)
-            return moment.replace(tzinfo=moment.tzinfo or self.zone).astimezone(UTC)
-        except (ValueError, OverflowError):
+        return parse_time(text, self.zone)
+
+    def time(self, name: str) -> datetime | None:
+        """Return a time, or None if the value is empty. A bare number is not a time."""
+        value = self.position_or_time(name)
+        if isinstance(value, int):
             raise RequestError(
-                f"{text!r:.60} is neither a position nor a time. Write a time as 2013-01-31 12:00."
-            ) from None
+                f"Invalid time {self.text(name)!r:.60}. Write it as 2013-01-31 12:00:30, or 12:00."
+            )
+        return value
 
 
 def parse_whole_number(text: str) -> int | None:

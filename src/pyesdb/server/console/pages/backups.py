@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
 from pyesdb.model import administration as a
 from pyesdb.model.continuous_backup import BackupStatus, BackupWindow
 from pyesdb.model.errors import Corrupt, InvalidConfig, NewerFormat, RequestError
@@ -56,7 +54,7 @@ async def restore_to_time(visit: Visit) -> ActionForm:
 
     async def submit(form: Form) -> View:
         target = check_store_id(form.trimmed("id"))
-        request = a.RestoreToTime(visit.store_id, _parse_time(form), target)
+        request = a.RestoreToTime(visit.store_id, form.time("at"), target)
         try:
             with report_progress(visit) as report:
                 restored = await visit.handle.administer(request, report)
@@ -75,20 +73,6 @@ async def restore_to_time(visit: Visit) -> ActionForm:
     )
     title, back = f"Restore {visit.store_id} to a time", visit.url("/stores/{store}/backups")
     return ActionForm(title, about, "Restore", submit, back, fields)
-
-
-def _parse_time(form: Form) -> datetime | None:
-    try:
-        time = form.position_or_time("at")
-    except RequestError:
-        raise _invalid_time_error(form) from None
-    if isinstance(time, int):
-        raise _invalid_time_error(form)
-    return time
-
-
-def _invalid_time_error(form: Form) -> RequestError:
-    return RequestError(f"Invalid time {form.text('at')!r:.60}. Write it as 2013-01-31 12:00:30.")
 
 
 @action("/stores/{store}/backups/erase", needs="manage")
