@@ -106,6 +106,7 @@ from pyesdb.model.subscriptions import (
     SubscriptionInfo,
     SubscriptionSettings,
 )
+from pyesdb.model.typed_event import TypedEvent
 from pyesdb.model.versions import Cursor, Token
 from pyesdb.opening import open, open_async  # noqa: A004
 
@@ -263,6 +264,7 @@ __all__ = [
     "Token",
     "TrackingConflict",
     "TrashedStore",
+    "TypedEvent",
     "Unauthenticated",
     "Unavailable",
     "UnsafeFileSystem",

@@ -9,7 +9,9 @@ from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypeGuard
 
+import pyesdb  # for annotations: `get_type_hints` then loads EventTypes
 from pyesdb.api.sync.database import Database
+from pyesdb.api.typed import resolve_types
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import RequestError
 
@@ -67,14 +69,17 @@ def open(  # noqa: A001  (binding name)
     durability: Literal["fsync", "os"] = "fsync",
     timeout: Duration = _DEFAULT_TIMEOUT,
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
+    types: pyesdb.EventTypes | None = None,
 ) -> Database:
     """Open a database: a directory (created if it is missing), ":memory:", or a server.
 
     ":memory:" is a private database. "pyesdb://[TOKEN@]HOST[:PORT][/STORE]" is the database of a
     server (`pyesdb serve`). If `target` is None, it is PYESDB_URL, else PYESDB_DATA_DIR.
 
-    For a server, only `read_only` and `timeout` apply. The timeout limits the time to connect. If
-    you pass a timeout, it also replaces each store's setting as the default timeout of all calls.
+    `types` holds the event classes of all stores; see `Database.store`.
+
+    For a server, only `read_only`, `timeout` and `types` apply. The timeout limits the time to
+    connect. If you pass it, it also replaces each store's setting as the timeout of all calls.
 
     For a directory, `durability` and `timeout` (seconds, at most 120) are defaults for stores
     created through this handle. `config` sets further defaults, as a mapping of ServerSettings or
@@ -85,11 +90,12 @@ def open(  # noqa: A001  (binding name)
     Raises DatabaseNotFound, NotADatabase, DatabaseLocked, InvalidTarget, NoTarget, NewerFormat,
     InvalidConfig.
     """
+    resolve_types(types)  # reports their problems before anything is opened
     if is_address(target := resolve_target(target)):
         address, limit = resolve_remote(target, exclusive, durability, config, timeout)
         from pyesdb.client.database import open_server
 
-        return Database(open_server(address, limit, read_only=read_only))
+        return Database(open_server(address, limit, read_only=read_only), types)
     from pyesdb.embedded.database import open_directory
 
     return Database(
@@ -101,14 +107,16 @@ def open(  # noqa: A001  (binding name)
             durability=durability,
             timeout=timeout,
             config=config,
-        )
+        ),
+        types,
     )
 
 
 class Opening:
     """A database that is being opened: await it, or enter it with `async with`."""
 
-    def __init__(self, arguments: dict[str, Any]) -> None:
+    def __init__(self, arguments: dict[str, Any], types: pyesdb.EventTypes | None) -> None:
+        self._types = types
         self._arguments = arguments
         self._entered = False
         self._database: AsyncDatabase | None = None
@@ -117,6 +125,7 @@ class Opening:
         return self._open().__await__()
 
     async def _open(self) -> AsyncDatabase:
+        resolve_types(self._types)
         arguments = self._arguments
         target = resolve_target(arguments["target"])
         if is_address(target):
@@ -126,7 +135,8 @@ class Opening:
             from pyesdb.client.database import open_server_async
 
             read_only = bool(arguments["read_only"])
-            return AsyncDatabase(await open_server_async(address, limit, read_only=read_only))
+            backend = await open_server_async(address, limit, read_only=read_only)
+            return AsyncDatabase(backend, self._types)
         return await self._open_directory()
 
     async def _open_directory(self) -> AsyncDatabase:
@@ -150,7 +160,7 @@ class Opening:
             else:
                 future.add_done_callback(_close)  # on the thread that opens the directory
             raise
-        return AsyncDatabase(AsyncEmbeddedDatabase(future.result(), loop))
+        return AsyncDatabase(AsyncEmbeddedDatabase(future.result(), loop), self._types)
 
     async def __aenter__(self) -> AsyncDatabase:
         if self._entered:  # one `async with` could close only the last of two databases
@@ -187,6 +197,7 @@ def open_async(
     durability: Literal["fsync", "os"] = "fsync",
     timeout: Duration = _DEFAULT_TIMEOUT,
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
+    types: pyesdb.EventTypes | None = None,
 ) -> Opening:
     """Like `open`, but for asyncio: enter the result with `async with`, or await it."""
     return Opening(
@@ -198,5 +209,6 @@ def open_async(
             "durability": durability,
             "timeout": timeout,
             "config": config,
-        }
+        },
+        types,
     )

@@ -97,6 +97,15 @@ def test_a_decision_on_a_lagging_node_is_about_the_current_state(served: Served,
         store.handle(BALANCE, "repeated", withdraw, command_id=(command_id := uuid4()))
         assert handle("repeated", withdraw, command_id=command_id).result.duplicate
 
+    with lagging(replica):  # the client has its version from another node
+        version = store.append("matched", NewEvent("E", 100)).version
+        assert handle("matched", withdraw, expected=version).result.count == 1
+    with lagging(replica):
+        store.append("matched", NewEvent("E", 100))
+        with pytest.raises(pyesdb.WrongExpectedVersion) as refused:
+            handle("matched", withdraw, expected=0)
+    assert refused.value.actual == 2
+
     states.clear()
     store.append("deleted", NewEvent("E", 7))
     with lagging(replica):  # a deletion keeps the version

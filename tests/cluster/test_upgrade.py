@@ -24,6 +24,7 @@ from pyesdb import (
     operations,
     select,
 )
+from pyesdb.api import requests
 from pyesdb.api.sync.database import backend_of
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import catalog_watch
@@ -271,6 +272,27 @@ def test_no_subscription_is_replaced_before_the_upgrade(nodes: Nodes) -> None:
     assert versions(nodes, "shop") == {TODAY}
     names = [info.name for db in nodes.databases for info in db.store("shop").subscriptions()]
     assert names == ["new"] * 3
+
+
+def test_no_context_is_stored_and_no_selector_widened_before_the_upgrade(nodes: Nodes) -> None:
+    database = nodes.databases[0]
+    database.create_store("shop").save_subscription("mails", select.event_type("Old"))
+    store, replica = database.store("shop", metadata={"by": 1}), node_of(database).runtime("shop")
+    wider = select.event_type("Old", "New")
+    calls = (
+        lambda: store.append("s", NewEvent("E")),
+        lambda: replica.submit(requests.widen_subscription("mails", wider), 60),
+    )
+    for call in calls:
+        with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+            call()
+    overview(nodes).upgrade()
+    for call in calls:
+        call()
+    assert versions(nodes, "shop") == {TODAY}
+    for other in (db.store("shop") for db in nodes.databases):
+        assert [event.metadata for event in other.read("s")] == [{"by": 1}]
+        assert other.subscription_info("mails").select == wider
 
 
 def test_the_http_api_defers_no_event_before_the_upgrade(nodes: Nodes) -> None:

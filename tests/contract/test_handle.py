@@ -214,6 +214,13 @@ def test_conflicts_are_retried_until_the_deadline(own_store: Any, rival: Any) ->
         own_store.handle(SEATS, "s", meddling(rival, 10**9), timeout=0.3)
 
 
+def test_an_expected_version_is_not_retried(own_store: Any, rival: Any) -> None:
+    decide = meddling(rival, 9)
+    with pytest.raises(pyesdb.WrongExpectedVersion) as refused:
+        own_store.handle(SEATS, "s", decide, expected=pyesdb.StreamState.NO_STREAM)
+    assert (refused.value.actual, decide.seen) == (0, [[]])  # type: ignore[attr-defined]
+
+
 def test_no_retries_is_one_try(own_store: Any, rival: Any) -> None:
     with pytest.raises(pyesdb.WrongExpectedVersion):
         own_store.handle(SEATS, "s", meddling(rival, 1), retries=0)

@@ -74,6 +74,17 @@ def test_the_state_equals_a_fresh_load_after_two_calls(
         assert bool(state) == (decision is not list)
 
 
+@pytest.mark.parametrize("target", ["s", HALL], ids=["stream", "selector"])
+def test_the_metadata_of_the_handle_costs_no_call(
+    db: Any, own_store: Any, calls: list[str], target: Any
+) -> None:
+    store = db.store(own_store.id, metadata={"user": "ada", "by": "default"})
+    state = store.handle(EVENTS, target, lambda _: interleaved()).state
+    assert calls == ["read" if target == "s" else "read_all", "_submit"]
+    assert state == own_store.state(EVENTS, target).state
+    assert {event.metadata["user"] for event in state} == {"ada"}
+
+
 def test_registered_types_are_decoded_and_upcast(db: Any, own_store: Any, calls: list[str]) -> None:
     typed = db.store(own_store.id, types=versioned())
     own_store.append("s", NewEvent("Paid", {"amount": 2}))

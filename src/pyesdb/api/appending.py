@@ -8,6 +8,7 @@ from uuid import UUID
 
 from msgspec import UNSET
 
+from pyesdb.api.typed import Types, resolve_selector
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.appends import Append, EventEncoder, limit_error, part_of, target_of
@@ -50,7 +51,7 @@ def append(
     condition: object,
     command_id: object,
     tracking: object,
-    types: EventEncoder | None = None,
+    types: Types | None = None,
 ) -> c.AppendEvents:
     """Build the command that appends a NewEvent, or a list of events, to one stream."""
     is_single = events.__class__ is NewEvent
@@ -61,7 +62,7 @@ def append(
         new_events = events if types is None else types.new_events(events, stream, command_id)
         part = part_of(stream, new_events, expected)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
-    guard = None if condition is None else _check_condition(condition)
+    guard = None if condition is None else _check_condition(condition, types)
     source = None if tracking is None else _check_tracking(tracking)
     place = store, part.stream
     if command_id is not None and is_effect_id(command_id):
@@ -80,7 +81,7 @@ def append_many(
     condition: object,
     command_id: object,
     tracking: object,
-    types: EventEncoder | None = None,
+    types: Types | None = None,
 ) -> c.AppendEvents:
     """Build the command that appends to several streams."""
     parts: list[c.StreamAppend] = []
@@ -97,7 +98,7 @@ def append_many(
         counts[item.stream] = offset + len(item.events)
     _check_many(parts)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
-    guard = None if condition is None else _check_condition(condition)
+    guard = None if condition is None else _check_condition(condition, types)
     source = None if tracking is None else _check_tracking(tracking)
     keep_ids = command_id is not None or source is not None
     keep_ids = keep_ids or any(part.expected >= NO_STREAM for part in parts)
@@ -168,10 +169,10 @@ def _check_many(parts: list[c.StreamAppend]) -> None:
         )
 
 
-def _check_condition(condition: object) -> c.Condition:
+def _check_condition(condition: object, types: Types | None) -> c.Condition:
     if not isinstance(condition, AppendCondition):
         raise RequestError(f"condition must be an AppendCondition, not {type(condition).__name__}.")
-    return c.condition_of(condition.fail_if_events_match, condition.after)
+    return c.condition_of(resolve_selector(condition.fail_if_events_match, types), condition.after)
 
 
 def _check_tracking(tracking: object) -> tuple[str, int]:

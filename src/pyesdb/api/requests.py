@@ -371,6 +371,11 @@ def _encode_subscription_custom(custom: object) -> bytes:
     return encoded
 
 
+def widen_subscription(name: str, select: Selector) -> c.WidenSubscription:
+    """Build the command that adds event types to a subscription's selector."""
+    return c.with_digest(c.WidenSubscription, uuid7_bytes(), name, select.clauses)
+
+
 def remove_subscription(name: object) -> c.RemoveSubscription:
     """Build the command that removes a subscription."""
     return c.with_digest(c.RemoveSubscription, uuid7_bytes(), check_subscription(name))

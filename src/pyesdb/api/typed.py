@@ -1,13 +1,16 @@
 """A store's registered types. The `types` package is imported only if a store uses types."""
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from pyesdb.model.appends import EventEncoder
 from pyesdb.model.events import BodyDecoder
+from pyesdb.model.selectors import ClassSelector, Selector
 
 if TYPE_CHECKING:
     from pyesdb.types.registry import EventTypes
+
+T = TypeVar("T")
 
 
 class Types(EventEncoder, BodyDecoder, Protocol):
@@ -15,6 +18,18 @@ class Types(EventEncoder, BodyDecoder, Protocol):
 
     def shapes(self, *, code: bool) -> Mapping[str, str]:
         """Return a digest of each type. With `code`, digests also cover the upcasters' code."""
+        ...
+
+    def has_name(self, name: str) -> bool:
+        """Whether a class is registered for this event type."""
+        ...
+
+    def names_of(self, cls: type) -> list[str]:
+        """Return the event types that are read as this class. Raises InvalidSelector."""
+        ...
+
+    def select(self, selector: Selector) -> Selector:
+        """Replace a selector's classes by their names. Warn once if it omits a name of a class."""
         ...
 
 
@@ -25,3 +40,12 @@ def resolve_types(types: "EventTypes | None") -> Types | None:
     from pyesdb.types.registry import resolve
 
     return resolve(types)
+
+
+def resolve_selector(argument: T, types: Types | None) -> T:
+    """If an argument is a selector, replace its classes by their names. Raises InvalidSelector."""
+    if types is not None and isinstance(argument, Selector):
+        return cast("T", types.select(argument))
+    if isinstance(argument, ClassSelector):
+        raise argument.unresolved_error()
+    return argument

@@ -33,7 +33,7 @@ class Decider(Generic[S]):
     different state.
     """
 
-    __slots__ = ("_codecs", "evolve", "initial", "version")
+    __slots__ = ("_codecs", "_has_warned", "evolve", "initial", "version")
     initial: Callable[[], S]
     evolve: Callable[[S, Any], S]
     version: int | None
@@ -54,6 +54,7 @@ class Decider(Generic[S]):
         self.evolve = evolve
         self.version = check_optional_int(version, "version", least=1)
         self._codecs = {}
+        self._has_warned = False
 
     def __repr__(self) -> str:
         return f"Decider(initial={self.initial!r}, evolve={self.evolve!r})"
@@ -66,6 +67,12 @@ def _is_async_or_generator(function: Any) -> bool:
     checks = inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction
     call = getattr(cast("type[Any]", type(function)), "__call__", None)  # noqa: B004
     return any(check(candidate) for check in checks for candidate in (function, call))
+
+
+def is_first_warning(decider: Decider[Any]) -> bool:
+    """Return True at the first call for a decider."""
+    has_warned, decider._has_warned = decider._has_warned, True  # pyright: ignore[reportPrivateUsage]
+    return not has_warned
 
 
 def codec_of(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":

@@ -65,6 +65,9 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
         case c.UpdateSubscription():
             check_label(command.name, "The name of a subscription")
             _check_rules(command.changes, command.custom or b"")
+        case c.WidenSubscription():
+            check_label(command.name, "The name of a subscription")
+            _check_clauses(command.clauses, payload=True)
         case c.RemoveSubscription():
             check_label(command.name, "The name of a subscription")
         case c.ResetSubscription():
@@ -136,6 +139,8 @@ def _check_append(command: c.AppendEvents) -> None:
         _check_first_versions(parts, command.begins)
     if command.keys:
         _check_keys(command, command.keys, event_count)
+    if command.context is not msgspec.UNSET:
+        size += _check_context(command, command.context, event_count)
     event_count = max(len(parts), event_count)
     if event_count > limits.APPEND_EVENTS_MAX:
         raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, event_count)
@@ -149,6 +154,15 @@ def _check_append(command: c.AppendEvents) -> None:
     if command.tracking is not None:
         check_label(command.tracking[0], "source")
         _check_int(command.tracking[1], "position")
+
+
+def _check_context(command: c.AppendEvents, context: list[bytes], event_count: int) -> int:
+    """Check the metadata that a handle adds, and return its size."""
+    if len(context) != event_count or command.keys:
+        raise RequestError("An append with a context must have one for each event, and no keys.")
+    for metadata in set(context):
+        _check_json_object(metadata, "metadata")
+    return sum(map(len, context))
 
 
 def _check_keys(command: c.AppendEvents, keys: c.EventKeys, event_count: int) -> None:

@@ -4,7 +4,8 @@ attrs and pydantic are recognised by attributes of a class, without importing th
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Literal, cast
+from types import UnionType
+from typing import Any, Literal, Union, cast, get_args, get_origin
 
 import msgspec
 
@@ -32,6 +33,11 @@ def _kind_by_attributes(cls: type[Any]) -> Kind | None:
     if hasattr(cls, "model_validate_json") and hasattr(cls, "model_dump"):
         return "pydantic"
     return None
+
+
+def members_of(item: object) -> tuple[object, ...]:
+    """Return the classes of a union such as `A | B`. Anything else is its own only member."""
+    return get_args(item) if get_origin(item) in (UnionType, Union) else (item,)
 
 
 def name_of(cls: type) -> str:

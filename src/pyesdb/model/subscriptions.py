@@ -72,7 +72,7 @@ class Kept(Rules, frozen=True):
     custom: bytes | msgspec.UnsetType = msgspec.UNSET
     """The user's JSON object. Not sent to consumers, because older consumers refuse the field."""
     generation: int | msgspec.UnsetType = msgspec.UNSET
-    """How many times the subscription was replaced. Not sent to consumers."""
+    """How many times the subscription was replaced or widened. Not sent to consumers."""
 
     def number(self, row_id: int) -> int:
         """The number that consumers of the current name and selector use."""

@@ -33,6 +33,7 @@ class Origin(Protocol):
     async def head(self) -> int: ...  # noqa: D102
     async def stats(self) -> pyesdb.StoreStats: ...  # noqa: D102
     async def sleep(self, seconds: float) -> None: ...  # noqa: D102
+    def plain(self) -> "Origin": ...  # noqa: D102
     def follow(  # noqa: D102
         self, selector: pyesdb.Selector, after: pyesdb.Cursor
     ) -> AbstractAsyncContextManager[Feed]: ...
@@ -74,6 +75,9 @@ class SyncOrigin:
     async def stats(self) -> pyesdb.StoreStats:  # noqa: D102
         return self._store.stats()
 
+    def plain(self) -> Origin:  # noqa: D102
+        return SyncOrigin(self._store.plain())
+
     async def sleep(self, seconds: float) -> None:  # noqa: D102
         time.sleep(seconds)  # noqa: ASYNC251  (the sync API has no event loop)
 
@@ -99,6 +103,9 @@ class AsyncOrigin:
 
     async def stats(self) -> pyesdb.StoreStats:  # noqa: D102
         return await self._store.stats()
+
+    def plain(self) -> Origin:  # noqa: D102
+        return AsyncOrigin(self._store.plain())
 
     async def sleep(self, seconds: float) -> None:  # noqa: D102
         import asyncio

@@ -37,7 +37,8 @@ def copy_events(
     source_info, target_info = source.info(), target.info()
     if _store_identity(source_info) == _store_identity(target_info):
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")
-    supply = StoreEvents(source, select, after, before)
+    supply = StoreEvents(source, select and source.resolve(select), after, before)
+    target = target.plain()
     return engine.run(target, supply, source_id, batch, on_progress, keep_versions=keep_versions)
 
 

@@ -42,6 +42,7 @@ def export_events(
     """
     if format not in FORMATS:
         raise pyesdb.RequestError(f"format must be one of {FORMATS}, not {format!r:.40}.")
+    select = select and store.resolve(select)
     header, source = export_format.source_of(store, select)
     all_events = store.read_all(after=after, before=before, select=select)
     head = max(all_events.head, after)

@@ -44,6 +44,7 @@ def import_events(
     """
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
+    store = store.plain()
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
         _check_file(source, encoding, store if source_id is None else None)
     rewind = _rewind_function(source)

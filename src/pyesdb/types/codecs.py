@@ -91,18 +91,17 @@ class Codec:
         except Exception as error:  # upcasters and validators of the user may raise anything
             raise self._read_error(event, stored_version, error) from error
 
-    def check(self, event: NewEvent, given: Any) -> None:
-        """Raise InvalidEvent unless decoding the event reproduces the original object, `given`.
+    def check(self, event: NewEvent, given: Any) -> Any:
+        """Decode a new event. Raise InvalidEvent unless that reproduces the original, `given`.
 
         Checking the class is not enough: only pydantic validates values, and not on assignment.
         Plain data must only decode to an object of the class.
         """
         if given.__class__ is not self.cls:  # plain data, maybe of an older version
             try:
-                self.body(to_recorded(event, _UNSTORED, "", 0, 0, 0))
+                return self.body(to_recorded(event, _UNSTORED, "", 0, 0, 0))
             except InvalidEvent as error:
                 raise self._mismatch_error(event, error.__cause__ or error) from error.__cause__
-            return
         try:
             decoded = self._decode(event.data)
         except Exception as error:  # validators of the user may raise anything
@@ -111,6 +110,7 @@ class Codec:
         # the object of a NewEvent may have changed since; the event has its earlier content
         if mismatch and encoding.encode_data(given, None)[0] == event.data:
             raise self._append_error(event, mismatch.reason, mismatch.advice)
+        return decoded
 
     def _mismatch_error(self, event: NewEvent, error: BaseException) -> InvalidEvent:
         reason = f"{type(error).__name__}: {error}"

@@ -5,7 +5,7 @@ only old events. `resolve` reports all mistakes at once.
 """
 
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
 from typing import Any, TypeVar
 
@@ -16,7 +16,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import check_type
 from pyesdb.types.codecs import Codec, NoCodec, Upcaster, function_name
-from pyesdb.types.resolved import ResolvedTypes
+from pyesdb.types.resolved import ResolvedTypes, Tagger
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
@@ -24,7 +24,7 @@ _Class = type  # `add` has a parameter of that name
 
 
 class EventTypes:
-    """The classes of a program's events. Pass it to `Database.store(types=)`.
+    """The classes of a program's events. Pass it as `types=` to `open` or `Database.store`.
 
     Objects of registered classes can be appended, and `RecordedEvent.body` returns one. The version
     of an event's type is in its metadata (`schema_version`); an event without it is version 1.
@@ -33,23 +33,40 @@ class EventTypes:
     def __init__(self) -> None:
         self._classes: dict[tuple[str, type, int], None] = {}
         self._upcasters: list[tuple[str, int, Upcaster]] = []
+        self._taggers: list[tuple[type, Tagger]] = []
         self._resolved: ResolvedTypes | None = None
         self._lock = new_rlock()  # any thread may import a module that registers, at any time
 
-    def add(self, type: _Class[T], *, name: str | None = None, version: int = 1) -> _Class[T]:  # noqa: A002
+    def add(
+        self,
+        type: _Class[T],  # noqa: A002
+        *,
+        name: str | None = None,
+        version: int = 1,
+        tags: Callable[[T], Iterable[str]] | None = None,
+    ) -> _Class[T]:
         """Register a class for the event type `name`, by default the name of the class; returns it.
 
         `version` is the version of its current shape. Raise the version when older events need an
         upcaster. A class may have several names: events of all of them are read as this class, and
         objects are appended under the first. Registering the same again changes nothing. Raises
         RequestError if it is not an event class.
+
+        `tags(object)` returns the tags that each new event of the class gets, under any of its
+        names, and also if it is appended as a NewEvent. Stored events keep their tags.
         """
         if kind_of(type) is None:
             raise RequestError(f"add takes the class of an event ({KINDS}), not {type!r:.60}.")
         check_int(version, "version", least=1)
+        if tags is not None and not callable(tags):
+            raise RequestError(
+                f"tags must be a function that returns the tags of an object, not {tags!r:.60}."
+            )
         key = (check_type(type.__name__ if name is None else name), type, version)
         with self._lock:
             self._classes[key] = None
+            if tags is not None and (type, tags) not in self._taggers:
+                self._taggers.append((type, tags))
             self._resolved = None
         return type
 
@@ -77,11 +94,13 @@ class EventTypes:
         return f"<EventTypes {', '.join(sorted({name for name, _, _ in self._classes}))}>"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return restored, (tuple(self._classes), tuple(self._upcasters))
+        return restored, (tuple(self._classes), tuple(self._upcasters), tuple(self._taggers))
 
 
 def restored(
-    classes: tuple[tuple[str, type, int], ...], upcasters: tuple[tuple[str, int, Upcaster], ...]
+    classes: tuple[tuple[str, type, int], ...],
+    upcasters: tuple[tuple[str, int, Upcaster], ...],
+    taggers: tuple[tuple[type, Tagger], ...] = (),
 ) -> EventTypes:
     """Create EventTypes from their pickled contents."""
     types = EventTypes()
@@ -89,6 +108,7 @@ def restored(
         types.add(cls, name=name, version=version)
     for name, from_version, function in upcasters:
         types.upcast(name, from_version=from_version)(function)
+    types._taggers += taggers  # pyright: ignore[reportPrivateUsage]
     return types
 
 
@@ -195,7 +215,9 @@ class _Resolver:
             count = len(self._problems)
             summary = "a problem" if count == 1 else f"{count} problems"
             raise RequestError(f"These EventTypes have {summary}: {'; '.join(self._problems)}")
-        return ResolvedTypes(codecs, partial(_pickle_types, self._types.__reduce__()[1]))
+        classes, upcasters, taggers = self._types.__reduce__()[1]
+        # a stored event needs no taggers, and a lambda cannot be pickled
+        return ResolvedTypes(codecs, partial(_pickle_types, (classes, upcasters)), taggers)
 
     def _add_problem(self, text: str) -> None:
         self._problems.append(text)

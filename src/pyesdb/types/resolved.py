@@ -1,25 +1,51 @@
 """`ResolvedTypes`: the registered types of a handle. They never change."""
 
-from collections.abc import Callable
+import logging
+from collections.abc import Callable, Iterable
 from typing import Any
 from uuid import UUID
 
 from pyesdb.model import encoding
-from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.error_text import message_of
+from pyesdb.model.errors import InvalidEvent, InvalidSelector
 from pyesdb.model.event_classes import kind_of, name_of, not_an_event, to_event_list
-from pyesdb.model.events import NewEvent, RecordedEvent, raw_metadata, source_object, with_metadata
+from pyesdb.model.events import (
+    NewEvent,
+    RecordedEvent,
+    raw_metadata,
+    source_object,
+    with_metadata,
+    with_tags,
+)
 from pyesdb.model.ids import derived_id
+from pyesdb.model.names import check_tags
+from pyesdb.model.selectors import ClassSelector, Selector, glob_to_regex
 from pyesdb.types.codecs import Codec, read_schema_version
+
+Tagger = Callable[[Any], Iterable[str]]
+logger = logging.getLogger("pyesdb")
 
 
 class ResolvedTypes:
     """Converts objects into new events, and recorded events into objects."""
 
-    def __init__(self, codecs: list[Codec], carried: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        codecs: list[Codec],
+        carried: Callable[[], object],
+        taggers: Iterable[tuple[type, Tagger]],
+    ) -> None:
         self._by_name = {codec.name: codec for codec in codecs}
         self._by_class: dict[type, Codec] = {}
+        self._names: dict[type, list[str]] = {}
         for codec in codecs:  # a class is appended under its first name
             self._by_class.setdefault(codec.cls, codec)
+            self._names.setdefault(codec.cls, []).append(codec.name)
+        self._renamed = {cls: names for cls, names in self._names.items() if len(names) > 1}
+        """The classes with several names, until `select` has warned about them."""
+        self._taggers: dict[type, list[Tagger]] = {}
+        for cls, tagger in taggers:
+            self._taggers.setdefault(cls, []).append(tagger)
         self._carried = carried
         self._reduced: object = None
         self._shapes: dict[bool, dict[str, str]] = {}
@@ -36,15 +62,42 @@ class ResolvedTypes:
         codec = self._by_name.get(event.type)
         return event if codec is None else codec.body(event)
 
-    def names_of(self, cls: type) -> list[str]:
-        """Return the event types that are read as this class."""
-        return [name for name, codec in self._by_name.items() if codec.cls is cls]
-
     def shapes(self, *, code: bool) -> dict[str, str]:
         """Return a digest of each type. With `code`, digests also cover the upcasters' code."""
         if code not in self._shapes:
             self._shapes[code] = {n: codec.shape(code=code) for n, codec in self._by_name.items()}
         return self._shapes[code]
+
+    # -- selecting
+
+    def has_name(self, name: str) -> bool:
+        """Whether a class is registered for this event type."""
+        return name in self._by_name
+
+    def names_of(self, cls: type) -> list[str]:
+        """Return the event types that are read as this class. Raises InvalidSelector."""
+        if cls not in self._names:
+            raise InvalidSelector(
+                f"The class {name_of(cls)} is selected, but it is not registered. A class does not "
+                "stand for its subclasses. Add it to the EventTypes before you use them."
+            )
+        return self._names[cls]
+
+    def select(self, selector: Selector) -> Selector:
+        """Replace a selector's classes by their names. Warn once if it omits a name of a class."""
+        if isinstance(selector, ClassSelector):
+            selector = selector.resolve(self.names_of)
+        for cls, names in list(self._renamed.items()):
+            omitted = [name for name in names if not _is_named(selector, name)]
+            if 0 < len(omitted) < len(names) and self._renamed.pop(cls, None):
+                logger.warning(
+                    "Event type %s is selected, but not %s, although they are names of one class. "
+                    "Events of the omitted names are skipped. Select the class %s instead.",
+                    ", ".join(repr(name) for name in names if name not in omitted),
+                    ", ".join(map(repr, omitted)),
+                    name_of(cls),
+                )
+        return selector
 
     # -- appending
 
@@ -68,14 +121,27 @@ class ResolvedTypes:
             if codec is None:
                 return item
             event = self._with_version(item, codec)
-            codec.check(event, source_object(event))
-            return event
+            return self._with_tags(event, codec, codec.check(event, source_object(event)))
         codec = self._by_class.get(type(item))
         if codec is None:
             raise self._unregistered_error(item)
         id_ = derived_id(command_id, stream, number) if isinstance(command_id, UUID) else None
         event = with_metadata(NewEvent(codec.name, item, id=id_), codec.stamp)
-        codec.check(event, item)
+        return self._with_tags(event, codec, codec.check(event, item))
+
+    def _with_tags(self, event: NewEvent, codec: Codec, body: object) -> NewEvent:
+        """Add the tags of the event's class to its own. `body` is the event as it will be read."""
+        for tagger in self._taggers.get(codec.cls, ()):
+            try:
+                tags = check_tags((*event.tags, *check_tags(tagger(body))))
+            except Exception as error:  # the user's function may raise anything
+                reason = message_of(error) if isinstance(error, InvalidEvent) else repr(error)
+                raise InvalidEvent(
+                    f"The function that is registered as tags= of {name_of(codec.cls)} has failed, "
+                    "so nothing was stored: " + reason,
+                    type=event.type,
+                ) from error
+            event = with_tags(event, tags)
         return event
 
     def _with_version(self, event: NewEvent, codec: Codec) -> NewEvent:
@@ -143,6 +209,15 @@ class ResolvedTypes:
 
     def __deepcopy__(self, memo: object) -> "ResolvedTypes":
         return self
+
+
+def _is_named(selector: Selector, name: str) -> bool:
+    """Whether a clause selects this event type by its name or by a pattern."""
+    return any(
+        (name in clause.types if clause.types is not None else clause.type_patterns)
+        and all(glob_to_regex(pattern).match(name) for pattern in clause.type_patterns)
+        for clause in selector.clauses
+    )
 
 
 def _subclass_error(cls: type, base: type) -> InvalidEvent:

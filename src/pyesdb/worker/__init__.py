@@ -14,8 +14,9 @@
 `AsyncWorker` is the same for asyncio.
 """
 
+from pyesdb.model.typed_event import TypedEvent
 from pyesdb.worker.aio import AsyncWorker
-from pyesdb.worker.declaration import Defer, TypedEvent
+from pyesdb.worker.declaration import Defer
 from pyesdb.worker.status import Failure, Turn, WorkerStatus
 from pyesdb.worker.sync import Worker
 

@@ -8,6 +8,7 @@ from os import PathLike
 from typing import Any, TypeVar, cast
 
 import pyesdb
+from pyesdb.api.handles import database_types
 from pyesdb.model.durations import seconds
 from pyesdb.projections import AsyncProjection
 from pyesdb.projections.target import Target
@@ -36,8 +37,11 @@ class AsyncWorker(BaseWorker):
         tags: Iterable[str] = (),
         types: "pyesdb.EventTypes | None" = None,
         concurrency: int = 8,
+        record_cause: bool = False,
     ) -> None:
-        super().__init__(prefix, tags, types, concurrency)
+        if types is None and isinstance(database, pyesdb.AsyncDatabase):
+            types = database_types(database)
+        super().__init__(prefix, tags, types, concurrency, record_cause=record_cause)
         self._database = self._check_database(database, pyesdb.AsyncDatabase)
 
     def projection(self, projection: AsyncProjection, *, into: Target) -> None:
@@ -64,12 +68,12 @@ class AsyncWorker(BaseWorker):
     ) -> list[str]:
         """See `Worker.rebuild`."""
         async with self._open_database(database) as db:
-            return await rebuild_stores(self, name, db, store_id, on_progress)
+            return await rebuild_stores(self.resolved(db), name, db, store_id, on_progress)
 
     async def lag(self, name: str, database: Source = None) -> int:
         """See `Worker.lag`."""
         async with self._open_database(database) as db:
-            return await total_lag(self, name, db)
+            return await total_lag(self.resolved(db), name, db)
 
     def _open_database(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase

@@ -222,7 +222,7 @@ class ConsumerTurns:
 
     async def _call(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> object:
         plan, start = turn.job.plan, time.monotonic()
-        handler = partial(plan.handler, self._stores.handle(turn.job.tenant), event)
+        handler = partial(plan.handler, self._stores.handle_for(turn.job.tenant, event), event)
         self._detacher.begin_call(turn, event, start, is_fed=isinstance(source, FedClaims))
         try:
             with process_span(plan.name, (event,)):

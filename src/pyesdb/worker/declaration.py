@@ -1,25 +1,30 @@
 """What an application declares: the stores, the consumers and the projections. It runs nothing."""
 
+import copy
 import inspect
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, Unpack, cast, overload
+from types import UnionType
+from typing import Any, Literal, Self, TypeVar, Unpack, cast, overload
 
 import pyesdb
 from pyesdb.api import requests
+from pyesdb.api.for_workers import EitherDatabase
+from pyesdb.api.handles import database_types
 from pyesdb.api.sync.consumer import check_run, is_handler_kind
-from pyesdb.api.typed import resolve_types
+from pyesdb.api.typed import resolve_selector, resolve_types
+from pyesdb.model.checks import check_bool
 from pyesdb.model.durations import seconds
 from pyesdb.model.errors import RequestError
+from pyesdb.model.event_classes import members_of
 from pyesdb.model.names import check_tags
 from pyesdb.model.subscriptions import check_int_setting, check_replaces
-from pyesdb.projections.declaration import BaseProjection
+from pyesdb.model.typed_event import TypedEvent
+from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
 from pyesdb.projections.target import Target, read_model
-
-if TYPE_CHECKING:
-    from pyesdb.types.resolved import ResolvedTypes
 
 CONCURRENCY_MAX = 1_000
 
@@ -32,22 +37,18 @@ class Defer:
     """A datetime with a time zone, or a timedelta from now."""
 
 
-B = TypeVar("B")
-B_co = TypeVar("B_co", covariant=True)
-
-
-class TypedEvent(pyesdb.DeliveredEvent, Generic[B_co], frozen=True, gc=False, eq=False):
-    """For annotations only: a DeliveredEvent whose `body` has the given class."""
-
-    @property
-    def body(self) -> B_co:
-        """See `RecordedEvent.body`."""
-        return super().body
-
-
 Result = Defer | Awaitable[Defer | None] | None
-H = TypeVar("H", bound=Callable[[Any, pyesdb.DeliveredEvent], Result])
-TypedHandler = Callable[[Any, TypedEvent[B]], Result]
+H = TypeVar("H", bound=Callable[[Any, TypedEvent[Any]], Result])
+TypedDecorator = Callable[
+    [Callable[[Any, TypedEvent[B1]], Result]], Callable[[Any, pyesdb.DeliveredEvent], Any]
+]
+Classes = (
+    type[B1]
+    | tuple[type[B1]]
+    | tuple[type[B1], type[B2]]
+    | tuple[type[B1], type[B2], type[B3]]
+    | tuple[type[B1], type[B2], type[B3], type[B4]]
+)
 
 
 @dataclass(frozen=True)
@@ -57,9 +58,11 @@ class ConsumerPlan:
     name: str
     replaces: tuple[str, ...]
     select: pyesdb.Selector
+    declared: pyesdb.Selector
+    """The selector as the application has written it, perhaps with classes."""
     after: Literal[0, "end"]
     settings: pyesdb.SubscriptionSettings
-    handler: Callable[[Any, pyesdb.DeliveredEvent], Any]
+    handler: Callable[[Any, Any], Any]
     delay: timedelta | None
     timeout_s: float | None
     hidden: bool
@@ -83,6 +86,15 @@ def _subscription_names(plan: Plan) -> set[str]:
     return {plan.name, *plan.replaces} if isinstance(plan, ConsumerPlan) else set()
 
 
+def _to_selector(select: object) -> pyesdb.Selector:
+    """Convert a consumer's classes to a selector. Any other value is checked later."""
+    items = cast("tuple[object, ...]", select) if isinstance(select, tuple) else members_of(select)
+    classes = [member for item in items for member in members_of(item)]
+    if classes and all(isinstance(cls, type) for cls in classes):
+        return pyesdb.select.event_type(*cast("list[type]", classes))
+    return cast("pyesdb.Selector", select)
+
+
 class Declaration:
     """The declaration of a sync or async worker; see `Worker`."""
 
@@ -94,6 +106,8 @@ class Declaration:
         tags: Iterable[str],
         types: "pyesdb.EventTypes | None",
         concurrency: int,
+        *,
+        record_cause: bool = False,
     ) -> None:
         if not isinstance(prefix, str) or not prefix.isascii():  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(f"prefix must be the beginning of a store id, not {prefix!r:.60}.")
@@ -102,6 +116,7 @@ class Declaration:
         self.tags = tuple(check_tags(tags))
         self.types = types
         self.concurrency = check_int_setting(concurrency, "concurrency", 1, CONCURRENCY_MAX)
+        self.record_cause = check_bool(record_cause, "record_cause")
         self.plans: dict[str, Plan] = {}
 
     def __repr__(self) -> str:
@@ -125,7 +140,7 @@ class Declaration:
     def consumer(
         self,
         name: str,
-        select: type[B] | tuple[type[B], ...],
+        select: Classes[B1, B2, B3, B4],
         *,
         replaces: str | Sequence[str] | None = None,
         after: Literal[0, "end"] = 0,
@@ -133,12 +148,26 @@ class Declaration:
         timeout: pyesdb.Duration | None = None,
         hidden: bool = True,
         **settings: Unpack[pyesdb.SubscriptionSettings],
-    ) -> Callable[[TypedHandler[B]], Callable[[Any, pyesdb.DeliveredEvent], Any]]: ...
+    ) -> TypedDecorator[B1 | B2 | B3 | B4]: ...
+
+    @overload
+    def consumer(
+        self,
+        name: str,
+        select: UnionType | tuple[type[Any], ...],
+        *,
+        replaces: str | Sequence[str] | None = None,
+        after: Literal[0, "end"] = 0,
+        delay: pyesdb.Duration | None = None,
+        timeout: pyesdb.Duration | None = None,
+        hidden: bool = True,
+        **settings: Unpack[pyesdb.SubscriptionSettings],
+    ) -> TypedDecorator[Any]: ...
 
     def consumer(
         self,
         name: str,
-        select: pyesdb.Selector | type | tuple[type, ...],
+        select: pyesdb.Selector | type[Any] | UnionType | tuple[type[Any], ...],
         *,
         replaces: str | Sequence[str] | None = None,
         after: Literal[0, "end"] = 0,
@@ -149,8 +178,9 @@ class Declaration:
     ) -> Callable[[Any], Any]:
         """Register `handler(store, event)` for the selected events of every store.
 
-        `select` is a selector, an event class of the worker's `types`, or a tuple of such classes.
-        With classes, annotate the event as `TypedEvent[TheClass]`.
+        `select` is a selector, an event class of the worker's `types`, or a tuple or union of such
+        classes. With classes, annotate the event as `TypedEvent[TheClass]`. If a class gains a
+        name, the consumer keeps its position, and workers with fewer names stop running it.
 
         The worker creates the persistent subscription `name` in each store, and applies `settings`
         to an existing subscription. A new subscription starts at the store's first event, or with
@@ -167,8 +197,8 @@ class Declaration:
         `Consumer.handling`. After `timeout`, the attempt fails in the same way. A coroutine is then
         cancelled. A thread cannot be stopped, so `status` lists it until it returns.
         """
-        if isinstance(select, (type, tuple)):
-            select = self._select_classes(select if isinstance(select, tuple) else (select,))
+        declared = _to_selector(select)
+        select = resolve_selector(declared, resolve_types(self.types))
         timeout_s = None if timeout is None else seconds(timeout, "timeout")
         requests.save_subscription(name, select, after, exist_ok=True, settings=settings)  # checks
         requests.check_hidden(hidden)
@@ -185,23 +215,36 @@ class Declaration:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
             self._add(
                 ConsumerPlan(
-                    name, previous_names, select, after, settings, handler, wait, timeout_s, hidden
+                    name,
+                    previous_names,
+                    select,
+                    declared,
+                    after,
+                    settings,
+                    handler,
+                    wait,
+                    timeout_s,
+                    hidden,
                 )
             )
             return handler
 
         return register
 
-    def _select_classes(self, classes: tuple[type, ...]) -> pyesdb.Selector:
-        types, names = cast("ResolvedTypes | None", resolve_types(self.types)), list[str]()
-        for cls in classes:
-            if types is None or not types.names_of(cls):
-                raise RequestError(
-                    f"{cls!r:.80} is not an event class of this worker. Add the class to the "
-                    "worker's types first, or pass a selector."
-                )
-            names += types.names_of(cls)
-        return pyesdb.select.event_type(*names)
+    def resolved(self, database: EitherDatabase) -> Self:
+        """Return a copy for one run, whose plans have names instead of classes.
+
+        A worker without types uses those of the database. Raises RequestError.
+        """
+        clone = copy.copy(self)
+        clone.types = self.types or database_types(database)
+        resolve, clone.plans = partial(resolve_selector, types=resolve_types(clone.types)), {}
+        for name, plan in self.plans.items():
+            if isinstance(plan, ConsumerPlan):
+                clone.plans[name] = replace(plan, select=resolve(plan.declared))
+            else:
+                clone.plans[name] = replace(plan, projection=plan.projection.resolved(resolve))
+        return clone
 
     def _add_projection(self, projection: object, into: Target) -> None:
         if not isinstance(projection, BaseProjection) or projection.is_async != self.is_async:

@@ -16,6 +16,7 @@ from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
+from pyesdb.worker.renaming import follow_renaming
 
 OnProgress = Callable[[int, int], None]
 
@@ -43,7 +44,8 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
             **plan.settings,
         )
         info = await result_of(saving)
-    if set(info.select.clauses) != set(plan.select.clauses):
+    is_same = set(info.select.clauses) == set(plan.select.clauses)
+    if not is_same and not await follow_renaming(plan, store, info):
         raise SubscriptionAlreadyExists(
             f"Subscription {plan.name!r} of store {store.id!r} selects {info.select}, but the "
             f"worker's consumer selects {plan.select}. No events were handled. Give the consumer a "

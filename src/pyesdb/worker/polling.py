@@ -78,6 +78,8 @@ class Poller:
             database.check_writable()
             with q.from_any_replica():  # a linearizable read commits an entry
                 row = await result_of(store.ask(q.SubscriptionToConsume(plan.name)))
+            if set(row.select.clauses) != set(plan.select.clauses):  # it was just widened
+                raise SubscriptionRemoved(f"The selector of {plan.name!r} has just changed.")
             row = job.row = row._replace(select=plan.select)  # equal, and shared by all stores
         return ConsumerSteps(
             store,

@@ -11,9 +11,11 @@ from pyesdb.api.for_workers import (
     store_backend,
     watched_backend,
 )
+from pyesdb.api.handles import recording_cause
 from pyesdb.model import queries as q
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.jobs import Job, Tenant
 
 LATE_S, LATE_MAX_S = 0.02, 1.0
@@ -23,9 +25,10 @@ LATE_S, LATE_MAX_S = 0.02, 1.0
 class TenantStores:
     """The handles of the stores, on a sync or async database."""
 
-    def __init__(self, database: EitherDatabase, types: "pyesdb.EventTypes | None") -> None:
+    def __init__(self, database: EitherDatabase, declaration: Declaration) -> None:
         self._database = database
-        self._types = types
+        self._types = declaration.types
+        self._records_cause = declaration.record_cause
         self.database = watched_backend(database)
 
     def handle(self, tenant: Tenant) -> EitherStore:
@@ -35,6 +38,11 @@ class TenantStores:
             bind_to(store, tenant.incarnation)
             tenant.store = store
         return store
+
+    def handle_for(self, tenant: Tenant, event: pyesdb.RecordedEvent) -> EitherStore:
+        """Return the handle for the handler of one event."""
+        store = tenant.store or self.handle(tenant)
+        return recording_cause(store, event) if self._records_cause else store
 
     def open(self, tenant: Tenant) -> EitherStore:
         """Return the handle for the worker's own calls. The schedule closes the store later."""

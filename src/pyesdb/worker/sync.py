@@ -6,6 +6,7 @@ from functools import partial
 from os import PathLike
 
 import pyesdb
+from pyesdb.api.handles import database_types
 from pyesdb.api.sync.consumer import run_threads
 from pyesdb.model.durations import seconds
 from pyesdb.projections import Projection
@@ -25,7 +26,9 @@ class Worker(BaseWorker):
     `database` is an open database, or a target for `pyesdb.open` that the worker opens for each
     run (None: PYESDB_URL or PYESDB_DATA_DIR). The methods that run the worker accept another
     database. The worker serves the stores whose ids begin with `prefix` and that have all `tags`.
-    It opens the stores with `types`. At most `concurrency` handlers run at once, each on a thread.
+    It opens the stores with `types`, by default those of the database. At most `concurrency`
+    handlers run at once, each on a thread. With `record_cause`, the store that a consumer gets
+    gives each new event a `causation_id` and a `correlation_id`, as `NewEvent.caused_by` does.
     """
 
     def __init__(
@@ -36,8 +39,11 @@ class Worker(BaseWorker):
         tags: Iterable[str] = (),
         types: "pyesdb.EventTypes | None" = None,
         concurrency: int = 8,
+        record_cause: bool = False,
     ) -> None:
-        super().__init__(prefix, tags, types, concurrency)
+        if types is None and isinstance(database, pyesdb.Database):
+            types = database_types(database)
+        super().__init__(prefix, tags, types, concurrency, record_cause=record_cause)
         self._database = self._check_database(database, pyesdb.Database)
 
     def projection(self, projection: Projection, *, into: Target) -> None:
@@ -82,7 +88,7 @@ class Worker(BaseWorker):
         gone, but still have a checkpoint in a rebuilt read model; see `Projection.forget`.
         """
         with self._open_database(database) as db:
-            return finish(rebuild_stores(self, name, db, store_id, on_progress))
+            return finish(rebuild_stores(self.resolved(db), name, db, store_id, on_progress))
 
     def lag(self, name: str, database: Source = None) -> int:
         """Return how many events the consumer or projection `name` has left, in all stores.
@@ -92,7 +98,7 @@ class Worker(BaseWorker):
         another process. Raises what `Projection.status` raises.
         """
         with self._open_database(database) as db:
-            return finish(total_lag(self, name, db))
+            return finish(total_lag(self.resolved(db), name, db))
 
     def _open_database(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
         source = (

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import shutil
+import sqlite3
 import subprocess
 import sys
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -14,7 +17,8 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes, NewEvent, select
-from pyesdb.worker import TypedEvent
+from pyesdb.worker import TypedEvent, Worker
+from tests.support.worker import school
 from tests.support.worker.harness import Harness
 
 
@@ -57,7 +61,8 @@ def test_a_bare_timedelta_acknowledges_with_one_warning(
 
 APPLICATION = """
 from datetime import timedelta
-from pyesdb import AsyncStore, DeliveredEvent, Store, select
+from pyesdb import AsyncStore, DeliveredEvent, EventTypes, RecordedEvent, Store, select
+from pyesdb.projections import Projection
 from pyesdb.worker import AsyncWorker, Defer, TypedEvent, Worker
 
 class Issued:
@@ -78,17 +83,71 @@ def d(store: Store, event: DeliveredEvent) -> None: ...
 def e(store: Store, event: DeliveredEvent) -> timedelta | None: ...
 @AsyncWorker().consumer("f", Issued)  # rejected
 async def f(store: AsyncStore, event: DeliveredEvent) -> timedelta | None: ...
+@Worker().consumer("g", (Issued, Paid))  # rejected
+def g(store: Store, event: TypedEvent[Issued]) -> None: ...
+@Worker().consumer("h", select.event_type(Issued) & select.tags("t"))
+def h(store: Store, event: TypedEvent[Issued]) -> None: ...
+@Worker().consumer("i", (Issued, Paid, Issued, Paid, Issued))
+def i(store: Store, event: TypedEvent[Issued | Paid]) -> None: ...
+@Worker().consumer("j", Issued | Paid)
+def j(store: Store, event: TypedEvent[Issued | Paid]) -> None: ...
+
+@Projection("p").on(Issued)
+def k(tx: object, event: TypedEvent[Issued]) -> None: ...
+@Projection("p").on(Issued, Paid)  # rejected
+def m(tx: object, event: TypedEvent[Issued]) -> None: ...
+@Projection("p").on(Issued | Paid)
+def n(tx: object, event: TypedEvent[Issued | Paid]) -> None: ...
+@Projection("p").on(Issued, "Paid")
+@Projection("p").on(Paid)
+@Projection("p").on()
+def o(tx: object, event: RecordedEvent) -> None: ...
+EventTypes().add(Issued, tags=lambda event: [str(event.total)])
+EventTypes().add(Issued, tags=lambda event: [str(event.cents)])  # rejected
 """
 
 
-@pytest.mark.slow
-def test_a_type_checker_rejects_wrong_handlers(tmp_path: Path) -> None:
-    pytest.importorskip("basedpyright")
-    (tmp_path / "application.py").write_text(APPLICATION)
-    (tmp_path / "pyrightconfig.json").write_text('{"typeCheckingMode": "standard"}')
+def pyright_lines(folder: Path) -> set[tuple[str, int]]:
+    (folder / "pyrightconfig.json").write_text('{"typeCheckingMode": "strict"}')
     command = [sys.executable, "-m", "basedpyright", "--outputjson", "--pythonpath", sys.executable]
-    output = subprocess.run(command, cwd=tmp_path, capture_output=True, check=False).stdout
-    lines = {
-        problem["range"]["start"]["line"] for problem in json.loads(output)["generalDiagnostics"]
-    }
-    assert lines == {n for n, line in enumerate(APPLICATION.split("\n")) if "rejected" in line}
+    output = subprocess.run(command, cwd=folder, capture_output=True, check=False).stdout
+    problems = json.loads(output)["generalDiagnostics"]
+    return {(Path(each["file"]).name, each["range"]["start"]["line"]) for each in problems}
+
+
+def mypy_lines(folder: Path) -> set[tuple[str, int]]:
+    command = [sys.executable, "-m", "mypy", "--strict", "--output", "json", "."]
+    output = subprocess.run(command, cwd=folder, capture_output=True, check=False).stdout
+    return {(each["file"], each["line"] - 1) for each in map(json.loads, output.splitlines())}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("tool", "check"), [("basedpyright", pyright_lines), ("mypy", mypy_lines)])
+def test_a_strict_type_checker_rejects_only_wrong_handlers(
+    tmp_path: Path, tool: str, check: Any
+) -> None:
+    pytest.importorskip(tool)
+    (tmp_path / "application.py").write_text(APPLICATION)
+    shutil.copy(school.__file__, tmp_path)
+    lines = enumerate(APPLICATION.split("\n"))
+    assert check(tmp_path) == {("application.py", n) for n, line in lines if "rejected" in line}
+
+
+def test_a_service_needs_no_helper_code(tmp_path: Path) -> None:
+    with school.open_database(":memory:") as db:
+        store = db.create_store("school")
+        store.append(None, NewEvent("Joined", {"course": "art", "student": "old"}))
+        assert [school.enroll(db, user, "art") for user in ("ada", "bob")] == [2, 2]
+        school.worker.run_until_idle(db)
+        assert school.add_note(db, "eve", "ada", "Paid.", if_match=0) == 2
+        with pytest.raises(pyesdb.WrongExpectedVersion):
+            school.add_note(db, "bob", "ada", "Late.", if_match=0)
+        old, ada, *notes = store.read_all()
+        assert (ada.tags, ada.metadata["user"]) == (("course:art", "student:ada"), "ada")
+        origins = [note.metadata.get("causation_id") or note.metadata["user"] for note in notes]
+        assert origins == [str(old.id), str(ada.id), "eve"]
+        worker = Worker(db, prefix="school")
+        worker.projection(school.roster, into=tmp_path / "roster.db")
+        worker.run_until_idle()
+    with closing(sqlite3.connect(tmp_path / "roster.db")) as model:
+        assert model.execute("SELECT student FROM roster").fetchall() == [("old",), ("ada",)]

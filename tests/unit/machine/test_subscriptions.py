@@ -9,7 +9,8 @@ import pytest
 from pyesdb import NewerFormat
 from pyesdb.model import commands as c
 from pyesdb.model.outcomes import Outcome
-from pyesdb.model.selectors import Clause
+from pyesdb.model.selectors import Clause, Selector, select
+from pyesdb.model.subscriptions import GENERATION
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import SECOND, Lab, events, refused, value
 
@@ -667,3 +668,23 @@ def test_a_claim_for_a_replaced_subscription_only_settles(lab: Lab) -> None:
     assert desk.claim(A, 4, to=8, acks=(1,)) == []
     assert (desk.cursor, desk.deliveries()) == (2, {2: (IN_FLIGHT, 1)})
     assert desk.gone(A, well=True) == 1
+
+
+def test_a_selector_is_widened_only_by_types_and_ends_the_claims_of_the_old_one(lab: Lab) -> None:
+    def widen(selector: Selector) -> Outcome:
+        return lab.do(c.WidenSubscription, "sub", selector.clauses)
+
+    def claim(number: int) -> list[int]:
+        value(lab.do(c.Claim, number, 0, A, 0, 1, (1,), 1))
+        return [row[0] for row in lab.rows("SELECT position FROM delivery")]
+
+    lab.do(c.RaiseMachine, c.CLAIMS_NEW_SINCE)
+    lab.append("s", 1)
+    tagged, both = select.tags("t"), select.event_type("Old", "New")
+    assert refused(widen(both)) == "subscription_not_found"
+    number = value(lab.do(c.SaveSubscription, "sub", select.event_type("Old").clauses, 0, {}))
+    for other in (select.event_type("New"), both & tagged, both | tagged, select.everything):
+        assert refused(widen(other)) == "subscription_already_exists"
+    assert value(widen(both)) == value(widen(both)) == number
+    assert refused(widen(select.event_type("Old"))) == "subscription_already_exists"
+    assert (claim(number), claim(number + GENERATION)) == ([], [1])

@@ -57,6 +57,8 @@ def samples() -> list[c.Command]:
         c.with_digest(c.DeleteSnapshot, ID, "source", "s", 0),
         c.with_digest(c.SaveSubscription, ID, "new", TAGGED.clauses, 1, {"window": 5}),
         c.with_digest(c.UpdateSubscription, ID, "sub", {"max_retries": 5}),
+        c.with_digest(c.WidenSubscription, ID, "sub", TAGGED.clauses),
+        msgspec.structs.replace(append(c.stream_append("s", ANY, [FULL])), context=[b'{"a":1}']),
         c.with_digest(c.RemoveSubscription, ID, "sub"),
         c.with_digest(c.ResetSubscription, ID, "sub", 2),
         c.with_digest(c.Claim, ID, 1, 0, ID, 0, 3, (1, 2), 10, True, (1,), nacks),
@@ -226,3 +228,10 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
     made = Lab(tmp_path / "store.db")
     yield made
     made.close()
+
+
+@pytest.mark.parametrize("context", [[], [b"{}", b"{}"], [b"[1]"], [b'{"a":']])
+def test_a_context_must_be_one_object_for_each_event(context: list[bytes]) -> None:
+    command = append(c.stream_append("s", ANY, [FULL]))
+    with pytest.raises(pyesdb.RequestError):
+        admit(msgspec.structs.replace(command, context=context))

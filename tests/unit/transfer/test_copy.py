@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -110,3 +111,30 @@ def test_what_the_target_refuses(two: Two) -> None:
     b.tombstone_stream("x")
     with pytest.raises(pyesdb.StreamTombstoned):
         copy_events(a, b)
+
+
+@dataclass
+class Issued:
+    total: int
+
+
+@pytest.mark.parametrize("through_a_file", [False, True])
+def test_classes_select_but_a_handle_changes_no_imported_event(
+    tmp_path: Path, *, through_a_file: bool
+) -> None:
+    types = pyesdb.EventTypes()
+    types.add(Issued, name="Issued", tags=lambda _: ["added"])
+    types.add(Issued, name="Billed")
+    with pyesdb.open(":memory:", types=types) as db:
+        source, issued = db.create_store("source"), select.event_type(Issued)
+        untyped = db.store("source", types=pyesdb.EventTypes())
+        untyped.append("s", [NewEvent(name, {"total": 1}) for name in ("Billed", "Paid", "Issued")])
+        target = db.store(metadata={"user": "importer"})
+        if through_a_file:
+            export_events(source, tmp_path / "events.jsonl", select=issued)
+            import_events(target, tmp_path / "events.jsonl")
+        else:
+            copy_events(source, target, select=issued)
+        imported = [(event.body, event.tags, event.metadata) for event in target.read("s")]
+        assert imported == [(Issued(1), (), {})] * 2
+        assert len(db.copy_store("source", "copy", select=issued).read("s").to_list()) == 2

@@ -1,16 +1,17 @@
 """`AsyncDatabase`: the asynchronous API of a database."""
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from datetime import datetime
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from pyesdb.api.aio.store import AsyncStore
-from pyesdb.api.typed import resolve_types
+from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model import administration as a
 from pyesdb.model.checks import check_bool, check_int
 from pyesdb.model.config import StoreChanges, StoreConfig, StoreSettings
+from pyesdb.model.context_metadata import to_context
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import BackupInfo, StoreInfo, StoreStats, StoreStatus, TrashedStore
@@ -27,8 +28,9 @@ T = TypeVar("T")
 class AsyncDatabase:
     """Like `Database`, for asyncio. Created by `open_async`."""
 
-    def __init__(self, backend: "AsyncDatabaseBackend") -> None:
+    def __init__(self, backend: "AsyncDatabaseBackend", types: "EventTypes | None" = None) -> None:
         self._backend = backend
+        self._types = types
 
     def __repr__(self) -> str:
         return f"<AsyncDatabase {self._backend}>"
@@ -40,12 +42,17 @@ class AsyncDatabase:
             return await self._backend.administer(request, on_progress)
 
     def store(
-        self, store_id: str | None = None, *, types: "EventTypes | None" = None
+        self,
+        store_id: str | None = None,
+        *,
+        types: "EventTypes | None" = None,
+        metadata: Mapping[str, Any] | None = None,
     ) -> AsyncStore:
         """See `Database.store`. Call it without `await`."""
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
-        return AsyncStore(self._backend, name, resolve_types(types), self)
+        resolved = resolve_types(self._types if types is None else types)
+        return AsyncStore(self._backend, name, resolved, self, to_context(metadata))
 
     async def create_store(
         self,
@@ -157,6 +164,7 @@ class AsyncDatabase:
         as_of: int | datetime | None = None,
     ) -> AsyncStore:
         """See `Database.copy_store`."""
+        select = resolve_selector(select, resolve_types(self._types))
         await self._administer(a.CopyStore(source, target, select, as_of))
         return self.store(target)
 

@@ -18,6 +18,7 @@ from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import FollowState, check_not_past, is_past
 from pyesdb.api.redacting import build_redaction_job
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
+from pyesdb.api.typed import resolve_selector
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.appends import Append
@@ -38,7 +39,7 @@ from pyesdb.model.results import (
     StreamInfo,
     VerifyResult,
 )
-from pyesdb.model.selectors import AppendCondition, Selector
+from pyesdb.model.selectors import AppendCondition, Selector, check_selector
 from pyesdb.model.sql import SqlResult, SqlValue, check_statement
 from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 from pyesdb.model.subscriptions import (
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from pyesdb.api.typed import Types
     from pyesdb.deciders.decider import CurrentState, Decider, Handled
     from pyesdb.model.commands import Command
+    from pyesdb.model.context_metadata import ContextMetadata
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -68,12 +70,18 @@ class AsyncStoreCalls:
     """The private helpers through which an asynchronous store handle calls its backend."""
 
     def __init__(
-        self, database: "AsyncDatabaseBackend", store_id: str, types: "Types | None", owner: object
+        self,
+        database: "AsyncDatabaseBackend",
+        store_id: str,
+        types: "Types | None",
+        owner: object,
+        context: "ContextMetadata | None" = None,
     ) -> None:
         """`owner` is the `AsyncDatabase`. This keeps the database open while the store is used."""
         self.id: str = store_id
         self._database = database
         self._types = types
+        self._context = context
         self._owner = owner
         self._place = database.identity, store_id
         """Identifies the database and the store, to detect events that are appended twice."""
@@ -159,7 +167,7 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
         await self._submit(
             requests.save_subscription(
                 name,
-                select,
+                resolve_selector(select, self._types),
                 after,
                 exist_ok,
                 settings,
@@ -278,6 +286,8 @@ class AsyncStore(AsyncSubscriptionCalls):
         command = appending.append(
             place, stream, events, expected, condition, command_id, tracking, types
         )
+        if self._context is not None:
+            command = self._context.add_to(command)
         try:
             outcome = await self._submit(command, timeout)
         except BaseException:
@@ -297,6 +307,8 @@ class AsyncStore(AsyncSubscriptionCalls):
         """See `Store.append_many`."""
         place, parts = self._place, appending.validate_appends(appends)
         command = appending.append_many(place, parts, condition, command_id, tracking, self._types)
+        if self._context is not None:
+            command = self._context.add_to(command)
         try:
             outcome = await self._submit(command, timeout)
         except BaseException:
@@ -368,7 +380,7 @@ class AsyncStore(AsyncSubscriptionCalls):
                     after,
                     before,
                     as_of,
-                    select,
+                    resolve_selector(select, self._types),
                     limit,
                     backwards=backwards,
                     system=system,
@@ -495,6 +507,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         self._database.check_writable()
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
+        target = resolve_selector(target, self._types)
         job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
         return await self._run(job, on_progress)
 
@@ -554,6 +567,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         target: str | Selector,
         decide: Callable[[S], Any],
         *,
+        expected: ExpectedVersion = StreamState.ANY,
         retries: int | None = None,
         snapshot_every: int | None = None,
         command_id: UUID | None = None,
@@ -568,7 +582,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         from pyesdb.api.decisions import check_handle
 
         order = check_handle(
-            decider, target, decide, retries, snapshot_every, command_id, self._types
+            decider, target, decide, retries, snapshot_every, command_id, self._types, expected
         )
         return await AsyncRunner(self, order, await self._timeout_s(timeout)).handle()
 
@@ -591,7 +605,8 @@ class AsyncStore(AsyncSubscriptionCalls):
         """See `Store.follow`. Do not await it; the follower starts when entered or first read."""
 
         async def start() -> "tuple[AsyncStoreBackend, FollowState]":
-            selector, all_streams = requests.check_select(select), check_bool(system, "system")
+            selector = requests.check_select(resolve_selector(select, self._types))
+            all_streams = check_bool(system, "system")
             hidden_flag = requests.check_hidden(hidden)
             store = await self._store()
             first = requests.position_after(after, store.store_id, store.incarnation)
@@ -641,3 +656,16 @@ class AsyncStore(AsyncSubscriptionCalls):
                 return self._binding.check_incarnation(await self._database.administer(request))
         except StoreNotFound as error:
             raise self._binding.error(error) from None
+
+    def resolve(self, select: Selector) -> Selector:
+        """See `Store.resolve`. Call it without `await`."""
+        return check_selector(resolve_selector(select, self._types), "resolve")
+
+    def plain(self) -> "AsyncStore":
+        """See `Store.plain`. Call it without `await`."""
+        if self._types is None and self._context is None:
+            return self
+        handle = AsyncStore(self._database, self.id, None, self._owner)
+        if (store := self._binding.store) is not None:
+            handle._binding.expect(store.incarnation)
+        return handle

@@ -1,16 +1,17 @@
 """`Database`: the synchronous API of a database."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from pyesdb.api.sync.store import Store
-from pyesdb.api.typed import resolve_types
+from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model import administration as a
 from pyesdb.model.checks import check_bool, check_int
 from pyesdb.model.config import StoreChanges, StoreConfig, StoreSettings
+from pyesdb.model.context_metadata import to_context
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import BackupInfo, StoreInfo, StoreStats, StoreStatus, TrashedStore
@@ -27,8 +28,9 @@ T = TypeVar("T")
 class Database:
     """Many event stores in one directory or server. Thread-safe. Created by `open`."""
 
-    def __init__(self, backend: "DatabaseBackend") -> None:
+    def __init__(self, backend: "DatabaseBackend", types: "EventTypes | None" = None) -> None:
         self._backend = backend
+        self._types = types
 
     def __repr__(self) -> str:
         return f"<Database {self._backend}>"
@@ -39,17 +41,27 @@ class Database:
         with call_span(request):
             return self._backend.administer(request, on_progress)
 
-    def store(self, store_id: str | None = None, *, types: "EventTypes | None" = None) -> Store:
+    def store(
+        self,
+        store_id: str | None = None,
+        *,
+        types: "EventTypes | None" = None,
+        metadata: Mapping[str, Any] | None = None,
+    ) -> Store:
         """Return a handle to a store, or to the default store.
 
         The store is not looked up until the handle's first operation. `types` holds the event
-        classes; classes registered after this call are ignored. With `types`, you can append
-        objects of these classes, and events that you read have a `body`. Raises a RequestError that
-        lists all problems in `types`.
+        classes, by default those of `open`; classes registered after this call are ignored. With
+        `types`, you can append and select these classes, and events that you read have a `body`.
+        Raises a RequestError that lists all problems in `types`.
+
+        The keys of `metadata` are added to each event that this handle appends, unless the event
+        has the key itself. A repeated call is recognized even if they differ.
         """
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
-        return Store(self._backend, name, resolve_types(types), self)
+        resolved = resolve_types(self._types if types is None else types)
+        return Store(self._backend, name, resolved, self, to_context(metadata))
 
     def create_store(
         self,
@@ -211,6 +223,7 @@ class Database:
         order, `created` and `time`, but get new versions and positions. You can combine both.
         Raises StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
         """
+        select = resolve_selector(select, resolve_types(self._types))
         self._administer(a.CopyStore(source, target, select, as_of))
         return self.store(target)
 

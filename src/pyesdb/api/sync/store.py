@@ -16,6 +16,7 @@ from pyesdb.api.redacting import build_redaction_job
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
+from pyesdb.api.typed import resolve_selector
 from pyesdb.model import administration as a
 from pyesdb.model import queries as q
 from pyesdb.model.appends import Append
@@ -36,7 +37,7 @@ from pyesdb.model.results import (
     StreamInfo,
     VerifyResult,
 )
-from pyesdb.model.selectors import AppendCondition, Selector
+from pyesdb.model.selectors import AppendCondition, Selector, check_selector
 from pyesdb.model.sql import SqlResult, SqlValue, check_statement
 from pyesdb.model.states import ExpectedVersion, StreamState, StreamVersion
 from pyesdb.model.subscriptions import (
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from pyesdb.api.typed import Types
     from pyesdb.deciders.decider import CurrentState, Decider, Handled
     from pyesdb.model.commands import Command
+    from pyesdb.model.context_metadata import ContextMetadata
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -65,12 +67,18 @@ class StoreCalls:
     """The private helpers through which a synchronous store handle calls its backend."""
 
     def __init__(
-        self, database: "DatabaseBackend", store_id: str, types: "Types | None", owner: object
+        self,
+        database: "DatabaseBackend",
+        store_id: str,
+        types: "Types | None",
+        owner: object,
+        context: "ContextMetadata | None" = None,
     ) -> None:
         """`owner` is the `Database`. This reference keeps it open while the store is in use."""
         self.id: str = store_id
         self._database = database
         self._types = types
+        self._context = context
         self._owner = owner
         self._place = database.identity, store_id
         """Identifies the database and the store, to detect events that are appended twice."""
@@ -173,7 +181,7 @@ class SubscriptionCalls(StoreCalls):
         self._submit(
             requests.save_subscription(
                 name,
-                select,
+                resolve_selector(select, self._types),
                 after,
                 exist_ok,
                 settings,
@@ -312,6 +320,8 @@ class Store(SubscriptionCalls):
         command = appending.append(
             place, stream, events, expected, condition, command_id, tracking, types
         )
+        if self._context is not None:
+            command = self._context.add_to(command)
         try:
             outcome = self._submit(command, timeout)
         except BaseException:
@@ -337,6 +347,8 @@ class Store(SubscriptionCalls):
         """
         place, parts = self._place, appending.validate_appends(appends)
         command = appending.append_many(place, parts, condition, command_id, tracking, self._types)
+        if self._context is not None:
+            command = self._context.add_to(command)
         try:
             outcome = self._submit(command, timeout)
         except BaseException:
@@ -419,6 +431,7 @@ class Store(SubscriptionCalls):
         """
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
+        select = resolve_selector(select, self._types)
         query = requests.read_all(
             after, before, as_of, select, limit, backwards=backwards, system=system, hidden=hidden
         )
@@ -561,6 +574,7 @@ class Store(SubscriptionCalls):
         self._database.check_writable()
         check_progress(on_progress)
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
+        target = resolve_selector(target, self._types)
         job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
         return self._run(job, on_progress)
 
@@ -636,6 +650,7 @@ class Store(SubscriptionCalls):
         target: str | Selector,
         decide: Callable[[S], Any],
         *,
+        expected: ExpectedVersion = StreamState.ANY,
         retries: int | None = None,
         snapshot_every: int | None = None,
         command_id: UUID | None = None,
@@ -650,6 +665,9 @@ class Store(SubscriptionCalls):
 
         After a concurrent write, the state is reloaded and `decide` is called again, until the
         deadline or up to `retries` times. Then WrongExpectedVersion or ConditionFailed is raised.
+        It is raised at once if `decide` repeats a refused `Append(expected=)` that its stream has
+        passed. With `expected`, the target stream must have this version, as for If-Match.
+        Otherwise WrongExpectedVersion is raised without a decision or a retry.
 
         `snapshot_every` stores a snapshot once the stream has this many events since its last
         snapshot. If a call is repeated with the same `command_id`, it stores nothing and returns
@@ -668,7 +686,7 @@ class Store(SubscriptionCalls):
         from pyesdb.api.sync.handle import BlockingRunner
 
         order = check_handle(
-            decider, target, decide, retries, snapshot_every, command_id, self._types
+            decider, target, decide, retries, snapshot_every, command_id, self._types, expected
         )
         return finish(BlockingRunner(self, order, self._timeout_s(timeout)).handle())
 
@@ -701,7 +719,8 @@ class Store(SubscriptionCalls):
         With `hidden=False`, events that are deleted, truncated or expired when they are fetched are
         left out.
         """
-        selector, system = requests.check_select(select), check_bool(system, "system")
+        selector = requests.check_select(resolve_selector(select, self._types))
+        system = check_bool(system, "system")
         hidden_flag = requests.check_hidden(hidden)
         store = self._store()
         start = requests.position_after(after, store.store_id, store.incarnation)
@@ -755,3 +774,19 @@ class Store(SubscriptionCalls):
                 return self._binding.check_incarnation(self._database.administer(request))
         except StoreNotFound as error:
             raise self._binding.error(error) from None
+
+    def resolve(self, select: Selector) -> Selector:
+        """Return a selector with the names of its event classes, as this handle's calls use it.
+
+        Raises InvalidSelector if a class is not in the handle's `types`.
+        """
+        return check_selector(resolve_selector(select, self._types), "resolve")
+
+    def plain(self) -> "Store":
+        """Return a handle without `types` and `metadata`, which appends events as they are."""
+        if self._types is None and self._context is None:
+            return self
+        handle = Store(self._database, self.id, None, self._owner)
+        if (store := self._binding.store) is not None:
+            handle._binding.expect(store.incarnation)
+        return handle

@@ -31,11 +31,12 @@ from pyesdb.engine.machine.state import (
 )
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import TRACES_SINCE, AppendEvents, Condition, StreamAppend, stream_append
+from pyesdb.model.context_metadata import ends_with_own_keys, with_context
 from pyesdb.model.encoding import decode_json, deeper_than, encode_tags, is_json, payload_value
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes
 from pyesdb.model.outcomes import Appended, Refused, encode_outcome
-from pyesdb.model.redaction import is_original
+from pyesdb.model.redaction import is_original, redacted_paths
 from pyesdb.model.traceparents import traceparent_in, with_traceparent
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
@@ -64,6 +65,7 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
         or len(part.events) != 1
         or len(appends) != 1
         or command.trace
+        or command.context
         or part.expected not in (ANY, stream.last)
         or stream.state != ACTIVE
         or stream.max_count is not None
@@ -117,6 +119,9 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
 
 def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     """Check and write an append to one or more streams, all or nothing."""
+    parts, begins = command.appends, set(command.begins or ())
+    has_context = bool(command.context)
+    command = with_context(command)  # `parts` stay without it, to recognise duplicates
     refusal = _check_limits(tx, command)
     if refusal:
         return refusal
@@ -125,11 +130,10 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     earlier: list[Result] = []
     refusals: list[Refused] = []
     has_new_events = has_duplicate = False
-    parts, begins = command.appends, set(command.begins or ())
     joined = join_by_stream(parts) if command.many else parts
     for part in joined:
         check = _check_first_version if part.stream in begins else _check_expected
-        outcome = check(tx, part, tx.streams.get(part.stream))
+        outcome = check(tx, part, tx.streams.get(part.stream), has_context=has_context)
         if isinstance(outcome, Refused):
             return outcome
         if outcome:
@@ -203,7 +207,7 @@ def _last_version(tx: Tx, name: str) -> int:
 
 
 def _check_expected(
-    tx: Tx, part: StreamAppend, stream: Stream | None
+    tx: Tx, part: StreamAppend, stream: Stream | None, *, has_context: bool = False
 ) -> Refused | list[Result] | None:
     """Return a refusal, the original result of a duplicate append, or None to continue."""
     expected = part.expected
@@ -218,7 +222,8 @@ def _check_expected(
             return None
     if expected in (ANY, EXISTS):
         if part.events and stream.last_id == part.events[-1][1]:
-            return _find_duplicate(tx, part, stream, stream.last - len(part.events) + 1)
+            start = stream.last - len(part.events) + 1
+            return _find_duplicate(tx, part, stream, start, has_context=has_context)
         return None
     if expected == stream.last:
         return None
@@ -226,20 +231,22 @@ def _check_expected(
     if expected == NO_STREAM:  # try the stream's first, first visible and last events
         starts = {0, stream.first, stream.last - len(part.events) + 1}
     for start in sorted(starts):
-        if part.events and (duplicate := _find_duplicate(tx, part, stream, start)):
+        if part.events and (
+            duplicate := _find_duplicate(tx, part, stream, start, has_context=has_context)
+        ):
             return duplicate
     return wrong_version(part.stream, expected, stream.last)
 
 
 def _check_first_version(
-    tx: Tx, part: StreamAppend, stream: Stream | None
+    tx: Tx, part: StreamAppend, stream: Stream | None, *, has_context: bool = False
 ) -> Refused | list[Result] | None:
     """Like `_check_expected`, for a part that must start at the version after `expected`."""
     if stream is None or stream.is_unused:
         return None
     if stream.state == DELETED and part.expected != stream.last:  # NO_STREAM would revive it
         return wrong_version(part.stream, part.expected, stream.last)
-    return _check_expected(tx, part, stream)
+    return _check_expected(tx, part, stream, has_context=has_context)
 
 
 def _set_first_versions(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]) -> None:
@@ -273,7 +280,9 @@ def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]
     return None
 
 
-def _find_duplicate(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> list[Result] | None:
+def _find_duplicate(
+    tx: Tx, part: StreamAppend, stream: Stream, start: int, *, has_context: bool
+) -> list[Result] | None:
     """The result of the append that stored identical events, starting at version `start`.
 
     Equal ids are not enough: an id may come from a business key and be given to several events.
@@ -286,11 +295,20 @@ def _find_duplicate(tx: Tx, part: StreamAppend, stream: Stream, start: int) -> l
     if [row[1] for row in rows] != [event[1] for event in part.events]:
         return None
     stored = tx.all("stored_content", stream.id, start, start + count - 1)
-    if not all(
-        _is_stored_as(tx, event, row) for event, row in zip(part.events, stored, strict=True)
-    ):
+    pairs = list(zip(part.events, stored, strict=True))
+    if has_context:
+        pairs = [(_with_stored_context(tx, event, row[5]), row) for event, row in pairs]
+    if not all(_is_stored_as(tx, event, row) for event, row in pairs):
         return None
     return [(stream.id, count, rows[-1][0], rows[-1][2])]
+
+
+def _with_stored_context(tx: Tx, event: Record, stored_metadata: bytes) -> Record:
+    """Give an event the stored metadata, if that may differ only by the context of another call."""
+    is_redacted = REDACTED_AT in tx.meta and redacted_paths(stored_metadata)
+    if is_redacted or ends_with_own_keys(stored_metadata, event[5]):
+        return (*event[:5], stored_metadata, event[6])
+    return event
 
 
 def _is_stored_as(tx: Tx, event: Record, row: Sequence[Any]) -> bool:

@@ -19,6 +19,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.outcomes import Done, Refused
+from pyesdb.model.selectors import added_types
 from pyesdb.model.subscriptions import Rules
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -98,6 +99,21 @@ def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
     if rules == previous.rules and custom == previous.custom:
         return Done(subscription.id)
     _set_rules(subscription, rules, custom=custom)
+    return Done(subscription.id)
+
+
+def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
+    """Add event types to the selector. Consumers select events themselves, so they must stop."""
+    subscription = find_by_name(tx, command.name)
+    if isinstance(subscription, Refused):
+        return subscription
+    added = added_types(decode_clauses(subscription.clauses), command.clauses)
+    if added is None:
+        return refuse("subscription_already_exists", name=command.name)
+    if added:
+        tx.run("replace_subscription", command.name, _encode(command.clauses), subscription.id)
+        generation = (subscription.rules.generation or 0) + 1
+        subscription.save_rules(msgspec.structs.replace(subscription.rules, generation=generation))
     return Done(subscription.id)
 
 

@@ -57,7 +57,7 @@ def notify_consumers(groups: ConsumerGroups, commands: Iterable[c.Command]) -> N
                 groups.notify_all()
             case c.ResetSubscription() | c.RemoveSubscription():
                 groups.reset()
-            case c.UpdateSubscription() | c.Unpark():
+            case c.UpdateSubscription() | c.WidenSubscription() | c.Unpark():
                 groups.notify_all()
             case _:
                 pass

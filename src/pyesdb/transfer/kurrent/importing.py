@@ -70,6 +70,7 @@ def import_kurrentdb(
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
     if isinstance(skip_streams, str):
         raise pyesdb.RequestError("skip_streams must be a collection of names, not one name.")
+    store = store.plain()
     name = positions.SOURCE if source_id is None else source_id
     with closing(KurrentSource(address)) as source:
         return _Import(store, source, name, frozenset(skip_streams), batch).run(

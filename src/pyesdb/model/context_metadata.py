@@ -1,0 +1,87 @@
+"""The metadata that a store handle adds to each new event: who acts, and because of what.
+
+The keys travel beside the events (`AppendEvents.context`), so that no digest covers them. The
+machine calls `with_context` and `ends_with_own_keys`, so their results must never change. They
+work on bytes, because the limits of a parser differ between nodes.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from pyesdb.model import encoding, limits
+from pyesdb.model.appends import limit_error
+from pyesdb.model.commands import AppendEvents, StreamAppend, stream_append
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.events import Record
+from pyesdb.model.redaction import MARK
+
+_RESERVED = ("schema_version", MARK)
+_split = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+
+
+class ContextMetadata:
+    """The keys of one handle, as an encoded JSON object."""
+
+    def __init__(self, encoded: bytes) -> None:
+        self._fields = _split(encoded)
+        self._encoded = msgspec.json.encode(self._fields)
+        if reserved := [key for key in _RESERVED if key in self._fields]:
+            raise InvalidEvent(
+                f"The metadata of a store handle cannot have the key {reserved[0]!r}, which "
+                "describes a single event. Remove the key."
+            )
+
+    def add_to(self, command: AppendEvents) -> AppendEvents:
+        """Give each event of a command the keys that it lacks. Raises LimitExceeded."""
+        own = [record[5] for part in command.appends for record in part.events]
+        missing = {metadata: self._missing_in(metadata) for metadata in set(own)}
+        context = [missing[metadata] for metadata in own]
+        size = sum([part.size for part in command.appends]) + sum(map(len, context))
+        if size > limits.APPEND_BYTES_MAX:
+            limit = limits.APPEND_BYTES_MAX
+            raise limit_error("Bytes in one append", "max_append_bytes", limit, size)
+        return replace(command, context=context) if context else command
+
+    def _missing_in(self, metadata: bytes) -> bytes:
+        own = _split(metadata) if metadata else {}
+        if own.keys().isdisjoint(self._fields):
+            return self._encoded
+        missing = {key: value for key, value in self._fields.items() if key not in own}
+        return msgspec.json.encode(missing) if missing else b""
+
+
+def to_context(metadata: Mapping[str, Any] | None) -> ContextMetadata | None:
+    """Check and encode the argument `metadata` of `Database.store`. Raises InvalidEvent."""
+    encoded = b"" if metadata is None else encoding.encode_metadata(metadata)
+    return ContextMetadata(encoded) if encoded else None
+
+
+def with_context(command: AppendEvents) -> AppendEvents:
+    """Return the command with its events as they are stored: the context precedes their keys."""
+    if not command.context:
+        return command
+    contexts = iter(command.context)
+    return replace(command, appends=tuple([_join(part, contexts) for part in command.appends]))
+
+
+def _join(part: StreamAppend, contexts: Iterator[bytes]) -> StreamAppend:
+    events: list[Record] = []
+    for event in part.events:
+        added, own = _members(next(contexts)), _members(event[5])
+        metadata = b"{%s%s%s}" % (added, b"," if own else b"", own) if added else event[5]
+        events.append((*event[:5], metadata, event[6]))
+    return stream_append(part.stream, part.expected, events)
+
+
+def ends_with_own_keys(stored: bytes, own: bytes) -> bool:
+    """Whether stored metadata consists of any context, followed by an event's own metadata."""
+    members, own_members = _members(stored), _members(own)
+    return not own_members or members == own_members or members.endswith(b"," + own_members)
+
+
+def _members(metadata: bytes) -> bytes:
+    """Return the text between the braces of a JSON object, or b"" for no metadata."""
+    return metadata.strip()[1:-1].strip()

@@ -1,0 +1,71 @@
+"""Keeps a consumer's subscription in step with the registered names of its event classes."""
+
+from pyesdb.api import requests
+from pyesdb.api.for_workers import EitherStore, store_backend
+from pyesdb.api.handles import store_types
+from pyesdb.api.typed import Types
+from pyesdb.model.errors import SubscriptionAlreadyExists
+from pyesdb.model.selectors import ClassSelector, Selector, added_types, select
+from pyesdb.model.subscriptions import SubscriptionInfo
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.telemetry.log import logger
+from pyesdb.worker.declaration import ConsumerPlan
+
+
+async def follow_renaming(plan: ConsumerPlan, store: EitherStore, info: SubscriptionInfo) -> bool:
+    """Widen a subscription by the names that its classes have gained. False if more has changed.
+
+    Raises SubscriptionAlreadyExists if a later release has widened it.
+    """
+    types = store_types(store)
+    if not isinstance(plan.declared, ClassSelector) or types is None:
+        return False
+    unknown = added_types(plan.select.clauses, info.select.clauses)
+    if unknown and not any(map(types.has_name, unknown)):
+        raise SubscriptionAlreadyExists(
+            f"Subscription {plan.name!r} of store {store.id!r} also selects {_listing(unknown)}, "
+            "which this worker's types lack. No events were handled. If this is the latest "
+            "release, register the missing names, or give the consumer a new name and pass "
+            f"replaces={plan.name!r}.",
+            replaced_by=plan.name,
+        )
+    gained = added_types(info.select.clauses, plan.select.clauses)
+    if not gained or not _has_same_classes(plan.declared, types, info.select):
+        return False
+    backend = await result_of(store_backend(store))
+    await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
+    await _warn_if_skipped(plan, store, gained, info.position)
+    return True
+
+
+def _has_same_classes(declared: ClassSelector, types: Types, stored: Selector) -> bool:
+    """Whether `stored` is the declared selector with only some of the names of each class."""
+    stored_names = {name for clause in stored.clauses for name in clause.types or ()}
+
+    def earlier_names(cls: type) -> list[str]:
+        names = types.names_of(cls)
+        return [name for name in names if name in stored_names] or names
+
+    return set(declared.resolve(earlier_names).clauses) == set(stored.clauses)
+
+
+async def _warn_if_skipped(
+    plan: ConsumerPlan, store: EitherStore, gained: set[str], position: int
+) -> None:
+    """Warn if the subscription has already passed an event that it selects now."""
+    skipped = plan.select & select.event_type(*gained)
+    events = store.plain().read_all(select=skipped, before=position + 1, limit=1)
+    if (event := await result_of(events.first())) is not None:
+        logger.warning(
+            "Consumer %r of store %r now also selects %s, but continues after position %d. It "
+            "will not get the earlier events of these types. The first is at position %d.",
+            plan.name,
+            store.id,
+            _listing(gained),
+            position,
+            event.position,
+        )
+
+
+def _listing(names: set[str]) -> str:
+    return ", ".join(map(repr, sorted(names)))

@@ -1,0 +1,176 @@
+"""An event class gains a name: its consumers keep their place, and its projections miss nothing."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import EventTypes, NewEvent, select
+from pyesdb.projections import AsyncProjection, Projection
+from pyesdb.worker import Worker, polling
+from tests.support.worker.harness import Harness, result_of
+
+
+@dataclass
+class Issued:
+    pass
+
+
+@dataclass
+class Paid:
+    pass
+
+
+def named(*names: str) -> EventTypes:
+    types = EventTypes()
+    for name in names:
+        types.add(Issued, name=name)
+    types.add(Paid)
+    return types
+
+
+def release(rig: Harness, selected: Any, *names: str) -> tuple[Any, list[int]]:
+    """A worker that knows these names of `Issued`, and the positions that it has handled."""
+    worker, handled = rig.worker(types=named(*names)), list[int]()
+    worker.consumer("mails", selected)(lambda _, event: handled.append(event.position))
+    return worker, handled
+
+
+def test_a_running_release_stands_down_when_the_next_has_another_name(rig: Harness) -> None:
+    store = rig.db.create_store("t-1")
+    (old, by_old), (new, by_new) = release(rig, Issued, "Old"), release(rig, Issued, "New", "Old")
+    with rig.running(old):
+        store.append("s", NewEvent("Old"))
+        rig.until(lambda: by_old and not store.subscription_info("mails").in_flight)
+        result_of(new.run_until_idle())
+        store.append("s", [NewEvent("New"), NewEvent("Paid"), NewEvent("Old")])
+        rig.until(lambda: any("also selects 'New'" in f.error for f in old.status().failures))
+        result_of(new.run_until_idle())
+    assert (by_old, by_new) == ([1], [2, 4])
+    assert store.subscription_info("mails").select == select.event_type("New", "Old")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (select.event_type("Old"), Issued),
+        ((Issued, Paid), Paid | Issued),
+        (
+            select.event_type(Issued) & select.stream("s"),
+            select.stream("s") & select.event_type(Issued),
+        ),
+    ],
+)
+def test_the_place_is_kept_and_a_skipped_event_is_reported(
+    local: Harness, caplog: pytest.LogCaptureFixture, before: Any, after: Any
+) -> None:
+    store, (new, handled) = local.db.create_store("t-1"), release(local, after, "New", "Old")
+    store.append("s", [NewEvent("Old"), NewEvent("New"), NewEvent("Old")])
+    release(local, before, "Old")[0].run_until_idle()
+    store.append("s", NewEvent("New"))
+    new.run_until_idle()
+    assert handled == [4]
+    assert ["first is at position 2" in record.getMessage() for record in caplog.records] == [True]
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (Issued, (Issued, Paid)),
+        ((Issued, Paid), Issued),
+        (Issued, select.event_type("New", "Old")),
+        (Issued, select.event_type(Issued, "Other")),
+        (Issued, select.event_type(Issued) & select.stream("s")),
+    ],
+)
+def test_any_other_change_still_needs_a_new_name(local: Harness, before: Any, after: Any) -> None:
+    store = local.db.create_store("t-1")
+    release(local, before, "Old")[0].run_until_idle()
+    stored = store.subscription_info("mails").select
+    with pytest.raises(pyesdb.SubscriptionAlreadyExists, match="replaces='mails'") as refused:
+        release(local, after, "New", "Old")[0].run_until_idle()
+    assert (refused.value.replaced_by, store.subscription_info("mails").select) == (None, stored)
+
+
+def test_a_release_does_not_consume_a_subscription_that_was_just_widened(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, (old, by_old) = local.db.create_store("t-1"), release(local, Issued, "Old")
+    new, by_new = release(local, Issued, "New", "Old")
+    ensure = polling.ensure_subscription
+
+    async def widen_afterwards(plan: Any, tenant: Any) -> None:
+        monkeypatch.undo()
+        await ensure(plan, tenant)
+        new.run_until_idle()
+        store.append("s", [NewEvent("New"), NewEvent("Old")])
+
+    monkeypatch.setattr(polling, "ensure_subscription", widen_afterwards)
+    with pytest.raises((pyesdb.SubscriptionRemoved, pyesdb.SubscriptionAlreadyExists)):
+        old.run_until_idle()
+    new.run_until_idle()
+    assert (by_old, by_new) == ([], [1, 2])
+
+
+def ledger(rig: Harness, *types: Any) -> Any:
+    projection = (AsyncProjection if rig.is_async else Projection)("ledger")
+    projection.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS ledger (class TEXT)"))
+    projection.reset(lambda tx: tx.execute("DELETE FROM ledger"))
+    insert = "INSERT INTO ledger VALUES (?)"
+    projection.on(*types)(lambda tx, event: tx.execute(insert, (type(event.body).__name__,)))
+    return projection
+
+
+def rows(rig: Harness) -> list[str]:
+    with closing(sqlite3.connect(rig.into("t-1"))) as connection:
+        return [row[0] for row in connection.execute("SELECT class FROM ledger")]
+
+
+def test_a_workers_projection_gets_all_names_of_a_class(rig: Harness) -> None:
+    store, worker = rig.db.create_store("t-1"), rig.worker(types=named("New", "Old"))
+    worker.projection(ledger(rig, Issued), into=rig.into)
+    store.append("s", [NewEvent("Old"), NewEvent("Paid"), NewEvent("New")])
+    assert result_of(worker.lag("ledger")) == 3
+    result_of(worker.run_until_idle())
+    assert rows(rig) == ["Issued"] * 2
+    store.append("s", NewEvent("Old"))
+    result_of(worker.rebuild("ledger"))
+    assert rows(rig) == ["Issued"] * 3
+
+
+def test_a_projection_of_one_name_warns(local: Harness, caplog: pytest.LogCaptureFixture) -> None:
+    worker = local.worker(types=named("New", "Old"))
+    worker.projection(ledger(local, "New"), into=local.into)
+    worker.run_until_idle(), worker.rebuild("ledger")
+    assert caplog.text.count("'New' is selected, but not 'Old'") == 1
+
+
+def test_a_projection_whose_classes_cannot_be_resolved_does_not_run(local: Harness) -> None:
+    twice = ledger(local, Issued)
+    twice.on("Old")(lambda *_: None)
+    cases = (None, ledger(local, Issued), "EventTypes"), (named(), ledger(local, Issued), "not reg")
+    for types, projection, text in (*cases, (named("New", "Old"), twice, "two handlers")):
+        worker = local.worker(types=types)
+        worker.projection(projection, into=local.into)
+        with pytest.raises(pyesdb.RequestError, match=text):
+            worker.run_until_idle()
+
+
+def test_a_worker_has_the_types_of_its_database(local: Harness) -> None:
+    with pyesdb.open(":memory:", types=named("New", "Old")) as db:
+        store, bodies = db.create_store("t-1"), list[Any]()
+        store.append("s", [NewEvent("Old"), Paid()])
+        first, second = Worker(db, prefix="t-"), Worker(prefix="t-")
+        first.consumer("mails", Issued)(lambda _, event: bodies.append(event.body))
+        first.run_until_idle()
+        second.consumer("more", select.event_type("Paid"))(
+            lambda s, _: s.append("s", Issued()) and None
+        )
+        second.projection(ledger(local, Issued | Paid), into=local.into)
+        second.run_until_idle(db)
+    assert (bodies, rows(local)) == ([Issued()], ["Issued", "Paid", "Issued"])
