@@ -69,5 +69,6 @@ CourseEvent = (
 )
 
 types = EventTypes()
-for event_class in (CustomerRegistered, *get_args(CourseEvent)):
-    types.add(event_class)
+types.add(CustomerRegistered)
+for event_class in get_args(CourseEvent):
+    types.add(event_class, tags=lambda event: [f"course:{event.course}"])

@@ -4,7 +4,7 @@ from uuid import UUID
 
 from booking.events import CourseEvent, CourseScheduled, CustomerRegistered
 from booking.rules import Course, Decision, courses
-from pyesdb import Append, Decider, Handled, NewEvent, Store, select
+from pyesdb import Append, Decider, Handled, Store, select
 
 customers = Decider[CustomerRegistered | None](initial=lambda: None, evolve=lambda _, event: event)
 
@@ -13,15 +13,11 @@ def change_course(
     hall: Store, course: str, decide: Decision, command_id: UUID | None = None
 ) -> Handled[Course]:
     """Store a decision, on the condition that the course has no new event in any stream."""
-    tag = f"course:{course}"
 
     def appends(state: Course) -> list[Append]:
-        return [
-            Append(stream_of(event), NewEvent(type(event).__name__, event, tags=[tag]))
-            for event in decide(state)
-        ]
+        return [Append(stream_of(event), event) for event in decide(state)]
 
-    return hall.handle(courses, select.tags(tag), appends, command_id=command_id)
+    return hall.handle(courses, select.tags(f"course:{course}"), appends, command_id=command_id)
 
 
 def stream_of(event: CourseEvent) -> str:

@@ -4,7 +4,8 @@ from contextlib import closing
 from pathlib import Path
 from sqlite3 import Connection, connect
 
-from pyesdb import RecordedEvent, Store
+from booking.events import CourseScheduled, PlaceReleased, PlaceReserved
+from pyesdb import Store, TypedEvent
 from pyesdb.projections import Projection
 
 FOLDER = Path("read-models")
@@ -30,20 +31,20 @@ def empty_table(tx: Connection) -> None:
     tx.execute("DELETE FROM places")
 
 
-@free_places.on("CourseScheduled")
-def add_course(tx: Connection, event: RecordedEvent) -> None:
+@free_places.on(CourseScheduled)
+def add_course(tx: Connection, event: TypedEvent[CourseScheduled]) -> None:
     """All places of a new course are free."""
     tx.execute("INSERT INTO places VALUES (?, ?)", (event.body.course, event.body.places))
 
 
-@free_places.on("PlaceReserved")
-def take_place(tx: Connection, event: RecordedEvent) -> None:
+@free_places.on(PlaceReserved)
+def take_place(tx: Connection, event: TypedEvent[PlaceReserved]) -> None:
     """A reserved place is not free, even before it is paid for."""
     tx.execute("UPDATE places SET free = free - 1 WHERE course = ?", (event.body.course,))
 
 
-@free_places.on("PlaceReleased")
-def return_place(tx: Connection, event: RecordedEvent) -> None:
+@free_places.on(PlaceReleased)
+def return_place(tx: Connection, event: TypedEvent[PlaceReleased]) -> None:
     """A released place is free again."""
     tx.execute("UPDATE places SET free = free + 1 WHERE course = ?", (event.body.course,))
 

@@ -10,7 +10,7 @@ from fastapi.responses import JSONResponse
 
 import pyesdb
 from booking import rules
-from booking.events import CourseScheduled, CustomerRegistered, types
+from booking.events import CourseScheduled, CustomerRegistered, PaymentRejected, PlacePaid, types
 from booking.halls import change_course, find_customer
 from booking.places import count_free_places, free_places, read_model
 from booking.sales import SALES_URL, sales
@@ -20,7 +20,7 @@ from pyesdb import select
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncGenerator[None]:
     """Open the database that PYESDB_URL or PYESDB_DATA_DIR names."""
-    with pyesdb.open() as app.state.db:
+    with pyesdb.open(types=types) as app.state.db:
         yield
 
 
@@ -29,7 +29,7 @@ app = FastAPI(title="Climbing halls", lifespan=lifespan)
 
 def hall_store(request: Request, hall: str) -> pyesdb.Store:
     """Return the store of the hall in the request's path."""
-    store = request.app.state.db.store(f"hall-{hall}", types=types)
+    store = request.app.state.db.store(f"hall-{hall}")
     if request.method != "GET":  # a cluster's node may lag: let it catch up before a rule decides
         store.read_all(limit=1, consistency="linearizable").to_list()
     return store
@@ -102,7 +102,7 @@ def erase_customer(store: Hall, customer: str) -> object:
     """Erase a customer's name and address. Bookings and payments remain, and are anonymous."""
     if find_customer(store, customer):  # an interrupted request can be repeated
         store.delete_stream(f"customer-{customer}")
-    payments = select.event_type("PlacePaid", "PaymentRejected")
+    payments = select.event_type(PlacePaid, PaymentRejected)
     own_payments = payments & select.payload({"customer": customer})
     store.redact(own_payments, data={"payer": ""}, reason="request for erasure")
     return {"erased": store.scavenge(rewrite=True).erased}

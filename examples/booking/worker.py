@@ -9,8 +9,8 @@ from booking.events import PaymentRejected, PlaceReserved, types
 from booking.halls import change_course, find_customer
 from booking.places import free_places, read_model
 from booking.sales import SALES_URL, sales
-from pyesdb import DeliveredEvent, Store, select
-from pyesdb.worker import TypedEvent, Worker
+from pyesdb import DeliveredEvent, Store, TypedEvent, select
+from pyesdb.worker import Worker
 
 TIME_TO_PAY = timedelta(seconds=float(os.environ.get("BOOKING_SECONDS_TO_PAY", "900")))
 MAILS = {

@@ -44,7 +44,7 @@ for event_type in (OrderPlaced, NoteTaken, OrderCancelled):
 
 @asynccontextmanager
 async def database(app: Litestar):
-    async with pyesdb.open_async("shop-data") as db:
+    async with pyesdb.open_async("shop-data", types=types) as db:
         app.state.db = db
         working = asyncio.create_task(worker.run(db))
         yield
@@ -53,7 +53,7 @@ async def database(app: Litestar):
 
 
 async def provide_store(state: State, tenant: FromPath[str]) -> pyesdb.AsyncStore:
-    return state.db.store(f"tenant-{tenant}", types=types)
+    return state.db.store(f"tenant-{tenant}")
 
 
 # -- decider
@@ -152,7 +152,7 @@ worker.projection(totals, into="totals.db")
 sent = []
 
 
-@worker.consumer("mails", select.event_type("OrderPlaced"))
+@worker.consumer("mails", OrderPlaced)
 async def send_mail(store, event):
     sent.append((store.id, event.stream, event.body.total))  # possibly twice
 
@@ -162,7 +162,7 @@ def table(tx):
     tx.execute("CREATE TABLE IF NOT EXISTS totals (tenant TEXT, stream TEXT, total INT)")
 
 
-@totals.on("OrderPlaced")
+@totals.on(OrderPlaced)
 def placed(tx, event):
     tx.execute("INSERT INTO totals VALUES (?, ?, ?)", (event.store, event.stream, event.body.total))
 
@@ -176,7 +176,7 @@ async def feed(
     last: Annotated[str | None, HeaderParameter(name="Last-Event-ID")] = None,
 ) -> ServerSentEvent:
     after = pyesdb.Cursor.parse(last) if last else "end"
-    follower = await store.follow(select.event_type("OrderPlaced"), after=after).__aenter__()
+    follower = await store.follow(select.event_type(OrderPlaced), after=after).__aenter__()
 
     async def messages():
         async with follower:
