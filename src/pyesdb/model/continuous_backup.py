@@ -34,6 +34,8 @@ class BackupStatus(msgspec.Struct, frozen=True):
     """Whether a change has waited longer than both a day and twice the usual interval of rounds."""
     notices: tuple[str, ...] = ()
     """What needs attention although shipping works, such as a window that is about to shrink."""
+    copied: bool = False
+    """Whether the directory is a copy that has never shipped. `error` then says so."""
 
     @property
     def warning(self) -> tuple[str, str] | None:

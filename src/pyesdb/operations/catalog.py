@@ -13,7 +13,9 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.target import resolve_unopened
 from pyesdb.engine.node.rebuild import rebuild
 from pyesdb.engine.node.rebuild.rebuild import Rebuilt
+from pyesdb.engine.shipping.report import Report, read_report_in
 from pyesdb.model.administration import VerifyCatalog
+from pyesdb.model.backup_folders import BackupFolder
 
 
 def verify_catalog(
@@ -31,15 +33,17 @@ def rebuild_catalog(
     """Rebuild a lost or damaged catalog from the existing stores.
 
     Stores keep their id, history (tokens and cursors stay valid), freeze, and the settings in their
-    file. The trash stays as it is. Other settings and templates come from the old catalog as far as
-    it is readable; otherwise they are reset to defaults. The audit starts again, and access tokens
-    must be added again. If the old catalog shows that there were some, servers refuse clients until
-    then. A damaged catalog is moved to `trash/` and kept. As in `open`, `config` provides the
-    keys of encrypted stores. A crash leaves no catalog: call this again.
+    file. The trash stays as it is, and continuous backup stays on. Other settings and templates
+    come from the old catalog as far as it is readable; otherwise they are reset to defaults.
+    The audit starts again, and access tokens must be added again. If the old catalog shows that
+    there were some, servers refuse clients until then. A damaged catalog is moved to `trash/` and
+    kept. As in `open`, `config` provides the keys of encrypted stores. A crash leaves no catalog:
+    call this again.
     Raises RequestError if the catalog is intact, or if no store belongs to this database
     (pyesdb.json may be from another one); DatabaseLocked if the database is open; AccessDenied
     (a key is missing), NewerFormat, Unavailable for a store that cannot be read now. Nothing is
     changed then.
     """
     base, keys = resolve_unopened(directory, config)
-    return rebuild.rebuild_catalog(base, keys)
+    report = read_report_in(base) or Report(0)
+    return rebuild.rebuild_catalog(base, keys, BackupFolder(report.url, report.folder))

@@ -162,7 +162,9 @@ def _check_backup(db: pyesdb.Database) -> Iterator[Finding]:
     state = f"The bucket {status.url} is {lag}."
     if status.warning:
         what, advice = status.warning
-        yield Finding("backup", "problem" if status.error else "hint", f"{what} {state}", advice)
+        # A copy of a healthy directory is healthy, until changes in it are overdue.
+        is_problem = status.overdue or (status.error and not status.copied)
+        yield Finding("backup", "problem" if is_problem else "hint", f"{what} {state}", advice)
     elif status.url:
         yield Finding("backup", "ok", state)
     for notice in status.notices:

@@ -21,11 +21,13 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.shipping import bucket as buckets
-from pyesdb.engine.shipping import cloud_errors, folding, probe, span_reader
+from pyesdb.engine.shipping import cloud_errors, folding, probe, replay, silence, span_reader
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.parallel import call_interruptibly
 from pyesdb.engine.shipping.shipper import Shipper
+from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.fake_s3 import Answer, FakeS3, Request, refusal
 from tests.support.shipping import texts_in
@@ -344,6 +346,78 @@ def test_the_timeout_of_an_upload_grows_with_its_size(
     fake_s3.intercept, released, bucket = intercept, threading.Event(), open_bucket(fake_s3.url)
     assert bucket.create("large", bytes(2000))
     assert count(fake_s3, "PUT", "large") == 1
+
+
+@pytest.fixture
+def released() -> Iterator[threading.Event]:
+    """Ends the requests that hang."""
+    yield (event := threading.Event())
+    event.set()
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "backup ship URL --once --data shop",
+        "backup erase acme --yes --data shop",
+        "store remove acme --purge --yes --data shop",
+        "store restore --from URL --data new",
+    ],
+)
+def test_a_command_waits_once_for_a_silent_server(
+    fake_s3: FakeS3,
+    shop: pyesdb.Database,
+    released: threading.Event,
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    words: str,
+) -> None:
+    def hang(_: Request) -> None:
+        released.wait()
+
+    operations.ship(shop, fake_s3.url)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(buckets, "REQUEST_S", 0.2)
+    monkeypatch.setattr(buckets._library, "silences", {})
+    monkeypatch.setattr(silence, "monotonic", lambda: now)
+    fake_s3.intercept, now = hang, time.monotonic()
+    fake_s3.requests.clear()
+    answer = run_here(*words.replace("URL", fake_s3.url).split())
+    assert ("in time" in answer.err, bool(answer.code)) == (True, "--purge" not in words), answer
+    assert len(fake_s3.requests) <= 1
+    released.set()
+    now += silence.PAUSE_S
+    monkeypatch.setattr(buckets, "REQUEST_S", 30.0)
+    operations.ship(shop, fake_s3.url)
+
+
+def test_a_restore_does_not_wait_for_each_store_of_a_silent_server(
+    fake_s3: FakeS3,
+    shop: pyesdb.Database,
+    released: threading.Event,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def hang(request: Request) -> None:
+        if ".base." in request.name:
+            released.wait()
+
+    for number in range(10):
+        write(shop, f"tenant-{number}", "a")
+    operations.ship(shop, fake_s3.url)
+    monkeypatch.setattr(silence, "PAUSE_S", 3600.0)
+    monkeypatch.setattr(buckets._library, "silences", {})
+    with replay.open_source(fake_s3.url, node_of(shop).database, None, None) as source:
+        monkeypatch.setattr(buckets, "REQUEST_S", 0.05)
+        fake_s3.intercept, source.view.bucket = (
+            hang,
+            open_bucket(fake_s3.url, node_of(shop).database),
+        )
+        fake_s3.requests.clear()
+        for key in source.preloading(source.existing().values()):
+            rebuilding = source.rebuilt(key, Keyring(None).of, None)
+            with pytest.raises(pyesdb.Unavailable, match="in time"), rebuilding:
+                pass
+    assert len({request.name for request in fake_s3.requests}) <= replay._STORES_AHEAD
 
 
 @pytest.mark.parametrize(

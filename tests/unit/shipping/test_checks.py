@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.shipping import bases, probe
+from pyesdb.engine.shipping import bases, mounts, probe
+from pyesdb.engine.shipping.bucket import DirectoryBucket
 from pyesdb.engine.shipping.shipper import Shipper
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.fake_s3 import FakeS3
-from tests.support.shipping import Site
+from tests.support.shipping import Site, journal_content
 
 CHANGES: dict[str, Callable[[pyesdb.Database], object]] = {
     "append": lambda db: db.store("acme").append("s", NewEvent("E")),
@@ -142,3 +144,57 @@ def test_a_right_to_delete_that_is_revoked_later_only_warns(fake_s3: FakeS3) -> 
         shipper.ship()
         status = operations.backup_status(db)
     assert (status.error, status.notices) == ("", (probe.CANNOT_DELETE,))
+
+
+@pytest.mark.parametrize("change", ["append", "deletion", "none"])
+def test_an_emptied_journal_does_not_hide_the_wait(site: Site, change: str) -> None:
+    site.write("acme", "a")
+    if change == "none":
+        site.db.store("acme").scavenge()
+        site.shipper.ship()
+    site.shipper.close()
+    if change != "none":
+        CHANGES[change](site.db)
+        for _ in range(2):
+            site.db.store("acme").scavenge()
+    assert not journal_content(site.data / "stores" / "acme")
+    site.clock.move(hours=23)
+    assert not is_overdue(site)
+    site.clock.move(hours=2)
+    assert is_overdue(site) == (change != "none")
+
+
+@pytest.mark.parametrize("step", ["names", "read", "create", "upload"])
+@pytest.mark.parametrize("work", ["round", "erasure"])
+def test_a_disk_that_leaves_between_two_requests_is_noticed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, step: str, work: str
+) -> None:
+    def unmount_first(bucket: DirectoryBucket, *arguments: object) -> object:
+        if not disk.exists():
+            site.bucket.rename(disk)
+            site.bucket.mkdir()
+        return request(bucket, *arguments)
+
+    site.write("acme", "a")
+    site.write("new", "b", ship=False)
+    site.clock.move(hours=2)  # a fold is due
+    disk, request, locate = (
+        site.data.with_name("disk"),
+        getattr(DirectoryBucket, step),
+        mounts._locate,
+    )
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            mounts, "_locate", lambda path: (locate(path)[0], locate(path)[1] + disk.exists())
+        )
+        patch.setattr(DirectoryBucket, step, unmount_first)
+        erase = partial(operations.erase_earlier_backup, None, "acme", site.url)
+        with pytest.raises(pyesdb.Unavailable):
+            site.shipper.ship() if work == "round" else erase()
+    site.restart_shipper()
+    assert not list(site.bucket.iterdir())
+    assert bool(operations.backup_status(site.db).error) == (work == "round")
+    site.bucket.rmdir()
+    disk.rename(site.bucket)
+    site.write("acme", "c")
+    assert (site.restored("acme"), site.restored("new")) == (["a", "c"], ["b"])

@@ -12,8 +12,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.engine.shipping import report
-from tests.support.cli.fixtures import Shell
-from tests.support.shipping import Site, bucket_content, files_in, restore_texts
+from tests.support.cli.fixtures import Shell, run_here
+from tests.support.shipping import Site, bucket_content, files_in, restore_texts, texts_in
 
 
 @pytest.fixture
@@ -68,8 +68,32 @@ def test_a_copy_does_not_show_the_shipper_of_its_original(site: Site, tmp_path: 
     site.write("acme", "a")
     with pyesdb.open(shutil.copytree(site.data, tmp_path / "copy")) as db:
         status = operations.backup_status(db)
-    assert (status.running, "is the original's" in status.notices[0]) == (False, True)
-    assert not operations.backup_status(site.db).notices
+    assert (status.running, "is a copy" in status.error) == (False, True)
+    assert not operations.backup_status(site.db).error
+
+
+@pytest.mark.slow
+def test_the_status_of_a_copy_fails_until_it_ships(
+    site: Site, copy: pyesdb.Database, tmp_path: Path
+) -> None:
+    shell = Shell(tmp_path / "copy")
+    assert "is a copy" in shell("backup", "status", code=1).out
+    assert "is a copy" in shell("backup", "test").err
+    assert not run_here("doctor", str(tmp_path / "copy")).code
+    operations.ship(copy, site.url)
+    assert not shell("backup", "status").err
+
+
+def test_after_a_reboot_or_on_a_snapshot_the_status_warns_until_a_change_is_overdue(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site.write("acme", "a")
+    site.shipper.close()
+    monkeypatch.setattr(report, "boot_id", lambda: "another boot")
+    site.write("acme", "b", ship=False)
+    assert "is the original's" in Shell(site.data)("backup", "status").err
+    site.clock.move(hours=25)
+    Shell(site.data)("backup", "status", code=1)
 
 
 @pytest.mark.slow
@@ -113,3 +137,31 @@ def test_taking_back_continues_in_a_new_folder(site: Site, copy: pyesdb.Database
     assert site.db.store("own").exists("of the original")
     assert not site.purge("acme")
     assert old.database in operations.explain_backup_erasure(site.db, "acme")[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_taken_back", [False, True])
+def test_a_rebuilt_catalog_keeps_the_backup_and_its_folder(
+    site: Site, copy: pyesdb.Database, is_taken_back: bool
+) -> None:
+    if is_taken_back:
+        copy.store("acme").append("s", NewEvent("E", b"of the copy"))
+        operations.ship(copy, site.url)
+    site.write("zeta", "secret", ship=False)
+    operations.ship(site.db, site.url, take_back=True)
+    before, folders = operations.backup_status(site.db), set(site.bucket.iterdir())
+    site.close()
+    shutil.rmtree(site.data / "stores" / "$system")
+    operations.rebuild_catalog(site.data)
+    with pyesdb.open(site.data, durability="os") as db:
+        status = operations.backup_status(db)
+        assert (status.url, status.folder) == (site.url, before.folder)
+        db.remove_store("zeta", purge=True)
+        assert operations.finish_backup_erasure(db, "zeta")
+        assert b"secret" not in bucket_content(site.bucket)
+        db.store("acme").append("s", NewEvent("E", b"later"))
+        operations.ship(db, site.url)
+    assert set(site.bucket.iterdir()) == folders
+    with pyesdb.open(":memory:") as db:
+        operations.restore_if_empty(db, site.url)
+        assert texts_in(db.store("acme")) == ["needle", "later"]

@@ -14,6 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
+from pyesdb.operations.catalog_record import identity_of
 from tests.support.cli.fixtures import Shell
 from tests.support.fake_s3 import FakeS3
 from tests.support.shipping import Site, bucket_content, files_in, restore_texts
@@ -76,6 +77,50 @@ def test_a_single_restored_store_names_its_source(site: Site) -> None:
         assert not operations.finish_backup_erasure(db, "moved")
         assert operations.erase_earlier_backup(db, "acme", site.url)
         assert operations.finish_backup_erasure(db, "moved")
+
+
+@pytest.mark.parametrize("shares_url", [False, True])
+def test_a_store_that_was_renamed_in_the_source_is_not_reported_as_erased(
+    site: Site, tmp_path: Path, shares_url: bool
+) -> None:
+    site.write("acme", "needle")
+    source, shell = identity_of(site.db), Shell(tmp_path / "new")
+    with pyesdb.open(tmp_path / "new", durability="os") as db:
+        operations.restore_store(db, "acme", url=site.url)
+        if shares_url:
+            operations.ship(db, site.url)
+        site.db.remove_store("acme")
+        site.db.recover_store("acme", as_="moved")
+        site.shipper.ship()
+        db.remove_store("acme", purge=True)
+        assert not operations.finish_backup_erasure(db, "acme")
+        erase = *named_commands(db, "acme")[0], "--yes"
+        (remedy,) = re.findall(r"`pyesdb (.*?)`", shell(*erase, code=1).err)
+        assert not operations.finish_backup_erasure(db, "acme")
+        assert restore_texts(site.url, "moved", source) == ["needle"]
+        shell(*shlex.split(remedy), "--yes")
+        shell(*erase)
+        assert operations.finish_backup_erasure(db, "acme")
+    assert b"needle" not in bucket_content(site.bucket)
+
+
+def test_a_source_without_its_log_is_not_reported_as_erased(
+    site: Site, caplog: pytest.LogCaptureFixture
+) -> None:
+    site.write("acme", "needle")
+    (folder,) = site.bucket.iterdir()
+    with pyesdb.open(":memory:") as db:
+        operations.restore_database(db, site.url)
+        operations.ship(db, site.url)
+        shutil.rmtree(folder / "log")
+        db.remove_store("acme", purge=True)
+        assert not operations.finish_backup_erasure(db, "acme")
+        assert not operations.erase_earlier_backup(db, "acme", site.url, database=folder.name)
+        for name in re.findall(r"stores/\d+", caplog.messages[-1]):
+            shutil.rmtree(folder / name)
+        assert operations.erase_earlier_backup(db, "acme", site.url, database=folder.name)
+        assert operations.finish_backup_erasure(db, "acme")
+    assert b"needle" not in bucket_content(site.bucket)
 
 
 @pytest.mark.parametrize("change", ["stop", "new url", "other spelling", "and back"])

@@ -12,6 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.operations import bucket_restore, restore_plan
 from tests.support.cli.fixtures import run_here
 from tests.support.clock import Clock
 from tests.support.golden.bucket import CONFIG, describe
@@ -54,6 +55,28 @@ def test_a_dry_run_notices_a_missing_key(golden: Golden, tmp_path: Path) -> None
     for options in (), ("--store", "encrypted"):
         answer = run_here(*words, *options)
         assert (answer.code, "no key was given" in answer.err) == (5, True), answer
+
+
+@pytest.mark.slow
+@pytest.mark.encryption
+@pytest.mark.parametrize("is_released", [True, False])
+def test_a_dry_run_notices_a_wrong_key(golden: Golden, tmp_path: Path, is_released: bool) -> None:
+    def plan(config: Any) -> None:
+        keys = bucket_restore.load_keys(config)
+        restore_plan.plan_store(
+            None, "encrypted", at=None, as_=None, url=url, database=None, keys=keys
+        )
+
+    url = golden[0]
+    if not is_released:
+        with pyesdb.open(":memory:", config=CONFIG) as db:
+            operations.restore_store(db, "encrypted", url=url)
+            operations.ship(db, url := (tmp_path / "new").as_uri())
+        for base in (tmp_path / "new").rglob("*.base.*"):
+            base.write_bytes(b"a download would fail")
+    plan(CONFIG)
+    with pytest.raises(pyesdb.AccessDenied, match="wrong key"):
+        plan({"encryption": {"key": {"encrypted": "b2" * 32}.get}})
 
 
 def test_the_catalog_a_gap_and_a_purge_are_read(golden: Golden) -> None:

@@ -462,6 +462,7 @@ class BackupState(Document):
     folder: str
     overdue: bool
     notices: tuple[str, ...]
+    copied: bool
 
 
 class BackedUpDatabase(Document):

@@ -71,7 +71,8 @@ def write_base(
         name = objects.base_name(record.incarnation, span, manifest.seq, time)
         _upload(bucket, name, draft.file, check_running)
     chain = bytes.fromhex(manifest.chain)
-    base = Base(name, Point(manifest.seq, chain, time), size, now if is_future(time) else 0)
+    written = now if is_future(time) else 0
+    base = Base(name, Point(manifest.seq, chain, time), size, written, manifest.key)
     if order.span:
         return base, Change(record.incarnation, span=span, base=base)
     new_span = Span(span, key, [base], Point(manifest.seq, chain, base.time))

@@ -10,6 +10,7 @@ from pyesdb.model.errors import AccessDenied, InvalidConfig, PyesdbError, Unavai
 
 _NO_KEY = r"/latest/api/token|/computeMetadata/v1/|/metadata/identity/oauth2/"
 _WRONG_KEY = "InvalidAccessKeyId|SignatureDoesNotMatch|InvalidTokenId|InvalidToken|ExpiredToken"
+_TIMEOUT = "kind: Timeout|source: TimedOut"
 _CAUSES = {
     _NO_KEY: (
         "needs credentials. The environment has none, and the machine's role did not provide any. "
@@ -55,9 +56,7 @@ _CAUSES = {
         "is unreachable, because its server refuses the connection. Check the endpoint's port, and "
         "that the server runs."
     ),
-    r"kind: Timeout|source: TimedOut": (
-        "does not answer in time. Check the network, and the server's load."
-    ),
+    _TIMEOUT: "does not answer in time. Check the network, and the server's load.",
 }
 """What to say about the bucket, by a pattern in the library's text. The first match counts."""
 
@@ -79,6 +78,11 @@ def is_connection_lost(error: Exception) -> bool:
     return (
         re.search(r"kind: Interrupted|hyper::Error\(\s*IncompleteMessage", str(error)) is not None
     )
+
+
+def is_timeout(error: Exception) -> bool:
+    """Whether the server has stopped answering."""
+    return re.search(_TIMEOUT, str(error)) is not None
 
 
 def explain(error: Exception, label: str, action: str) -> PyesdbError:

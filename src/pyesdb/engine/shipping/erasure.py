@@ -130,16 +130,16 @@ def _other_copies(node: Node, store_id: str) -> list[str]:
         return texts
     ids = {store_id}.union(*node.catalog.ids_by_incarnation(store_id).values())
     named = {(folder.key, id_) for folder, id_ in formers}
-    for folder, found in relatives.find_copies(own, read_state(node).lineage, ids):
-        if isinstance(found, PyesdbError):
+    for folder, id_or_error in relatives.find_copies(own, read_state(node).lineage, ids):
+        if isinstance(id_or_error, PyesdbError):
             texts.append(
                 f"The backup {_path_of(folder)} cannot be read, and may have store {store_id}. "
-                f"{found} If you no longer need that folder, delete it."
+                f"{id_or_error} If you no longer need that folder, delete it."
             )
-        elif (folder.key, found) not in named:
+        elif (folder.key, id_or_error) not in named:
             texts.append(
                 f"The backup {_path_of(folder)} is linked to this database by a restore, and may "
-                f"still have store {found}. {_erasure_remedy(folder, found)}"
+                f"still have store {id_or_error}. {_erasure_remedy(folder, id_or_error)}"
             )
     return texts
 
@@ -193,7 +193,7 @@ def _is_gone(node: Node, folder: BackupFolder, store_id: str) -> bool:
     with suppress(PyesdbError):
         view = BucketView(open_bucket(folder.url, folder.database)).refresh()
         is_reachable = control.folder_name(node) in open_bucket(folder.url).folders()
-        is_kept = view.windows(store_id) or view.lost or _needs_fold(view)
+        is_kept = relatives.kept_ids(view, {store_id}) or _needs_fold(view)
         return is_reachable and not (is_kept or _probe(control.own_folder(node)))
     return False
 
@@ -222,6 +222,34 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
         bucket.create(name, objects.encode(pack))
     if _needs_fold(view.refresh()) or view.lost:
         folding.fold(bucket, scratch, FOREVER_US, lambda: None)
-    for obstacle in (obstacles := _probe(folder)):
+    obstacles = _probe(folder) + _other_stores(view.refresh(), folder, store_id)
+    for obstacle in obstacles:
         logger.warning("%s", obstacle)
-    return not (_needs_fold(view.refresh()) or obstacles) and folding.has_erased(view, erasures)
+    is_erased = not (_needs_fold(view) or obstacles) and folding.has_erased(view, erasures)
+    if folder.database not in open_bucket(folder.url).folders():
+        raise Unavailable(
+            f"The backup {_path_of(folder)} has disappeared, so the erasure is not confirmed. If "
+            "its disk is not mounted, mount it and repeat the command."
+        )
+    return is_erased
+
+
+def _other_stores(view: BucketView, folder: BackupFolder, store_id: str) -> list[str]:
+    """Describe the stores that may be the erased one. They may also be another tenant's."""
+    texts = [
+        f"Store {store_id} was renamed to {new_id} in that backup, and its data was not deleted. "
+        + _erasure_remedy(folder, new_id)
+        for new_id in sorted(set(view.stores_named({store_id}).values()) - {store_id})
+    ]
+    described = {key for key, history in view.index.stores.items() if history.descriptions}
+    unnamed = {
+        f"{objects.STORES}/{item.incarnation}"
+        for item in objects.parse_names(view.bucket.names(objects.STORES))
+        if item.incarnation not in described and item.erasure >= view.erasure_of(item.incarnation)
+    }
+    if unnamed:
+        texts.append(
+            f"The backup {_path_of(folder)} has lost the ids of some stores, so it may still have "
+            f"store {store_id}. They cannot be restored. Delete them: {', '.join(sorted(unnamed))}"
+        )
+    return texts

@@ -5,6 +5,7 @@ a backup that is lost together with the database.
 """
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from pyesdb.engine.node.catalog.shipping import ShippingState
@@ -13,8 +14,24 @@ from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.model.errors import Unavailable
 
 
+def _locate(folder: Path) -> tuple[bool, int]:
+    """Whether a folder is missing, and the device that has it or would get it."""
+    for path in (folder, *folder.parents):
+        with suppress(OSError):
+            device = os.stat(path).st_dev
+            return path != folder and path.is_dir(), device  # a file in the way fails the write
+    return True, -1
+
+
+def _missing_disk_error(folder: Path) -> Unavailable:
+    return Unavailable(
+        f"The backup's folder {folder} is missing, and was not created again. Mount its disk. "
+        "If the backup was deleted, create that folder to begin a new one."
+    )
+
+
 class MountCheck:
-    """Watches one folder. It may vanish only while this check sees its device stay the same."""
+    """Runs before each round. The folder may vanish only while its device stays the same."""
 
     def __init__(self, folder: BackupFolder) -> None:
         self._folder, address = folder, parse_bucket_url(folder.url)
@@ -25,16 +42,28 @@ class MountCheck:
         """Raise Unavailable if a folder that this directory has written to is missing."""
         if (path := self._path) is None:
             return
-        existing = next(filter(os.path.exists, (path, *path.parents)), None)
-        device = existing.stat().st_dev if existing else -1
+        is_missing, device = _locate(path)
         if state.window is None:  # an earlier release has not recorded the folder
             is_expected = has_written and self._folder.has_url(state.url)
         else:
             is_expected = state.reached is not None and state.reached.key == self._folder.key
-        is_missing = existing is None or (existing != path and existing.is_dir())
         if is_expected and is_missing and device != self._device:
-            raise Unavailable(
-                f"The backup's folder {path} is missing, so nothing was shipped. Mount its disk. "
-                "If the backup was deleted, create that folder to begin a new one."
-            )
+            raise _missing_disk_error(path)
         self._device = device
+
+
+class DiskWatch:
+    """Runs with each request, because a disk may leave during a round, a base or a fold."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._device: int | None = None
+        """The device on which the folder was last seen."""
+
+    def check(self) -> None:
+        """Raise Unavailable if the folder has vanished together with its device."""
+        is_missing, device = _locate(self._folder)
+        if not is_missing:
+            self._device = device
+        elif self._device not in (None, device):
+            raise _missing_disk_error(self._folder)

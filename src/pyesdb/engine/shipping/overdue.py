@@ -12,8 +12,9 @@ from pathlib import Path
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog, shipping, tokens
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.shipping.report import Report
+from pyesdb.engine.shipping.report import FILE_NAME, Report
 from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.reading.read import build, position_at
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import PyesdbError
@@ -51,20 +52,30 @@ def _has_catalog_change(node: Node, report: Report, cutoff: int, reader: Reader)
 
 def _has_store_change(node: Node, record: catalog.Record, report: Report, cutoff: int) -> bool:
     since, shipped = report.complete_until, report.recent.get(record.incarnation, 0)
+
+    def has_old_change(reader: Reader) -> bool:
+        last = progress.read_last_state(reader)
+        if last.seq <= shipped or last.clock < since:
+            return False
+        return last.clock < cutoff or position_at(reader, cutoff) > position_at(reader, since)
+
     with suppress(PyesdbError, OSError):  # `doctor` and the calls report an unreadable store
         folder = node.layout.folder(record.store_id)
         records = _read_journal(folder if record.ready else reconcile.trash_folder(node, record))
         oldest = next((each for each in records if each.time >= since and each.seq > shipped), None)
-        if oldest is None or oldest.time < cutoff:
-            return oldest is not None
-        if not record.ready:
-            return False
-        # A scavenge or the size limit may have dropped the older records.
-        with node.open_stores.visit(record.store_id):
-            return node.runtime(record.store_id).peek(
-                lambda reader: position_at(reader, cutoff) > position_at(reader, since)
-            )
+        if oldest is not None and oldest.time < cutoff:
+            return True
+        # A scavenge or the size limit may have dropped older records. Idle stores stay closed.
+        if record.ready and (oldest is not None or _was_journal_changed(node, folder, since)):
+            with node.open_stores.visit(record.store_id):
+                return node.runtime(record.store_id).peek(has_old_change)
     return False
+
+
+def _was_journal_changed(node: Node, folder: Path, since: int) -> bool:
+    """Whether a journal was changed after a time, or after the report if the clocks differ."""
+    reported = (node.base / FILE_NAME).stat().st_mtime_ns
+    return (folder / journal.NAME).stat().st_mtime_ns >= min(since * 1000, reported)
 
 
 def _read_journal(folder: Path) -> Iterator[journal.Record]:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from pyesdb.engine.shipping import folding, objects
 from pyesdb.engine.shipping.bucket import Bucket, DamagedObjectError, open_bucket
 from pyesdb.engine.shipping.databases import list_ids
-from pyesdb.engine.shipping.view import HEADER_BYTES, BucketView
+from pyesdb.engine.shipping.view import HEADER_BYTES, BucketView, has_lost_log
 from pyesdb.model.backup_folders import BackupFolder, Lineage
 from pyesdb.model.errors import AccessDenied, PyesdbError
 
@@ -66,18 +66,18 @@ def find_copies(
         try:
             if _read_relative(folder, own, lineage) is None:
                 continue
-            view = BucketView(open_bucket(folder.url, folder.database)).refresh()
+            kept = kept_ids(BucketView(open_bucket(folder.url, folder.database)).refresh(), ids)
         except PyesdbError as error:
             yield folder, error
             continue
-        kept = {
-            history.descriptions[-1].store_id
-            for history in view.index.stores.values()
-            if any(record.store_id in ids for record in history.descriptions)
-        }
-        if not kept and (view.lost or folding.is_erasing(view)):
-            kept = ids
         yield from ((folder, store_id) for store_id in sorted(kept))
+
+
+def kept_ids(view: BucketView, ids: set[str]) -> set[str]:
+    """The newest ids of the stores in a folder that have, or may have, had one of `ids`."""
+    if kept := set(view.stores_named(ids).values()):
+        return kept
+    return ids if view.lost or folding.is_erasing(view) or has_lost_log(view) else set()
 
 
 def split_notices(own: BackupFolder, lineage: Lineage, since: int) -> tuple[str, ...]:

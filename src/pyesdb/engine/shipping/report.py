@@ -3,6 +3,7 @@
 import os
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from statistics import median_high
 
 import msgspec
@@ -43,6 +44,8 @@ class Report(msgspec.Struct, frozen=True):
     """The interval of a running shipper, or the times between the last single runs."""
     notices: tuple[str, ...] = ()
     confirmation: Confirmation = Confirmation()
+    folder: str = ""
+    """The folder's name after a take-back. With `url`, it outlives a lost catalog."""
 
     @property
     def usual_interval(self) -> int:
@@ -65,6 +68,11 @@ def place_of(node: Node) -> str:
     return f"{boot_id()}:{status.st_dev}:{status.st_ino}"
 
 
+def is_other_directory(node: Node, report: Report) -> bool:
+    """Whether a report has come with a copy of the files. Reboots and mounts keep the inode."""
+    return report.place.rpartition(":")[2] not in ("", str(os.stat(node.base).st_ino))
+
+
 def save_report(node: Node, report: Report) -> None:
     """Publish a report. If that fails, readers see that the previous report is overdue."""
     staged = node.base / f"{FILE_NAME}-new"
@@ -76,8 +84,13 @@ def save_report(node: Node, report: Report) -> None:
 
 def read_report(node: Node) -> Report | None:
     """The last report of a shipper. In a copy of a directory, it is the original's."""
+    return read_report_in(node.base)
+
+
+def read_report_in(base: Path) -> Report | None:
+    """Like `read_report`, for a directory that is not open."""
     try:
-        return msgspec.json.decode((node.base / FILE_NAME).read_bytes(), type=Report)
+        return msgspec.json.decode((base / FILE_NAME).read_bytes(), type=Report)
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
         return None
 

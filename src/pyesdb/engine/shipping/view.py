@@ -8,7 +8,7 @@ Invariant: a pack is applied after every pack that its writer had seen.
 import os
 from array import array
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import IO
@@ -252,6 +252,14 @@ class BucketView:
         """See `History.erasure`."""
         history = self.index.stores.get(incarnation)
         return history.erasure if history else 0
+
+    def stores_named(self, ids: Container[str]) -> dict[int, str]:
+        """The incarnations that have ever had one of `ids`, each with its newest id."""
+        return {
+            incarnation: history.descriptions[-1].store_id
+            for incarnation, history in self.index.stores.items()
+            if any(record.store_id in ids for record in history.descriptions)
+        }
 
     def windows(self, store_id: str | None = None) -> list[BackupWindow]:
         """The windows of all stores, or of the stores whose newest id is `store_id`."""

@@ -11,6 +11,7 @@ kept; the new catalog is complete before it is in place, and knows every store t
 
 from collections.abc import Iterator
 from contextlib import closing
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ import msgspec
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.catalog import tokens
+from pyesdb.engine.node.catalog import shipping, tokens
 from pyesdb.engine.node.catalog.actor import actor
 from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.directory import (
@@ -41,6 +42,7 @@ from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import begin_after
 from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.errors import Internal, RequestError
 from pyesdb.model.events import NewEvent, new_events
@@ -75,8 +77,10 @@ class Rebuilt(msgspec.Struct, frozen=True):
     guarded: bool = False
 
 
-def rebuild_catalog(base: Path, keys: KeySource | None) -> Rebuilt:
+def rebuild_catalog(base: Path, keys: KeySource | None, backup: BackupFolder) -> Rebuilt:
     """Replace a lost or damaged catalog. No process may have the database open.
+
+    `backup` is where the last shipper wrote to. Its fields are "" as far as they are unknown.
 
     Raises RequestError when the catalog is intact or the marker is another database's;
     DatabaseLocked, DatabaseNotFound; AccessDenied, NewerFormat, Unavailable for a store that cannot
@@ -88,7 +92,7 @@ def rebuild_catalog(base: Path, keys: KeySource | None) -> Rebuilt:
         make_folders(layout)
         lock = lock_database(layout, exclusive=True, writable=True)
         try:
-            return _rebuild(layout, marker, keyring)
+            return _rebuild(layout, marker, keyring, backup)
         finally:
             if lock is not None:
                 lock.close()
@@ -122,7 +126,7 @@ def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old
     )
 
 
-def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
+def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFolder) -> Rebuilt:
     with typed_errors(layout.swap):
         # else the survey misses a store
         for store_id in replace_directory.unfinished_ids(layout.base):
@@ -145,7 +149,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring) -> Rebuilt:
             identity,
             keyring,
             random_start_position(highest),
-            _events_by_stream(stores, old),
+            chain(_events_by_stream(stores, old), _backup_events(backup, old)),
         )
         report = verify_file(draft / "store.db", identity, keys=keyring.of(SYSTEM))
         if not report.ok:
@@ -216,6 +220,13 @@ def _events_by_stream(stores: list[StoreFile], old: OldCatalog) -> Iterator[list
             for kind, data in _lifecycle_events(store, old)
         )
     yield from streams.values()
+
+
+def _backup_events(backup: BackupFolder, old: OldCatalog) -> Iterator[list[c.Change]]:
+    """Keep continuous backup on. Otherwise a purge would not know that a bucket has the store."""
+    data = {"url": backup.url, "database": backup.database or old.backup_folder}
+    if any(data.values()):
+        yield [(shipping.STREAM, -1, shipping.STARTED if backup.url else shipping.STOPPED, data)]
 
 
 def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, dict[str, Any]]]:

@@ -37,6 +37,8 @@ class OldCatalog(msgspec.Struct, frozen=True):
     """The database id in the file, which may be foreign; None if it is unreadable."""
     guarded: bool
     """True if a readable event shows that the database has had an access token."""
+    backup_folder: str
+    """See `ShippingState.database`."""
 
 
 def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
@@ -66,6 +68,7 @@ def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
         position,
         None if database_id is None else str(database_id),
         fold.guarded,
+        fold.shipping.database,
     )
 
 
