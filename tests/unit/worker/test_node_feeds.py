@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import time
 from collections.abc import Iterator
@@ -238,6 +239,19 @@ def test_a_new_feed_continues_at_the_cursor(db: pyesdb.Database) -> None:
     assert named(worker.pull(opens=FeedRequest("t-", (), cursor, b"", None))) == ["t-2"]
     write(db, "t-3")
     assert (len(worker.pull().commits), len(node_of(db).feeds.feeds)) == (1, 1)
+
+
+def test_an_ack_is_stored_after_its_store_has_closed(db: pyesdb.Database) -> None:
+    worker, node = FakeWorker(db), node_of(db)
+    write(db)
+    worker.pull()
+    node.open_stores.close(node.runtime("t-1"))
+    gc.collect()
+    assert node.running("t-1") is None
+    worker.ack("t-1", 1)
+    check(db, 10)
+    until(lambda: worker.pull().stored)
+    assert in_flight(db) == 0
 
 
 def test_an_ack_that_cannot_be_stored_makes_the_worker_poll(db: pyesdb.Database) -> None:

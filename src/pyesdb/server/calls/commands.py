@@ -23,6 +23,9 @@ from pyesdb.server.access.rights import required_rights
 from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, halted_error
 from pyesdb.wire import codec
 
+_Key = tuple[str, int | None, bool]
+"""The id and the incarnation of a store, and whether its look-up waits for this node's replica."""
+
 
 class _QueuedCommand(RemoteCall):
     """A command in the write queue of its store."""
@@ -46,8 +49,8 @@ class ClientCommands:
 
     def __init__(self, client: ClientState) -> None:
         self._client = client
-        self._opening: dict[EmbeddedStore, list[tuple[ClientCall, Command]]] = {}
-        """Commands that wait, in order, until the files of their store can be opened."""
+        self._opening: dict[_Key, list[tuple[ClientCall, Command]]] = {}
+        """Commands that wait, in order, until their store is found and its files can be opened."""
 
     def start(self, calls: list[ClientCall]) -> None:
         """Check commands that arrived together, and queue them. Each succeeds or fails by itself.
@@ -86,41 +89,39 @@ class ClientCommands:
         call.check_cancelled()
         if isinstance(command, AppendEvents):
             call.operation = "append"
-        store = self._client.shared.cached_store(call.message.store, call.message.incarnation)
-        if isinstance(command, full_disk.FREEING) or (store is None and not call.forward):
+        if isinstance(command, full_disk.FREEING):
             call.run_on_thread(_submit, command)
-        elif store is None:  # no thread waits while a store wakes, and the call can be forwarded
-            call.run_on_thread(self._look_up_store, command)
-        else:
-            return self._queue_when_open(call, command, store)
-        return None
-
-    def _look_up_store(self, call: ClientCall, command: Command) -> None:
-        call.run_on_loop(self._queue_when_open, command, call.store())
-
-    def _queue_when_open(
-        self, call: ClientCall, command: Command, store: EmbeddedStore
-    ) -> EmbeddedStore | None:
-        """Queue a command once its store is open. Returns the store if that was done at once."""
-        if store in self._opening:
-            self._opening[store].append((call, command))
-        elif store.runtime.applier.open:
+            return None
+        if self._opening and (waiting := self._opening.get(_to_key(call))):
+            waiting.append((call, command))
+            return None
+        store = self._client.shared.cached_store(call.message.store, call.message.incarnation)
+        if store is not None and store.runtime.applier.open:
             self._check_and_queue(call, command, store)
             return store
-        else:
-            self._opening[store] = [(call, command)]
-            self._client.share.waiting.put(partial(self._make_room, store))
+        self._opening[key := _to_key(call)] = [(call, command)]
+        self._client.share.waiting.put(partial(self._prepare_store, call, key))
         return None
 
-    def _make_room(self, store: EmbeddedStore) -> None:
-        """Off the event loop: close other stores if necessary, so that this store can open."""
+    def _prepare_store(self, call: ClientCall, key: _Key) -> None:
+        """On a thread: look up a store, and close other stores if necessary so that it can open."""
+        on_loop = self._client.loop.call_soon_threadsafe
+        try:
+            store = call.store()
+        except BaseException as error:  # noqa: BLE001  (every call is answered)
+            on_loop(self._fail_all, key, error)
+            return
         try:
             store.runtime.make_room()
         finally:  # queue even after an error: the leader retries, and reports any new failure
-            self._client.loop.call_soon_threadsafe(self._queue_all, store)
+            on_loop(self._queue_all, key, store)
 
-    def _queue_all(self, store: EmbeddedStore) -> None:
-        for call, command in self._opening.pop(store):
+    def _fail_all(self, key: _Key, error: BaseException) -> None:
+        for call, _ in self._opening.pop(key):
+            call.fail(error)
+
+    def _queue_all(self, key: _Key, store: EmbeddedStore) -> None:
+        for call, command in self._opening.pop(key):
             call.attempt(self._check_and_queue, command, store)
 
     def _check_and_queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
@@ -183,6 +184,10 @@ class ClientCommands:
                 call.refuse(error)
 
 
+def _to_key(call: ClientCall) -> _Key:
+    return call.message.store, call.message.incarnation, call.waits_for_replica
+
+
 def _check_command(call: ClientCall, command: Command) -> Command:
     """Return the command of a call, after checking the client's rights and the command itself."""
     call.client.guard(required_rights(command, call.message.store))
@@ -191,7 +196,7 @@ def _check_command(call: ClientCall, command: Command) -> Command:
 
 
 def _submit(call: ClientCall, command: Command) -> None:
-    """On a thread: run a command whose store must be looked up, or that may need disk space."""
+    """On a thread: run a command that may need the reserve of disk space."""
     store = call.store()
     command = store.with_trace(command, call.message.trace)
     call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
@@ -46,8 +47,9 @@ if TYPE_CHECKING:
 Authenticate = Callable[[Scope], Identity | None]
 """Returns the client that sent a request, or None if it is unknown."""
 
-FORGET_AT = 64
-"""The number of cached stores at which the server first checks for removed stores."""
+FORGET_AT, FORGET_EVERY_S = 64, 60.0
+"""The server drops removed and closed stores from its cache when the cache has doubled and grown by
+this many stores, and at this interval."""
 
 
 class ServiceOptions(NamedTuple):
@@ -98,6 +100,10 @@ class SharedState:
         self.health = HealthMonitor(database.node, self.pool.submit)
         self.closed = False
         """True once long-running work must be aborted."""
+        self._tasks = ExitStack()
+        name = f"store cache {id(self)}"  # several applications may serve one directory
+        periodic_tasks = database.node.periodic_tasks
+        self._tasks.enter_context(periodic_tasks.running(name, self._prune_cache, FORGET_EVERY_S))
 
     def cached_store(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """Return a cached store that is still running, or None if it must be looked up."""
@@ -140,9 +146,10 @@ class SharedState:
         if store is None or store.end_error is not None:
             if not copying:
                 replica_files.check_replica(self.database.node, store_id)
-            store = self._stores[store_id] = self.database.find(store_id, None, timeout_s)
-            if len(self._stores) > self._prune_at:
+            store = self.database.find(store_id, None, timeout_s)
+            if len(self._stores) >= self._prune_at:
                 self._prune_cache()
+            self._stores[store_id] = store
         return store
 
     def find_newest(self, store_id: str, timeout_s: float, *, copying: bool) -> EmbeddedStore:
@@ -165,11 +172,13 @@ class SharedState:
             system.catch_up(timeout_s)
 
     def _prune_cache(self) -> None:
-        """Drop removed stores and idle replicas from the cache, at a constant amortized cost."""
+        """Drop removed and closed stores, because the cache keeps their runtimes in memory."""
         node = self.database.node
         for store_id, store in self._stores.copy().items():
-            is_optional = replica_files.may_lack_runtime(node, store.incarnation)
-            if store.end_error is not None or (is_optional and not store.runtime.open):
+            must_follow = store.may_lag and not replica_files.may_lack_runtime(
+                node, store.incarnation
+            )
+            if store.end_error is not None or not (must_follow or store.runtime.open):
                 self._stores.pop(store_id, None)
         self._prune_at = 2 * len(self._stores) + FORGET_AT
 
@@ -220,6 +229,7 @@ class SharedState:
     def close(self) -> None:
         """Stop the threads once their queries finish, and delete the transfers' files."""
         self.closed = True
+        self._tasks.close()
         self.sampler.close()
         self.pool.shutdown()
         self.refusals.close()
