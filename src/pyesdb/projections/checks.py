@@ -35,6 +35,18 @@ class CheckpointChecks:
 
     async def check_head(self, origin: Origin, history: History, position: int) -> int:
         """Return the store's head. Raises HistoryChanged if the checkpoint is past the head."""
+        head = await self.find_head(origin, history, position)
+        if isinstance(head, pyesdb.HistoryChanged):
+            raise head
+        return head
+
+    async def find_head(
+        self, origin: Origin, history: History, position: int
+    ) -> int | pyesdb.HistoryChanged:
+        """Like `check_head`, but return the error if the checkpoint is past the head.
+
+        A handle of a replaced store raises HistoryChanged too, even if the checkpoint is right.
+        """
         head = await origin.head()
         if position <= head:
             return head
@@ -43,10 +55,10 @@ class CheckpointChecks:
             async with origin.follow(pyesdb.select.everything, cursor):
                 return position
         except pyesdb.HistoryChanged:
-            raise pyesdb.HistoryChanged(
+            return pyesdb.HistoryChanged(
                 f"{self._label} is at {position}, but the store ends at {head}: the store has lost "
                 "events that were projected, so rebuild() the projection."
-            ) from None
+            )
 
     def check_replaced(self, row: CheckpointRow, lost_row: CheckpointRow | None = None) -> None:
         """Raise HistoryChanged until a rebuild has replaced a checkpoint that was past the head.

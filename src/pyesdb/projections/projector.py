@@ -297,11 +297,10 @@ class ProjectorCall(ModelAccess):
             await self.close()
 
     async def _check_head(self) -> None:
-        try:
-            await self._checks.check_head(self._origin, self._history, self._position)
-        except pyesdb.HistoryChanged as error:
-            await self._do(self._record_failure("lost", error, self._position))
-            raise
+        head = await self._checks.find_head(self._origin, self._history, self._position)
+        if isinstance(head, pyesdb.HistoryChanged):
+            await self._do(self._record_failure("lost", head, self._position))
+            raise head
 
     async def _open(self, *, rebuilding: bool) -> None:
         model, checkpoint = self._model, self._checkpoint

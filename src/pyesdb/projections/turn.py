@@ -539,6 +539,8 @@ class ProjectionTurn:
             return row
         progress.is_owner, progress.gapless = is_taking, None
         store.continue_at(position)
+        if is_taking and store.step is Step.CHECK_HEAD:  # a loss is recorded for the changed row
+            store.step = Step.READ_CHECKPOINT
         return None
 
     # -- events
@@ -645,11 +647,10 @@ class ProjectionTurn:
 
 
 async def _refuse_lost_events(store: StoreTurn, checks: CheckpointChecks, position: int) -> None:
-    try:
-        await checks.check_head(store.origin, store.progress.history, position)
-    except pyesdb.HistoryChanged:
+    head = await checks.find_head(store.origin, store.progress.history, position)
+    if isinstance(head, pyesdb.HistoryChanged):
         store.progress.lost_row, store.failure_kind = store.row, "lost"
-        raise
+        raise head
 
 
 def _gapless_position(progress: StoreProgress, row: CheckpointRow) -> int:

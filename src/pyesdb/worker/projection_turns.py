@@ -109,7 +109,8 @@ class ProjectionTurns:
         return JobResult(inf, error=error)
 
     async def _drop(self, job: ProjectionJob) -> None:
-        self._forget_events(job)
+        with self._feed.mutex:  # the store may return as an older copy
+            self._feed.event_bytes += job.events.reset()
         await self._projecting.drop_store(job.tenant.store_id)
 
     def _forget_events(self, job: ProjectionJob) -> None:

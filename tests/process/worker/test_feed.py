@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import threading
 from collections import Counter
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 from math import inf
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -160,6 +162,34 @@ def test_a_store_that_returns_gets_its_acks_and_waits_for_no_lease(
     assert [(event.position, event.attempt) for event in gate.events] == [
         (position, 1) for position in (1, 2, 3, 4)
     ]
+
+
+def test_a_projection_notices_that_its_store_has_returned_as_an_older_copy(tmp_path: Path) -> None:
+    with pyesdb.open(tmp_path / "first", durability="os") as db:
+        write(db.create_store("t-1"))
+    shutil.copytree(tmp_path / "first", tmp_path / "older")
+    with (
+        pyesdb.open(tmp_path / "first", durability="os") as db,
+        pyesdb.open(tmp_path / "older", durability="os") as older,
+        serving(db, open_to_all=True) as first_server,
+        serving(older, open_to_all=True) as older_server,
+        through_proxy(first_server.port) as proxy,
+    ):
+        rig = Harness(db, proxy.url, tmp_path, is_async=False)
+        worker = rig.worker()
+        worker.projection(rig.projection(), into=rig.into)
+        worker.consumer("notes", E)(rig.note)
+        with rig.running(worker):
+            wait_for_feed(rig, worker, "t-1")
+            rig.until(lambda: rig.count("t-1") == 1)
+            write(db.store("t-1"))
+            rig.until(lambda: rig.count("t-1") == 2)
+            db.freeze_store("t-1")
+            rig.until(lambda: not worker.status().stores)
+            proxy.target = older_server.port
+            proxy.cut()
+            rig.until(lambda: worker.status().stores and not worker.status().busy)
+            assert "has lost events" in worker.status().failures[0].error
 
 
 def test_other_streams_pass_a_hanging_call(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,6 +9,7 @@ from contextlib import closing
 from dataclasses import replace
 from math import inf
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -480,6 +481,27 @@ def test_a_store_that_has_lost_events_is_refused_until_its_checkpoint_is_replace
     workers.kit.change("DELETE FROM pyesdb_checkpoint")
     worker.finish(worker.change("a"))
     assert workers.kit.totals() == {"a": (4, 4)}
+
+
+def test_lost_events_are_remembered_if_the_turn_has_just_taken_over(workers: Workers) -> None:
+    workers.new().start("a")
+    workers.kit.change("UPDATE pyesdb_checkpoint SET position = 2")
+    worker = workers.new(workers.kit.projection(version=1))
+    assert isinstance(worker.run(worker.append("a", 1))[0].error, pyesdb.HistoryChanged)
+    assert isinstance(worker.run(worker.append("a", 1, 1))[0].error, pyesdb.HistoryChanged)
+
+
+def test_an_outdated_handle_does_not_mark_a_checkpoint_as_lost(workers: Workers) -> None:
+    def refuse() -> None:
+        raise pyesdb.HistoryChanged("The store was replaced by an older copy.")
+
+    worker = workers.new()
+    worker.start("a")
+    outdated = worker.append("a", 1)
+    workers.new().finish(worker.append("a", 1))
+    with patch.object(type(outdated.open_store()), "stats", lambda _: refuse()):
+        assert isinstance(worker.run(outdated)[0].error, pyesdb.HistoryChanged)
+    worker.finish(worker.append("a", 1))
 
 
 def test_a_node_that_lacks_the_head_is_read_again_later(workers: Workers) -> None:
