@@ -59,7 +59,14 @@ class OpenModel:
         return self._checkpoints
 
     async def _connect(self) -> None:
-        self.is_reachable = False
+        try:
+            await self._open()
+        except BaseException:  # not set earlier, because the previous user may still read it
+            self.is_reachable = False
+            raise
+        self.is_reachable = True
+
+    async def _open(self) -> None:
         if self._model is not None:
             await self._model.borrow_connection()
         else:
@@ -68,7 +75,6 @@ class OpenModel:
             self._scope = await model.find_lock_scope()
             if model.dialect is SQLITE and self._scope:
                 self._locks = locks.TransactionLocks(self._scope)
-        self.is_reachable = True
 
     async def _start(self, first_step: Callable[[], Awaitable[T]]) -> T:
         """Connect, and run the first statements of a transaction.

@@ -16,8 +16,19 @@
 
 from pyesdb.model.typed_event import TypedEvent
 from pyesdb.worker.aio import AsyncWorker
+from pyesdb.worker.all_stores import SomeStoresFailed
 from pyesdb.worker.declaration import Defer
-from pyesdb.worker.status import Failure, Turn, WorkerStatus
+from pyesdb.worker.status import Failure, StoreLag, Turn, WorkerStatus
 from pyesdb.worker.sync import Worker
 
-__all__ = ["AsyncWorker", "Defer", "Failure", "Turn", "TypedEvent", "Worker", "WorkerStatus"]
+__all__ = [
+    "AsyncWorker",
+    "Defer",
+    "Failure",
+    "SomeStoresFailed",
+    "StoreLag",
+    "Turn",
+    "TypedEvent",
+    "Worker",
+    "WorkerStatus",
+]

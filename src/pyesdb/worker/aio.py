@@ -13,9 +13,12 @@ from pyesdb.model.durations import seconds
 from pyesdb.projections import AsyncProjection
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
+from pyesdb.worker.all_stores import OnProgress
 from pyesdb.worker.base import BaseWorker
-from pyesdb.worker.deploys import OnProgress, rebuild_stores
-from pyesdb.worker.lag import total_lag
+from pyesdb.worker.lag import list_behind, total_lag
+from pyesdb.worker.rebuilds import rebuild_stores
+from pyesdb.worker.retiring import remove_subscriptions
+from pyesdb.worker.status import StoreLag
 
 T = TypeVar("T")
 Source = pyesdb.AsyncDatabase | str | PathLike[str] | None
@@ -65,15 +68,37 @@ class AsyncWorker(BaseWorker):
         *,
         store_id: str | None = None,
         on_progress: OnProgress | None = None,
+        keep_going: bool = False,
+        outdated: bool = False,
     ) -> list[str]:
         """See `Worker.rebuild`."""
         async with self._open_database(database) as db:
-            return await rebuild_stores(self.resolved(db), name, db, store_id, on_progress)
+            return await rebuild_stores(
+                self.resolved(db),
+                name,
+                db,
+                store_id,
+                on_progress,
+                keep_going=keep_going,
+                outdated=outdated,
+            )
 
     async def lag(self, name: str, database: Source = None) -> int:
         """See `Worker.lag`."""
         async with self._open_database(database) as db:
             return await total_lag(self.resolved(db), name, db)
+
+    async def behind(self, name: str, database: Source = None) -> list[StoreLag]:
+        """See `Worker.behind`."""
+        async with self._open_database(database) as db:
+            return await list_behind(self.resolved(db), name, db)
+
+    async def remove_consumer(
+        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+    ) -> list[str]:
+        """See `Worker.remove_consumer`."""
+        async with self._open_database(database) as db:
+            return await remove_subscriptions(self.resolved(db), name, db, on_progress)
 
     def _open_database(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase

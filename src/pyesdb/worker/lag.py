@@ -1,41 +1,117 @@
 """Measures the lag of a consumer or a projection in all stores, without running it."""
 
+from dataclasses import replace
+
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, store_backend, watched_backend
+from pyesdb.api.sync.store import Store
 from pyesdb.model import queries as q
 from pyesdb.model.administration import ChangedStores
-from pyesdb.model.errors import RequestError, StoreNotFound, StoreRemoved, SubscriptionNotFound
+from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionNotFound
+from pyesdb.model.subscriptions import ParkedEvent
+from pyesdb.projections import ProjectionStatus
+from pyesdb.projections.failures import describe_error
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.worker.declaration import Declaration, Plan, ProjectionPlan
+from pyesdb.worker.all_stores import StoreWalk
+from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
+from pyesdb.worker.status import StoreLag
 
 
 async def total_lag(declaration: Declaration, name: object, database: EitherDatabase) -> int:
     """See `Worker.lag`."""
+    plan, states = _find_plan(declaration, name), await _list_states(declaration, database)
+    total = 0
+
+    async def add(store: EitherStore) -> None:
+        nonlocal total
+        entry = await _measure(store, plan)
+        total += (entry.lag or 0) if entry else 0
+
+    running = [store_id for store_id, state in states.items() if state == "running"]
+    await StoreWalk(declaration, database, plan).run(
+        running, add, keep_going=False, what="The check"
+    )
+    return total
+
+
+async def list_behind(
+    declaration: Declaration, name: object, database: EitherDatabase
+) -> list[StoreLag]:
+    """See `Worker.behind`."""
+    plan, states = _find_plan(declaration, name), await _list_states(declaration, database)
+    entries: list[StoreLag] = []
+
+    async def add(store: EitherStore) -> None:
+        entry = await _measure(store, plan)
+        if entry is not None and states[store.id] == "running":
+            entries.append(entry)
+        elif entry is not None and entry.outdated:  # no worker serves it, but a rebuild does
+            entries.append(replace(entry, lag=0))
+
+    errors = await StoreWalk(declaration, database, plan).run(
+        list(states), add, keep_going=True, what="The check"
+    )
+    for store_id, error in errors.items():
+        outdated = isinstance(error, HistoryChanged) and isinstance(plan, ProjectionPlan)
+        entries.append(StoreLag(store_id, plan.name, None, None, outdated, describe_error(error)))
+    return sorted(entries, key=lambda entry: entry.store_id)
+
+
+def is_outdated(status: ProjectionStatus, version: int) -> bool:
+    """Whether the rows are known to lack what a rebuild with this version would give them."""
+    return status.missed is not None or (status.built is not None and status.built < version)
+
+
+def _find_plan(declaration: Declaration, name: object) -> Plan:
     if not isinstance(name, str) or name not in declaration.plans:
         raise RequestError(
             f"This worker has no consumer or projection named {name!r:.60}. It has: "
             f"{', '.join(declaration.plans) or 'none'}."
         )
+    return declaration.plans[name]
+
+
+async def _list_states(declaration: Declaration, database: EitherDatabase) -> dict[str, str]:
+    """Return "running" or "frozen" for each of the worker's stores, sorted by id."""
     request = ChangedStores(declaration.prefix, declaration.tags, b"")
     report = await result_of(watched_backend(database).administer(request))
-    total = 0
-    for store_id in [store.store_id for store in report.stores if store.state == "running"]:
-        try:
-            total += await _lag_in(database.store(store_id), declaration.plans[name])
-        except (StoreNotFound, StoreRemoved):
-            pass  # the store was removed after the report
-        except Exception as error:
-            error.add_note(f"In store {store_id!r}")
-            raise
-        await result_of(watched_backend(database).close_files(store_id))
-    return total
+    return dict(sorted((s.store_id, s.state) for s in report.stores if s.state != "gone"))
 
 
-async def _lag_in(store: EitherStore, plan: Plan) -> int:
+async def _measure(store: EitherStore, plan: Plan) -> StoreLag | None:
+    """Return None if the store is known to be current."""
     if isinstance(plan, ProjectionPlan):
-        return (await result_of(plan.projection.status(store, plan.into(store.id)))).lag
+        return await _measure_projection(store, plan)
+    return await _measure_consumer(store, plan)
+
+
+async def _measure_projection(store: EitherStore, plan: ProjectionPlan) -> StoreLag | None:
+    status: ProjectionStatus = await result_of(plan.projection.status(store, plan.into(store.id)))
+    version = plan.projection.version
+    outdated = is_outdated(status, version)
+    may_be_outdated = status.owner and status.built is None and version > 0
+    if status.lag or status.error or outdated or may_be_outdated:
+        return StoreLag(store.id, plan.name, status.lag, status.built, outdated, status.error)
+    return None
+
+
+async def _measure_consumer(store: EitherStore, plan: ConsumerPlan) -> StoreLag | None:
     try:
         info = await result_of(store.subscription_info(plan.name))
     except SubscriptionNotFound:
-        backend = await result_of(store_backend(store))
-        return 0 if plan.after == "end" else (await result_of(backend.ask(q.Progress()))).position
-    return info.lag + info.in_flight
+        lag = await _lag_before_start(store, plan)
+        return StoreLag(store.id, plan.name, lag) if lag else None
+    lag, error = info.lag + info.in_flight, None
+    for first in await _read_first_parked(store, plan.name) if info.parked else ():
+        error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
+    return StoreLag(store.id, plan.name, lag, error=error) if lag or error else None
+
+
+async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]:
+    if isinstance(store, Store):
+        return list(store.parked(name, limit=1))
+    return [parked async for parked in store.parked(name, limit=1)]
+
+
+async def _lag_before_start(store: EitherStore, plan: ConsumerPlan) -> int:
+    backend = await result_of(store_backend(store))
+    return 0 if plan.after == "end" else (await result_of(backend.ask(q.Progress()))).position

@@ -32,6 +32,24 @@ class Turn:
 
 
 @dataclass(frozen=True)
+class StoreLag:
+    """A store in which a consumer or a projection (`name`) is not up to date.
+
+    `lag`: as in `Worker.lag`, or None if it cannot be measured. `version`: the projection's version
+    that built the store's rows, or None if that is unknown. `outdated`: whether the rows need a
+    rebuild, because a lower version built them, they lack skipped events, or the store's history
+    has changed. `error`: why the projection is stuck, or why a consumer's event is parked.
+    """
+
+    store_id: str
+    name: str
+    lag: int | None
+    version: int | None = None
+    outdated: bool = False
+    error: str | None = None
+
+
+@dataclass(frozen=True)
 class WorkerStatus:
     """The state of one worker process.
 

@@ -13,9 +13,12 @@ from pyesdb.projections import Projection
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.signals import SyncWaiter
+from pyesdb.worker.all_stores import OnProgress
 from pyesdb.worker.base import BaseWorker
-from pyesdb.worker.deploys import OnProgress, rebuild_stores
-from pyesdb.worker.lag import total_lag
+from pyesdb.worker.lag import list_behind, total_lag
+from pyesdb.worker.rebuilds import rebuild_stores
+from pyesdb.worker.retiring import remove_subscriptions
+from pyesdb.worker.status import StoreLag
 
 Source = pyesdb.Database | str | PathLike[str] | None
 
@@ -78,27 +81,67 @@ class Worker(BaseWorker):
         *,
         store_id: str | None = None,
         on_progress: OnProgress | None = None,
+        keep_going: bool = False,
+        outdated: bool = False,
     ) -> list[str]:
         """Rebuild the projection `name` for one store after the other; see `Projection.rebuild`.
 
         Workers may keep running. `on_progress(done, total)` counts stores. An error ends the
-        rebuild, and leaves the remaining read models unchanged.
+        rebuild, and leaves the remaining read models unchanged. With `keep_going`, only the failing
+        stores stay unchanged, and SomeStoresFailed names them at the end. An unreachable server
+        that all stores need still ends the rebuild.
+
+        With `outdated`, a store is skipped if this or a higher version has built its rows, and they
+        lack no event.
 
         With `store_id`, only that store is rebuilt. Otherwise the result lists the stores that are
         gone, but still have a checkpoint in a rebuilt read model; see `Projection.forget`.
         """
         with self._open_database(database) as db:
-            return finish(rebuild_stores(self.resolved(db), name, db, store_id, on_progress))
+            return finish(
+                rebuild_stores(
+                    self.resolved(db),
+                    name,
+                    db,
+                    store_id,
+                    on_progress,
+                    keep_going=keep_going,
+                    outdated=outdated,
+                )
+            )
 
     def lag(self, name: str, database: Source = None) -> int:
         """Return how many events the consumer or projection `name` has left, in all stores.
 
-        Events count until they are examined, even if they are not selected. Deferred events, parked
+        Events count until they are examined, even if they are not selected. If another release has
+        skipped an event, all events from there on count until a rebuild. Deferred events, parked
         events and frozen stores do not count. This reads every store, so the worker may run in
         another process. Raises what `Projection.status` raises.
         """
         with self._open_database(database) as db:
             return finish(total_lag(self.resolved(db), name, db))
+
+    def behind(self, name: str, database: Source = None) -> list[StoreLag]:
+        """List the stores in which the consumer or projection `name` is not up to date, by id.
+
+        Such a store has a lag, an error, or rows that a lower or an unknown version has built. A
+        frozen store is listed only if its rows are outdated. Like `lag`, this reads every store,
+        and needs no running worker. It raises an error only if no store can be checked.
+        """
+        with self._open_database(database) as db:
+            return finish(list_behind(self.resolved(db), name, db))
+
+    def remove_consumer(
+        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+    ) -> list[str]:
+        """Remove a deleted consumer's subscription from all stores. Returns the ids that had it.
+
+        Its parked and deferred events are dropped. First stop all workers that still have the
+        consumer, because they would create it again. Raises RequestError if this worker declares or
+        replaces `name`, and SomeStoresFailed after the other stores are done.
+        """
+        with self._open_database(database) as db:
+            return finish(remove_subscriptions(self.resolved(db), name, db, on_progress))
 
     def _open_database(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
         source = (

@@ -58,3 +58,32 @@ def test_both_releases_fill_one_read_model(start: Start, workers: Workers) -> No
         released("worker.stop(); thread.join()")
     today.finish(*[today.append(store_id, 1) for store_id in store_ids])
     assert kit.totals() == {"t-a": (32, 32), "t-b": (31, 31), "t-c": (31, 31)}
+
+
+@on("sqlite", "psycopg")
+def test_the_table_gets_its_columns_beside_a_running_worker(start: Start, workers: Workers) -> None:  # noqa: F811
+    released, today, kit = start(LATEST), workers.new(), workers.kit
+    upsert = UPSERT
+    for name in ("stream", "store", "n") if kit.schema else ():
+        upsert = upsert.replace(f":{name}", f"%({name})s")
+
+    def project_with_the_release(store_id: str) -> None:
+        head = today.append(store_id, 1).head
+        kit.projection().wait_for(kit.db.store(store_id), kit.target, head, timeout=60)
+
+    with serving(kit.db, authenticate=lambda _: WORKER) as server:
+        target = str(kit.target)
+        released(RELEASED.format(table=TABLE, upsert=upsert, url=server.url(), target=target))
+        released("leave.set()")
+        kit.db.create_store("t-before")
+        project_with_the_release("t-before")
+        kit.db.create_store("today")
+        until(lambda: not today.run(today.change("today"))[0].blocked)
+        kit.db.create_store("t-after")
+        for store_id in "t-before", "t-after":
+            project_with_the_release(store_id)
+        assert released("[f.error for f in worker.status().failures]") == []
+        released("worker.stop(); thread.join()")
+    built = dict(kit.rows("SELECT store, built FROM pyesdb_checkpoint"))
+    assert built == {"t-before": None, "today": 0, "t-after": None}
+    assert kit.totals() == {"t-before": (2, 2), "t-after": (1, 1)}

@@ -85,7 +85,7 @@ def test_the_command_rebuilds_a_projection(start: Start, tmp_path: Path, data_di
     assert counted(tmp_path / "t-1.db", "t-1") == (2, 3)
 
 
-def test_a_failed_rebuild_says_how_far_it_has_come(
+def test_a_rebuild_continues_past_a_failing_store(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, data_dir: Path
 ) -> None:
     monkeypatch.syspath_prepend(ROOT)
@@ -97,7 +97,9 @@ def test_a_failed_rebuild_says_how_far_it_has_come(
         connection.execute("CREATE TABLE counts (store TEXT)")
     answer = run_here("work", f"{APPLICATION}:threads", "--data", data_dir, "--rebuild", "counts")
     assert answer.code == 9
-    assert "In store 't-2'. The rebuild has stopped after 1 of 3 stores" in answer.err
+    assert "HandlerFailed: t-2: " in answer.err
+    assert "Failed for 1 store: t-2." in answer.err
+    assert counted(tmp_path / "t-3.db", "t-3") == (1, 1)
 
 
 @pytest.mark.parametrize(

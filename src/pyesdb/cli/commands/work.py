@@ -1,4 +1,4 @@
-"""`pyesdb work`: runs an application's worker, or rebuilds one of its projections."""
+"""`pyesdb work`: runs an application's worker, or checks or maintains what it has built."""
 
 import importlib
 import logging
@@ -6,23 +6,57 @@ import os
 import re
 import signal
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING
 
 import click
 
-from pyesdb.cli.options.settings import current, data_option, url_option
+import pyesdb
+from pyesdb.cli import exits, failures
+from pyesdb.cli.options.settings import current, data_option, json_option, url_option
+from pyesdb.cli.output import show, text
+from pyesdb.cli.output.documents import Document
 from pyesdb.cli.output.progress import progress
+from pyesdb.model.access import mask_secrets
 
 if TYPE_CHECKING:
     from pyesdb.worker import AsyncWorker, Worker
 
+_TASKS = "--listen", "--status", "--rebuild", "--remove-consumer"
+_TASK_OF_OPTION = {
+    "--store": "--rebuild",
+    "--outdated": "--rebuild",
+    "--yes": "--remove-consumer",
+    "--json": "--status",
+}
 
-@click.command()
+
+class StoreLag(Document):
+    """A store in which a consumer or a projection is not up to date; printed by --status."""
+
+    name: str
+    store: str
+    lag: int | None
+    version: int | None
+    outdated: bool
+    error: str | None
+
+
+@click.command(cls=show.JsonCommand, prints=StoreLag)
 @click.argument("name", metavar="MODULE:NAME")
+@click.option("--status", is_flag=True, help="List the stores that are not up to date, then exit.")
 @click.option("--rebuild", metavar="PROJECTION", help="Rebuild it for all stores, then exit.")
 @click.option("--store", "store_id", metavar="ID", help="With --rebuild: only this store.")
+@click.option(
+    "--outdated", is_flag=True, help="With --rebuild: skip the stores that this version has built."
+)
+@click.option(
+    "--remove-consumer",
+    metavar="CONSUMER",
+    help="Remove a deleted consumer's subscription from all stores, then exit.",
+)
+@click.option("--yes", is_flag=True, help="With --remove-consumer: do not ask for confirmation.")
 @click.option(
     "--listen",
     metavar="[HOST:]PORT",
@@ -30,42 +64,181 @@ if TYPE_CHECKING:
 )
 @data_option
 @url_option
-def work(name: str, rebuild: str | None, store_id: str | None, listen: str | None) -> None:
+@json_option
+def work(
+    name: str,
+    *,
+    status: bool,
+    rebuild: str | None,
+    store_id: str | None,
+    outdated: bool,
+    remove_consumer: str | None,
+    yes: bool,
+    listen: str | None,
+) -> int:
     """Run consumers and projections for all stores.
 
     MODULE:NAME is a Worker or an AsyncWorker, such as booking.worker:worker. The module is looked
     up in the current directory first. --data or --url replaces the worker's own database. On
     SIGTERM or Ctrl-C, the worker finishes the events in flight and exits.
+
+    --status needs no running worker, and exits with 1 if a store has an error or is outdated.
+    --rebuild and --remove-consumer continue past a failing store, and then fail.
     """
     from pyesdb.platform.resources import raise_descriptor_limit
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.running import stop_on_signal
 
-    if store_id is not None and rebuild is None:
-        raise click.UsageError("--store needs --rebuild. A running worker serves all its stores.")
-    if listen is not None and rebuild is not None:
-        raise click.UsageError("--listen cannot be combined with --rebuild.")
+    _check_options(
+        {
+            "--listen": listen is not None,
+            "--status": status,
+            "--rebuild": rebuild is not None,
+            "--remove-consumer": remove_consumer is not None,
+            "--store": store_id is not None,
+            "--outdated": outdated,
+            "--yes": yes,
+            "--json": current().json,
+        }
+    )
     raise_descriptor_limit()  # before importing the application, which may open a database
     worker, settings = _import_worker(name), current()
     target = settings.url or settings.data
     # basicConfig has no effect if the application has configured logging
-    logging.basicConfig(
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s", datefmt="%Y-%m-%d %H:%M:%S%z"
-    )
-    if rebuild is None:
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    if status:
+        return _print_status(worker, target)
+    if rebuild is not None:
+        _rebuild(worker, target, rebuild, store_id, outdated=outdated)
+    elif remove_consumer is not None:
+        _remove_consumer(worker, target, remove_consumer, yes=yes)
+    else:
         probes = nullcontext() if listen is None else _serving_probes(worker, listen)
         with probes, stop_on_signal(signal.SIGINT, worker.stop):
             run_in_loop(worker.run(target))
-        return
-    with _reporting_outages(), progress(f"rebuilding {rebuild}") as bar:
-        gone = run_in_loop(worker.rebuild(rebuild, target, store_id=store_id, on_progress=bar.at))
-    click.echo(f"rebuilt {rebuild}")
+    return exits.OK
+
+
+def _check_options(is_given: Mapping[str, bool]) -> None:
+    tasks = [option for option in _TASKS if is_given[option]]
+    if len(tasks) > 1:
+        raise click.UsageError(f"{tasks[0]} cannot be combined with {tasks[1]}.")
+    for option, task in _TASK_OF_OPTION.items():
+        if is_given[option] and not is_given[task]:
+            raise click.UsageError(f"{option} needs {task}.")
+
+
+def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
+    from pyesdb.worker.aio import run_in_loop
+    from pyesdb.worker.declaration import ProjectionPlan
+
+    with _reporting_outages():
+        entries = [one for name in worker.plans for one in run_in_loop(worker.behind(name, target))]
+    if current().json:
+        for entry in entries:
+            show.line(StoreLag.of(entry, store=entry.store_id))
+    elif not entries:
+        click.echo("all stores are up to date")
+    else:
+        rows: list[tuple[object, ...]] = []
+        for entry in entries:
+            version = "unknown" if entry.version is None else str(entry.version)
+            if not isinstance(worker.plans[entry.name], ProjectionPlan):
+                version = ""
+            version += ", outdated" * entry.outdated
+            rows.append((entry.name, entry.store_id, entry.lag, version, entry.error or ""))
+        show.print_table(("name", "store", "lag", "version", "error"), rows)
+        for name in dict.fromkeys(entry.name for entry in entries if entry.outdated):
+            click.echo(f"Rebuild the outdated stores with --rebuild {name} --outdated", err=True)
+    return exits.FAILED if any(entry.error or entry.outdated for entry in entries) else exits.OK
+
+
+def _rebuild(
+    worker: "Worker | AsyncWorker",
+    target: str | None,
+    name: str,
+    store_id: str | None,
+    *,
+    outdated: bool,
+) -> None:
+    from pyesdb.worker.aio import run_in_loop
+
+    count = 0
+
+    def on_progress(done: int, total: int) -> None:
+        nonlocal count
+        count = total
+        bar.at(done, total)
+
+    advice = (
+        "Correct that, then rebuild them with --store ID, or with --outdated for a new version."
+    )
+    with _reporting_stores(advice), _reporting_outages(), progress(f"rebuilding {name}") as bar:
+        call = worker.rebuild(
+            name,
+            target,
+            store_id=store_id,
+            on_progress=on_progress,
+            keep_going=store_id is None,
+            outdated=outdated,
+        )
+        gone = run_in_loop(call)
+    click.echo(f"rebuilt {name} for {_count_stores(count)}" if outdated else f"rebuilt {name}")
     if gone:
         click.echo(
             f"These stores are gone, but still have a checkpoint: {', '.join(gone)}. "
             "Projection.forget() deletes their rows.",
             err=True,
         )
+
+
+def _remove_consumer(
+    worker: "Worker | AsyncWorker", target: str | None, name: str, *, yes: bool
+) -> None:
+    from pyesdb.worker.aio import run_in_loop
+    from pyesdb.worker.retiring import check_retired
+
+    check_retired(worker, name)
+    show.confirm(
+        f"Remove subscription {name} from all stores, with its parked and deferred events? A "
+        "worker that still has this consumer would create it again, and repeat its effects.",
+        yes=yes,
+    )
+    advice = "Correct that, then repeat the command."
+    with _reporting_stores(advice), progress(f"removing {name}") as bar:
+        removed = run_in_loop(worker.remove_consumer(name, target, on_progress=bar.at))
+    if removed:
+        click.echo(f"removed {name} from {_count_stores(len(removed))}")
+    else:
+        click.echo(f"no store of this worker has the subscription {name}")
+
+
+def _count_stores(count: int) -> str:
+    return "1 store" if count == 1 else f"{count:,} stores"
+
+
+@contextmanager
+def _reporting_stores(advice: str) -> Generator[None]:
+    """Print each failed store's error, and exit with the code of the first."""
+    from pyesdb.worker import SomeStoresFailed
+
+    try:
+        yield
+    except SomeStoresFailed as summary:
+        codes: list[int] = []
+        for store_id, error in summary.errors.items():
+            if isinstance(error, pyesdb.PyesdbError):
+                codes.append(failures.report(error, as_json=False, store_id=store_id))
+            else:
+                line = f"{type(error).__name__}: {store_id}: {error}"
+                click.echo(text.printable(mask_secrets(line)), err=True)
+                codes.append(exits.FAILED)
+        click.echo(
+            f"Failed for {_count_stores(len(codes))}: {', '.join(summary.errors)}. The other "
+            f"stores are done. {advice}",
+            err=True,
+        )
+        click.get_current_context().exit(codes[0])
 
 
 @contextmanager
@@ -81,7 +254,7 @@ def _reporting_outages() -> Generator[None]:
         reason = str(cause).partition("\n")[0]
         sentences = f"The read model failed: {reason}", *getattr(error, "__notes__", ())
         message = " ".join(sentence.rstrip(".") + "." for sentence in sentences)
-        raise click.ClickException(f"{message} Check PostgreSQL, then rebuild again.") from error
+        raise click.ClickException(f"{message} Check PostgreSQL, then try again.") from error
 
 
 @contextmanager

@@ -1,0 +1,99 @@
+"""Runs a step for many stores, one after the other, and decides which errors end that early."""
+
+import sys
+import traceback
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+
+from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
+from pyesdb.model.errors import DatabaseClosed, Fault, Forked, StoreNotFound, StoreRemoved
+from pyesdb.projections.failures import describe_error
+from pyesdb.projections.readmodel import iter_causes
+from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.worker.declaration import Declaration, Plan, ProjectionPlan
+
+OnProgress = Callable[[int, int], None]
+
+
+class SomeStoresFailed(Fault):
+    """A call for all stores has failed for some of them. It is complete for the others."""
+
+    errors: Mapping[str, Exception]
+    """By the store's id."""
+
+
+def to_summary(what: str, errors: Mapping[str, Exception], total: int) -> SomeStoresFailed:
+    """Build the error that names all failed stores. `what` is the subject of its first sentence."""
+    first_id, first = next(iter(errors.items()))
+    summary = SomeStoresFailed(
+        f"{what} has failed for {len(errors):,} of {total:,} stores: {', '.join(errors)}. It is "
+        f"complete for the others. In {first_id!r}: {describe_error(first)}",
+        errors=dict(errors),
+    )
+    summary.__cause__ = first
+    return summary
+
+
+def _is_postgres_down(error: Exception) -> bool:
+    """Whether psycopg could not connect, or has lost its connection."""
+    psycopg = sys.modules.get("psycopg")
+    cause = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's error
+    if psycopg is None or not isinstance(cause, psycopg.OperationalError):
+        return False
+    return getattr(cause, "sqlstate", None) is None
+
+
+class StoreWalk:
+    """One call's visits to its stores. Each store is closed after its visit."""
+
+    def __init__(
+        self, worker: Declaration, database: EitherDatabase, plan: Plan | None = None
+    ) -> None:
+        self._worker = worker
+        self._database = database
+        self._plan = plan
+
+    async def run(
+        self,
+        store_ids: Sequence[str],
+        visit: Callable[[EitherStore], Awaitable[None]],
+        *,
+        keep_going: bool,
+        what: str,
+        on_progress: OnProgress | None = None,
+    ) -> dict[str, Exception]:
+        """Visit the stores, and return their errors. A store that is gone meanwhile is skipped.
+
+        Without `keep_going`, or if all other stores would fail too, the first error is raised.
+        """
+        errors: dict[str, Exception] = {}
+        report: OnProgress = on_progress or (lambda _done, _total: None)
+        report(0, len(store_ids))
+        for index, store_id in enumerate(store_ids):
+            try:
+                await visit(self._database.store(store_id, types=self._worker.types))
+            except (StoreNotFound, StoreRemoved):
+                pass
+            except Exception as error:
+                if not keep_going or self._concerns_all(error, store_id, store_ids[index - 1]):
+                    failed = f". It had failed for: {', '.join(errors)}" if errors else ""
+                    error.add_note(
+                        f"In store {store_id!r}. {what} has stopped after {index} of "
+                        f"{len(store_ids)} stores, and has not reached those with later ids{failed}"
+                    )
+                    raise
+                errors[store_id] = error
+                for cause in iter_causes(error):  # their frames hold a batch of events
+                    traceback.clear_frames(cause.__traceback__)
+            await result_of(watched_backend(self._database).close_files(store_id))
+            report(index + 1, len(store_ids))
+        return errors
+
+    def _concerns_all(self, error: Exception, store_id: str, other_id: str) -> bool:
+        """Whether a server is down that all stores need. Each of them would wait for a timeout."""
+        if isinstance(error, (DatabaseClosed, Forked)):
+            return True
+        if isinstance(self._plan, ProjectionPlan) and _is_postgres_down(error):
+            with suppress(Exception):  # the application's `into` may fail for the other store
+                return bool(self._plan.into(store_id) == self._plan.into(other_id))
+        return not watched_backend(self._database).is_connected

@@ -1,0 +1,224 @@
+"""What a worker's object does for all stores without running: status, rebuilds, and removals."""
+
+from __future__ import annotations
+
+import sqlite3
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.projections import HandlerFailed
+from pyesdb.worker import SomeStoresFailed, StoreLag
+from tests.support.cli.command_tree import ANSWERS
+from tests.support.cli.fixtures import run_here
+from tests.support.worker.harness import Harness, counted, result_of
+
+Command = Callable[..., Any]
+
+
+def release(rig: Harness, version: int, *, into: Any = None, **handlers: Any) -> Any:
+    """A worker whose projection `counts` has this version, and further handlers by event type."""
+    worker, projection = rig.worker(), rig.projection(version)
+    for event_type, handler in handlers.items():
+        projection.on(event_type)(handler)
+    worker.projection(projection, into=into or rig.into("all"))
+    return worker
+
+
+def fill(rig: Harness, **types: str) -> None:
+    """Create the store t-NAME with one event for each word."""
+    for name, words in types.items():
+        rig.db.create_store(f"t-{name}").append("s", [NewEvent(word) for word in words.split()])
+
+
+def ignore(*_: object) -> None:
+    pass
+
+
+def fail(*_: object) -> None:
+    raise ValueError("no currency")
+
+
+def change_checkpoint(rig: Harness, assignment: str, store_id: str) -> None:
+    with closing(sqlite3.connect(rig.into("all"), isolation_level=None)) as connection:
+        connection.execute(f"UPDATE pyesdb_checkpoint SET {assignment} WHERE store = '{store_id}'")
+
+
+@pytest.fixture
+def command(monkeypatch: pytest.MonkeyPatch) -> Command:
+    def run(worker: Any, *options: str) -> Any:
+        monkeypatch.setattr(sys, "path", [*sys.path])  # the command extends it
+        monkeypatch.setitem(sys.modules, "shop", SimpleNamespace(worker=worker))
+        return run_here("work", "shop:worker", *options)
+
+    return run
+
+
+def test_behind_lists_each_kind_of_stale_store_and_outdated_repairs_them(rig: Harness) -> None:
+    fill(rig, current="E", frozen="E", gap="E New E", old="E", restored="E", unknown="E")
+    result_of(release(rig, 1).run_until_idle())
+    new = release(rig, 2, New=ignore)
+    for name in "current", "restored", "unknown":
+        result_of(new.rebuild("counts", store_id=f"t-{name}"))
+    change_checkpoint(rig, "built = NULL", "t-unknown")
+    change_checkpoint(rig, "incarnation = 999", "t-restored")
+    rig.db.store("t-frozen").append("s", NewEvent("E"))
+    rig.db.freeze_store("t-frozen")
+    fill(rig, unstarted="E E")
+
+    entries = result_of(new.behind("counts"))
+    assert [(e.store_id, e.lag, e.version, e.outdated, (e.error or "")[:10]) for e in entries] == [
+        ("t-frozen", 0, 1, True, ""),
+        ("t-gap", 2, 1, True, "Projection"),
+        ("t-old", 0, 1, True, ""),
+        ("t-restored", None, None, True, "HistoryCha"),
+        ("t-unknown", 0, None, False, ""),
+        ("t-unstarted", 2, None, False, ""),
+    ]
+    result_of(new.rebuild("counts", store_id="t-restored", outdated=True))
+    assert result_of(new.lag("counts")) == 4
+    totals: list[int] = []
+    for _ in range(2):
+        rebuild = new.rebuild("counts", outdated=True, on_progress=lambda _, n: totals.append(n))
+        assert result_of(rebuild) == []
+    assert (totals, result_of(new.behind("counts"))) == ([*[5] * 6, 0], [])
+
+
+def test_behind_shows_what_a_worker_that_has_ended_failed_at(rig: Harness) -> None:
+    fill(rig, a="E", b="Bad E")
+    worker = release(rig, 0, Bad=fail)
+    worker.consumer("notes", select.event_type("Bad"), max_retries=0)(fail)
+    assert result_of(worker.behind("notes")) == [
+        StoreLag("t-a", "notes", 1),
+        StoreLag("t-b", "notes", 2),
+    ]
+    with rig.running(worker):
+        rig.until(
+            lambda: (
+                any(entry.error for entry in result_of(worker.behind("counts")))
+                and rig.db.store("t-b").subscription_info("notes").parked
+                and counted(rig.into("all"), "t-a")[0]
+            )
+        )
+    [stuck] = result_of(worker.behind("counts"))
+    assert (stuck.store_id, stuck.lag, stuck.version, stuck.outdated) == ("t-b", 2, 0, False)
+    [parked] = [entry for entry in result_of(worker.behind("notes")) if entry.error]
+    assert all("no currency" in entry.error for entry in (stuck, parked))
+
+
+def test_a_rebuild_keeps_going_and_names_all_failed_stores(rig: Harness) -> None:
+    fill(rig, a="E", b="E Bad", c="E", d="Bad", e="E")
+    result_of(release(rig, 1).run_until_idle())
+    new = release(rig, 2, Bad=fail)
+    with pytest.raises(HandlerFailed, match="after 1 of 5 stores"):
+        result_of(new.rebuild("counts"))
+    with pytest.raises(SomeStoresFailed, match=r"2 of 5 stores: t-b, t-d\..*no currency") as caught:
+        result_of(new.rebuild("counts", keep_going=True))
+    assert {store_id: type(error) for store_id, error in caught.value.errors.items()} == {
+        "t-b": HandlerFailed,
+        "t-d": HandlerFailed,
+    }
+    assert [entry.store_id for entry in result_of(new.behind("counts"))] == ["t-b", "t-d"]
+    assert counted(rig.into("all"), "t-b") == (1, 1)
+
+
+def test_a_rebuild_sets_up_each_read_model_once(local: Harness) -> None:
+    fill(local, a="E", b="E", c="E")
+    for into, expected in (local.into("all"), 1), (local.into, 3):
+        worker, calls = release(local, 0, into=into), list[int]()
+        worker.run_until_idle()
+        worker.plans["counts"].projection.setup(calls.append)
+        worker.rebuild("counts")
+        assert len(calls) == expected
+
+
+def test_only_a_shared_postgresql_that_is_down_ends_the_walk(
+    local: Harness, tmp_path: Path
+) -> None:
+    fill(local, a="E", b="E")
+    down = f"postgresql:///shop?host={tmp_path}"  # the directory has no socket
+    partly = release(local, 0, into=lambda name: down if name == "t-a" else local.into(name))
+    with pytest.raises(SomeStoresFailed, match="1 of 2 stores: t-a"):
+        partly.rebuild("counts", keep_going=True)
+    assert [(entry.store_id, entry.lag) for entry in partly.behind("counts")] == [("t-a", None)]
+    with pytest.raises(Exception, match="has stopped after 0 of 2 stores"):
+        release(local, 0, into=down).behind("counts")
+
+
+def test_removing_a_deleted_consumer_lets_a_scavenge_erase(rig: Harness) -> None:
+    fill(rig, a="E", frozen="E", never="E", z="E")
+    rig.db.create_store("other")
+    for store_id in "t-a", "t-frozen", "t-z", "other":
+        rig.db.store(store_id).save_subscription("mails", select.everything)
+    for store_id in "t-frozen", "t-never":
+        rig.db.freeze_store(store_id)
+    store = rig.db.store("t-z")
+    store.delete_stream("s")
+    assert store.scavenge().events == 0
+
+    for name, replaces in ("mails", None), ("mails-2", "mails"):
+        worker = rig.worker()
+        worker.consumer(name, select.everything, replaces=replaces)(ignore)
+        with pytest.raises(pyesdb.RequestError, match="Nothing was removed"):
+            result_of(worker.remove_consumer("mails"))
+    with pytest.raises(SomeStoresFailed, match=r"1 of 4 stores: t-frozen\..*StoreFrozen"):
+        result_of(rig.worker().remove_consumer("mails"))
+    rig.db.thaw_store("t-frozen")
+    assert result_of(rig.worker().remove_consumer("mails")) == ["t-frozen"]
+    assert store.scavenge().events == 1
+    assert len(rig.db.store("other").subscriptions()) == 1
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_commands_of_a_deploy(local: Harness, command: Command, *, is_async: bool) -> None:
+    fill(local, a="E", b="E Bad")
+    local.is_async = is_async
+    old, broken, new = release(local, 1), release(local, 2, Bad=fail), release(local, 2, Bad=ignore)
+    lagging = command(old, "--status")
+    assert (lagging.code, lagging.out.split()[5:9]) == (0, ["counts", "t-a", "1", "unknown"])
+    result_of(old.run_until_idle())
+    assert command(old, "--status").out == "all stores are up to date\n"
+    assert command(broken, "--rebuild", "counts").code == 9
+    answer = command(new, "--status")
+    assert (answer.code, "1, outdated" in answer.out, "--outdated" in answer.err) == (1, True, True)
+    [document] = command(new, "--status", "--json").documents
+    assert msgspec.convert(document, ANSWERS["work"]).store == "t-b"
+    assert command(new, "--rebuild", "counts", "--outdated").out == "rebuilt counts for 1 store\n"
+    assert command(new, "--status").code == 0
+
+
+def test_the_command_reports_any_error_of_a_store(local: Harness, command: Command) -> None:
+    fill(local, a="E", b="E")
+    worker = release(local, 0, into={"t-b": local.into("t-b")}.__getitem__)
+    answer = command(worker, "--rebuild", "counts")
+    assert (answer.code, "KeyError: t-a" in answer.err, local.count("t-b")) == (1, True, 1)
+
+
+def test_the_command_removes_a_consumer(local: Harness, command: Command) -> None:
+    fill(local, a="E", b="E")
+    for store_id in "t-a", "t-b":
+        local.db.store(store_id).save_subscription("mails", select.everything)
+    local.db.freeze_store("t-a")
+    worker = release(local, 0)
+    answer = command(worker, "--remove-consumer", "mails")
+    assert (answer.code != 0, "StoreFrozen: t-a" in answer.err) == (True, True)
+    local.db.thaw_store("t-a")
+    assert command(worker, "--remove-consumer", "mails").out == "removed mails from 1 store\n"
+    assert "no store" in command(worker, "--remove-consumer", "mails", "--yes").out
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["--outdated", "--store t-a", "--yes", "--json", "--status --rebuild x", "--status --listen 1"],
+)
+def test_an_option_without_effect_is_refused(command: Command, options: str) -> None:
+    answer = command(None, *options.split())
+    assert (answer.code, options.split(maxsplit=1)[0] in answer.err) == (2, True)
