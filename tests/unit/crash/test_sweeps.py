@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
+from unittest.mock import Mock
 
 import apsw
 import pytest
@@ -126,6 +127,32 @@ def test_a_slow_store_does_not_hold_up_the_others(
         resume.set()
     assert tenants.answered(1) == {ODD}
     assert tenants.stored(stream) == [1] * 5
+
+
+@pytest.mark.parametrize(("steps_per_wait", "waits"), [(0, 1), (1, pool.WAITS_MAX)])
+def test_a_sweep_is_unblocked_if_it_stalls_or_takes_too_long(
+    steps_per_wait: int, waits: int
+) -> None:
+    def wait(_: float) -> bool:
+        sweep.steps += steps_per_wait
+        return sweep.ended.wait.call_count > 50
+
+    sweep = Mock(steps=0, ended=Mock(wait=Mock(side_effect=wait)))
+    pool.WritePool()._wait_for_sweep(sweep)
+    assert (sweep.ended.wait.call_count, sweep.unblock.call_count) == (waits, 1)
+
+
+@pytest.mark.usefixtures("patient")
+def test_the_pool_says_while_a_sweep_prepares(
+    tenants: Tenants, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    seen: list[bool] = []
+    for statement in "BEGIN IMMEDIATE", "COMMIT":
+        runtime_of(tenants.stores[ODD]).applier.close()
+        trouble(monkeypatch, tenants, statement, lambda: seen.append(tenants.pool.is_preparing()))
+        tenants.post("preparing")
+        tenants.answered(5)
+    assert seen == [True, False]
 
 
 @pytest.mark.usefixtures("patient")

@@ -60,14 +60,14 @@ class Subscription:
         OVERDUE event. An event is OVERDUE only while its stream has an event that is in flight,
         parked, or queued up to its turn.
         """
-        if not self.rules.in_order:
+        if not self.rules.in_order or not (ordered := sorted(set(streams))):
             return
 
         @cache
         def busy_streams() -> set[int]:
             return {row[1] for row in self.tx.all("deliveries_in_flight", self.id)}
 
-        for stream in sorted(set(streams)):
+        for stream in ordered:
             self._set_head(stream, busy_streams)
 
     def _set_head(self, stream: int, busy_streams: Callable[[], set[int]]) -> None:

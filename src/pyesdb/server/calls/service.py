@@ -48,7 +48,8 @@ class Service:
         self.callers: set[Caller] = set()
         self._authenticate = options.authenticate
         forwarding = options.nodes and PeerTracker(options.nodes)
-        self._handlers = CommonHandlers(QuickQueries(), RequestRunner(database), forwarding)
+        quick = QuickQueries(database.node.leaders.is_preparing)
+        self._handlers = CommonHandlers(quick, RequestRunner(database), forwarding)
         self._watch_task: asyncio.Task[None] | None = None
         self._refresh_waiter: AsyncWaiter | None = None
         """Registered for the tokens that `_watch_connections` read, until the catalog changes."""

@@ -7,11 +7,13 @@ interpreter lock at every statement and system call, and would wake the event lo
 
 Invariants:
 - Every store that was submitted is committed, and every answer that a sweep holds is delivered.
-- A slow store delays the other stores of its sweep by at most PATIENCE_S, if a thread is free.
+- If a thread is free, a stalled store delays the others of its sweep by at most twice PATIENCE_S,
+  and no sweep holds answers for longer than WAITS_MAX times PATIENCE_S.
 - The sweeping thread is `in_sqlite` until all of its transactions have ended.
 """
 
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -32,8 +34,9 @@ COMMITTERS = 8
 SWEEP_MIN, SWEEP_MAX = 4, 32
 """The minimum and maximum number of stores in a sweep. With fewer, the additional thread switches
 cost more than they save. With more, the first store would hold its lock for too long."""
-PATIENCE_S = 0.02
-"""How long the other leader waits for a sweep before it makes the sweep release its answers."""
+PATIENCE_S, WAITS_MAX = 0.02, 5
+"""How long a sweep adds stores, and how long and how often the other leader waits for the sweep's
+next step. Then that leader makes the sweep release its answers."""
 
 T = TypeVar("T")
 Work = Callable[[], None]
@@ -65,6 +68,9 @@ class _CommitSweep:
 
     def __init__(self, committers: ThreadPoolExecutor) -> None:
         self.ended = threading.Event()
+        self.is_preparing = True
+        self.steps = 0
+        """Changes whenever a store has been prepared, committed or finished."""
         self._committers = committers
         self._mutex = new_lock()
         self._prepared: deque[PreparedCommit] = deque()
@@ -83,6 +89,7 @@ class _CommitSweep:
         This is the one place that waits for other threads while `in_sqlite`. That is safe, because
         a fork that cannot proceed lets all threads continue and tries again.
         """
+        end = time.monotonic() + PATIENCE_S
         with in_sqlite():  # no fork may happen between BEGIN and COMMIT
             try:
                 for _ in range(SWEEP_MAX):
@@ -91,7 +98,10 @@ class _CommitSweep:
                     if (prepared := turn.prepare(self._hold_answers)) is not None:
                         self._add_to_open_count(1)
                         self._prepared.append(prepared)
+                    if time.monotonic() >= end:
+                        break
             finally:
+                self.is_preparing = False
                 self._add_to_open_count(-1)
                 self._start_threads(len(self._prepared) - 1)
                 self._commit_prepared()
@@ -129,10 +139,12 @@ class _CommitSweep:
         while (finish := _pop_first(self._committed)) is not None:
             with in_sqlite():
                 _run_logged(finish)
+            self.steps += 1
 
     def _add_to_open_count(self, change: int) -> None:
         with self._mutex:
             self._open_count += change
+            self.steps += 1
             if not self._open_count:
                 self._all_committed.set()
 
@@ -165,6 +177,10 @@ class WritePool:
         """How many calls of `_lead` wait for a thread."""
         self._sweep: _CommitSweep | None = None
         """The sweep that the other leader waits for."""
+
+    def is_preparing(self) -> bool:
+        """Whether a sweep runs statements. Other threads' statements would slow it down."""
+        return (sweep := self._sweep) is not None and sweep.is_preparing
 
     def run(self, work: Work) -> bool:
         """Run a function on another thread; returns False if no thread is available."""
@@ -219,10 +235,15 @@ class WritePool:
         return None
 
     def _wait_for_sweep(self, sweep: _CommitSweep) -> None:
-        """Wait for a sweep instead of competing for the GIL, unless the sweep takes too long."""
-        if not sweep.ended.wait(PATIENCE_S):
-            self._clear_sweep(sweep)
-            sweep.unblock()
+        """Wait for a sweep instead of competing for the GIL, unless it stalls or takes too long."""
+        for _ in range(WAITS_MAX):
+            steps = sweep.steps
+            if sweep.ended.wait(PATIENCE_S):
+                return
+            if sweep.steps == steps:
+                break
+        self._clear_sweep(sweep)
+        sweep.unblock()
 
     def _clear_sweep(self, sweep: _CommitSweep) -> None:
         with self._mutex:
