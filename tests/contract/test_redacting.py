@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -153,3 +154,30 @@ def test_a_snapshot_that_is_the_only_state_is_never_dropped(shop: Any, keep: boo
     snapshot = shop.record_snapshot("s", "a", 1, {"count": 2} if keep else {"to": "***"})
     result = shop.redact(ADA, keep_snapshots=keep, **MASK)
     assert (result.events, result.snapshots_kept, shop.list_snapshots()) == (71, 1, [snapshot])
+
+
+def test_the_result_warns_of_near_misses(shop: Any) -> None:
+    shop.append("a", [NewEvent("Issued", {"id": id_, "email": MARKER}) for id_ in (7, "7")])
+    result = shop.redact(select.payload({"id": 7}), data={"email": "", "$.id": 0}, reason="7")
+    skipped, absent = result.warnings
+    assert (result.events, 'id="7"' in skipped, "Write it as id." in absent) == (1, True, True)
+
+
+@dataclass
+class Registered:
+    email: str
+
+
+@pytest.mark.parametrize("target", [select.stream("a"), range(1, 7)])
+def test_a_typed_store_refuses_what_its_class_cannot_read(db: Any, shop: Any, target: Any) -> None:
+    types = pyesdb.EventTypes()
+    types.add(Registered)
+    unreadable = NewEvent("Registered", {"email": 1})
+    shop.append("a", [*(NewEvent("Other", {"email": MARKER}) for _ in range(4)), unreadable])
+    typed = db.store("shop", types=types)
+    typed.append("a", Registered(MARKER))
+    with pytest.raises(pyesdb.InvalidEvent, match=r"position 6 \(.*email.*Nothing was changed"):
+        typed.redact(target, data={"email": None}, reason="7")
+    assert not any(event.redacted for event in shop.read("a"))
+    assert typed.redact(5, data={"email": None}, reason="7").events == 1
+    assert typed.redact(target, data={"email": "***"}, reason="7").events == 6

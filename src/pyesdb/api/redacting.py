@@ -1,14 +1,17 @@
-"""Converts the arguments of sync and async `redact` into a job."""
+"""Converts the arguments of sync and async `redact` into a job, and checks the new values."""
 
 from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Any, cast
 
-from pyesdb.model import limits
+from msgspec.structs import replace
+
+from pyesdb.model import limits, redaction
 from pyesdb.model.administration import Redaction
 from pyesdb.model.checks import check_bool
 from pyesdb.model.encoding import encode, encode_data
-from pyesdb.model.errors import RequestError
+from pyesdb.model.errors import InvalidEvent, RequestError
+from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.model.redaction import DATA, METADATA, Replacements
 from pyesdb.model.selectors import Selector
 
@@ -31,6 +34,38 @@ def build_redaction_job(
     job = Redaction(_to_target(target), replacements, reason, *flags)
     job.check()
     return job
+
+
+def reads_of(job: Redaction) -> list[dict[str, Any]]:
+    """Return the arguments of the `read_all` calls that cover the job's events."""
+    if isinstance(job.target, Selector):
+        return [{"select": job.target}]
+    return [{"after": at - 1, "as_of": at, "system": True} for at in sorted(set(job.target))]
+
+
+def check_still_readable(event: RecordedEvent, job: Redaction) -> None:
+    """Raise InvalidEvent if an event's class can read it now, but not after the redaction."""
+    result = redaction.redact(event.data, raw_metadata(event), job.replacements)
+    if result is None:
+        return
+    error = _read_error(replace(event, data=result.data, _metadata=result.metadata))
+    if error is not None and _read_error(event) is None:
+        cause = error.__cause__ or error
+        raise InvalidEvent(
+            f"After this redaction, the class of {event.type!r} could not read the event at "
+            f"position {event.position:,} ({cause}). Nothing was changed. Choose values that the "
+            "class accepts, or change the class first.",
+            type=event.type,
+            position=event.position,
+        ) from cause
+
+
+def _read_error(event: RecordedEvent) -> InvalidEvent | None:
+    try:
+        _ = event.body
+    except InvalidEvent as error:
+        return error
+    return None
 
 
 def _to_target(target: object) -> Selector | tuple[int, ...]:

@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from tests.support.server.console import Browser, Page, fields_of
+from tests.support.server.console import Browser, Element, Page, fields_of
 from tests.support.waiting import until
 
 ID = UUID("0a1b2c3d-0000-4000-8000-00000000beef")
@@ -18,6 +18,17 @@ def base(store: pyesdb.Store) -> str:
     store.append("order-4711", NewEvent("OrderFailed", data, id=ID, tags=["shop:nl"]))
     store.append("urn:cart:7", NewEvent("CartFilled", {"total": 815}))
     return f"/stores/{store.id}"
+
+
+def hint_of(admin: Browser, address: str, **parameters: str) -> Element:
+    hints: list[Element] = []
+
+    def has_hint() -> bool:
+        hints.extend(admin.get(address, **parameters).all(".filter-hint"))
+        return bool(hints)
+
+    until(has_hint)  # a search may time out
+    return hints[0]
 
 
 def rows(page: Page) -> list[str]:
@@ -82,3 +93,27 @@ def test_a_long_statement_runs_whole(admin: Browser, base: str) -> None:
     assert file.response.text.split() == ['"type"', '"CartFilled"']
     assert "the limit is 65,536" in admin.submit(form, sql=statement * 2).errors[0]
     assert admin.submit(form, sql="SELECT 1").response.url.params["sql"] == "SELECT 1"
+
+
+@pytest.mark.parametrize(
+    ("line", "position"),
+    [
+        ("data.order:4711 type:Order* card", 1), ('data.total:"815"', 2), ("data.$.total:815", 2),
+        ("data.why:Card*", 1), ("data.*.total:815", 2),
+    ],
+)  # fmt: skip
+def test_a_near_miss_links_to_the_filter_that_works(
+    admin: Browser, base: str, line: str, position: int
+) -> None:
+    hint = hint_of(admin, base, q=line)
+    until(lambda: rows(admin.get(hint.link("Show"))) == [f"event-{position}"])
+
+
+def test_a_list_with_matches_names_the_events_that_it_skips(
+    admin: Browser, base: str, store: pyesdb.Store
+) -> None:
+    store.append("order-4711", NewEvent("OrderPlaced", {"order": 4711}))
+    for page in base, f"{base}/stream":
+        hint = hint_of(admin, page, name="order-4711", q="data.order:4711")
+        assert 'order is the text "4711"' in hint.text
+    assert admin.get(base, q="data.total:815").all(".filter-hint") == []

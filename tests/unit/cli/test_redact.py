@@ -19,3 +19,15 @@ def test_an_incomplete_line_is_a_usage_error() -> None:
     for line in "--set a=1", "1 --all --set a=1", "1", "1 --set a", "1 --set a=1 --set a=2":
         answer = run_here("redact", *line.split(), "--reason", "7")
         assert (answer.code, "Specify" in answer.err) == (2, True)
+
+
+def test_commands_warn_of_events_that_a_filter_nearly_matches(shell: Shell) -> None:
+    shell("append", "a", "Named", "-", stdin='{"id":7,"name":"A"}\n{"id":"7","name":"A"}\n')
+    shell("store", "update", "default", "--allow-redaction", "true")
+    redact = "redact", "--set", "name=***", "--reason", "7"
+    for line in ("read", "--all"), ("export", "-"), ("store", "copy", "default", "b"), redact:
+        assert """write 'id="7"'""" in shell(*line, "--payload", "id=7").err
+    answer = shell(*redact, "--payload", 'id="7"', "--json")
+    assert answer.documents[0]["events"] == 1
+    assert answer.documents[0]["warnings"] == [answer.error["message"]]
+    assert shell(*redact, "--stream", "a").err == ""

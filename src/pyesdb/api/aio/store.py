@@ -16,7 +16,7 @@ from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import build_redaction_job
+from pyesdb.api.redacting import build_redaction_job, check_still_readable, reads_of
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.typed import resolve_selector
 from pyesdb.model import administration as a
@@ -509,6 +509,9 @@ class AsyncStore(AsyncSubscriptionCalls):
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         target = resolve_selector(target, self._types)
         job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
+        for bounds in reads_of(job) if self._types is not None else ():
+            async for event in self.read_all(**bounds):
+                check_still_readable(event, job)
         return await self._run(job, on_progress)
 
     async def scavenge(

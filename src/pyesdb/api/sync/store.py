@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import build_redaction_job
+from pyesdb.api.redacting import build_redaction_job, check_still_readable, reads_of
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
@@ -569,6 +569,9 @@ class Store(SubscriptionCalls):
         call raises SnapshotConflict instead, unless the snapshot has the new values already or
         `keep_snapshots` is set. Raises InvalidConfig without the setting `allow_redaction`.
 
+        A store with `types` raises InvalidEvent for a value that an event's class cannot read.
+        The result's `warnings` name the paths that match nothing, and what `target` nearly matches.
+
         The events change in small steps. If the call is interrupted, repeat it.
         """
         self._database.check_writable()
@@ -576,6 +579,9 @@ class Store(SubscriptionCalls):
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         target = resolve_selector(target, self._types)
         job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
+        for bounds in reads_of(job) if self._types is not None else ():
+            for event in self.read_all(**bounds):
+                check_still_readable(event, job)
         return self._run(job, on_progress)
 
     def scavenge(

@@ -7,7 +7,12 @@ import click
 
 import pyesdb
 from pyesdb.cli.options.completion import complete_stream_names
-from pyesdb.cli.options.selection import build_selector, filter_values, selection_options
+from pyesdb.cli.options.selection import (
+    build_selector,
+    filter_values,
+    selection_options,
+    warn_of_near_misses,
+)
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import AsOf, warn_of_position
 from pyesdb.cli.output import show, text
@@ -81,6 +86,9 @@ def read(
         else:
             events = store.read(name, from_version=first, to_version=last, **common)
         _print_events(events, as_json=settings.json)
+        if limit is None:  # otherwise the search could take much longer than the read
+            bounds: Options = {"after": after or 0, "before": before, "as_of": as_of}
+            warn_of_near_misses(store, selector, hidden=not no_hidden, **bounds)
 
 
 def _print_events(events: pyesdb.Events, *, as_json: bool) -> None:

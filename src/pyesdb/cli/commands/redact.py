@@ -8,7 +8,7 @@ import click
 import msgspec
 
 import pyesdb
-from pyesdb.cli.options.selection import build_selector, selection_options
+from pyesdb.cli.options.selection import build_selector, print_warnings, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Redacted
@@ -82,12 +82,15 @@ def redact(
             reason=reason,
             keep_snapshots=keep_snapshots,
         )
+        shown: Sequence[str] = ()
         if not dry_run and show.will_prompt(yes=yes) and (preview := run(dry_run=True)).events:
             _print_result(store.id, preview, dry_run=True)
+            print_warnings(shown := preview.warnings)
             show.confirm("Replace these values permanently?", yes=yes)
         with progress(f"redacting {store.id}") as bar:
             result = run(dry_run=dry_run, on_progress=bar.at)
     _print_result(store.id, result, dry_run=dry_run)
+    print_warnings(warning for warning in result.warnings if warning not in shown)
 
 
 def _parse_pairs(pairs: Sequence[str]) -> dict[str, object]:

@@ -12,7 +12,7 @@ import click
 import msgspec
 
 import pyesdb
-from pyesdb.cli.options.selection import build_selector, selection_options
+from pyesdb.cli.options.selection import build_selector, selection_options, warn_of_near_misses
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
@@ -89,6 +89,7 @@ def export(
             overwrite=force,
             on_progress=bar.at,
         )
+        warn_of_near_misses(db.store(settings.store), selector, after=after or 0, before=before)
     text = f"{formats.plural(result.events, 'event')} up to position {result.head} to {file}"
     _print_result(result, text, err=file == STD)
 

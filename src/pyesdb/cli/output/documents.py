@@ -637,6 +637,7 @@ class Redacted(Document):
     paths: dict[str, int]
     snapshots_dropped: int
     snapshots_kept: int
+    warnings: tuple[str, ...]
 
 
 class Scavenged(Document):

@@ -19,9 +19,11 @@ from pyesdb.model.encoding import decode_json, encode_data
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import RecordedEvent, raw_metadata, record_bytes
 from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.near_misses import AbsentPaths, explain_misses
 from pyesdb.model.outcomes import Refused, error_of
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import RedactionPreview, RedactionResult
+from pyesdb.model.selectors import Selector
 
 _PREVIEWS = 3
 """At most this many events are previewed: each may be a megabyte, and all go in one message."""
@@ -40,12 +42,14 @@ class RedactionPlan:
         self._previews: list[RedactionPreview] = []
         self._dropped: set[tuple[str, str, int]] = set()
         self._kept: set[tuple[str, str, int]] = set()
+        self._warnings: list[str] = []
 
     @property
     def result(self) -> RedactionResult:
         """The result of a dry run."""
         counts = len(self.positions), self._selected, self._paths
-        return RedactionResult(*counts, len(self._dropped), len(self._kept), tuple(self._previews))
+        snapshots = len(self._dropped), len(self._kept)
+        return RedactionResult(*counts, *snapshots, tuple(self._previews), tuple(self._warnings))
 
     def kept_snapshots(self, positions: Iterable[int]) -> tuple[tuple[int, int], ...]:
         """The `keep_snapshots` of a step. A snapshot that was not examined may have old values."""
@@ -56,16 +60,33 @@ class RedactionPlan:
 
     def search(self, on_position: Callable[[int], None]) -> None:
         """Examine all selected events. Raises SnapshotConflict, LimitExceeded or InvalidEvent."""
-        for events, position in self._read_pages():
+        target, absent = self._job.target, AbsentPaths(self._job.replacements)
+        sample: list[RecordedEvent] = []
+        position = 0
+        for events, position in self._read_pages(target):
             self._selected += len(events)
+            sample = sample or events[:1]
             for event in events:
+                absent.examine(event)
                 result = redaction.redact(event.data, raw_metadata(event), self._job.replacements)
                 if result is not None:
                     self._add(event, result)
             on_position(position)
 
-    def _read_pages(self) -> Iterator[tuple[list[RecordedEvent], int]]:
-        runtime, target = self._runtime, self._job.target
+        def find(selector: Selector) -> Iterator[RecordedEvent]:
+            for events, _ in self._read_pages(selector):
+                on_position(position)  # so that the job can be cancelled
+                yield from events
+
+        if isinstance(target, Selector):
+            self._warnings += explain_misses(target, find, sample)
+        if self._selected:
+            self._warnings += absent.warnings()
+
+    def _read_pages(
+        self, target: Selector | tuple[int, ...]
+    ) -> Iterator[tuple[list[RecordedEvent], int]]:
+        runtime = self._runtime
         if isinstance(target, tuple):
             for position in sorted(set(target)):
                 yield runtime.ask(lambda reader, at=position: events_at(reader, runtime, [at])), 0

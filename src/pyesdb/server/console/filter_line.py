@@ -149,5 +149,21 @@ def format_term(kind: str, name: str) -> str:
     return f"{kind}:{name if _PLAIN.fullmatch(name) else _quote(name)}"
 
 
+def format_line(terms: list[Term]) -> str:
+    """Return a line that `parse` splits into these terms."""
+    return " ".join(map(_format, terms))
+
+
+def _format(term: Term) -> str:
+    if term.kind == "data":
+        path = term.path if re.fullmatch(r'[^\s:"]+', term.path) else _quote(term.path)
+        value = _quote(term.value) if isinstance(term.value, str) else json.dumps(term.value)
+        return f"data.{path}:{value}"
+    if term.kind == "word":
+        is_bare = term.is_pattern and re.fullmatch(r'[^\s:"]+', term.value)
+        return term.value if is_bare else _quote(term.value)
+    return f"{term.kind}:{term.value}" if term.is_pattern else format_term(term.kind, term.value)
+
+
 def _quote(name: str) -> str:
     return '"{}"'.format(re.sub(r'["\\]', r"\\\g<0>", name))

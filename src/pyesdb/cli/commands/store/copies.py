@@ -15,7 +15,7 @@ from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import as_of_suffix, at_option, choose_successor, database_id_option
 from pyesdb.cli.failures import FailureReporter, report_warning
 from pyesdb.cli.options.completion import store_ids
-from pyesdb.cli.options.selection import build_selector, selection_options
+from pyesdb.cli.options.selection import build_selector, selection_options, warn_of_near_misses
 from pyesdb.cli.options.settings import (
     backup_options,
     current,
@@ -446,6 +446,7 @@ def copy(source: str, target: str, as_of: int | datetime | None) -> None:
             warn_of_position(as_of, db.store_stats(source).position)
         store = db.copy_store(source, target, select=selector, as_of=as_of)
         stats = store.stats()
+        warn_of_near_misses(db.store(source), selector, as_of=as_of)
     show.print_result(
         f"{target} has {formats.plural(stats.events, 'event')} of {source}",
         Copied.of(stats, store=target, source=source),

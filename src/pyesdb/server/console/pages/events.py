@@ -16,6 +16,7 @@ from pyesdb.model.selectors import select
 from pyesdb.model.wording import plural
 from pyesdb.server.console import charts, filter_line, formats, lookup, panel, snippets
 from pyesdb.server.console.charts import Column
+from pyesdb.server.console.filter_hints import find_hints
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
@@ -70,6 +71,9 @@ async def show_events(visit: Visit) -> View:
         found=previews,
         offers=await _suggest_matches(visit, [] if isinstance(types, PyesdbError) else types.types),
         looser="" if isinstance(previews, PyesdbError) else _relax_filter(visit),
+        hints=[]
+        if isinstance(previews, PyesdbError)
+        else await find_hints(visit, _bounds(visit), has_matches=bool(positions)),
         histogram=histogram,
         types=types,
         types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
@@ -98,15 +102,18 @@ async def _subscription_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow
 
 
 async def _read_page(visit: Visit) -> b.PreviewPage:
-    """Read a page of events. `before` is the cursor; `top` pins the page while an event is open."""
+    return await visit.ask(filter_line.build_search(visit.trimmed("q"), _bounds(visit)))
+
+
+def _bounds(visit: Visit) -> b.Previews:
+    """The query without a filter. `before` is the cursor; `top` pins a page with an open event."""
     as_of, top = visit.position_or_time("as_of"), visit.number("top")
     ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]
-    query = b.Previews(
+    return b.Previews(
         before=min([end for end in ends if end is not None], default=None),
         until_time=to_us(as_of) if isinstance(as_of, datetime) else None,
         limit=PAGE_ROWS,
     )
-    return await visit.ask(filter_line.build_search(visit.trimmed("q"), query))
 
 
 async def _suggest_matches(visit: Visit, types: list[b.TypeCount]) -> list[lookup.SearchResult]:

@@ -35,7 +35,7 @@ async def redact(visit: Visit) -> ActionForm:
                 on_progress=report,
             )
             preview = await run(dry_run=True)
-            consequence = describe(preview, dry_run=True)
+            consequence = " ".join((describe(preview, dry_run=True), *preview.warnings))
             if not preview.events:
                 raise RequestError(f"Nothing was changed. {consequence}")
             inputs = [form.text(field.name) for field in fields]

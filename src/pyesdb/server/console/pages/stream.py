@@ -12,6 +12,7 @@ from pyesdb.model import browsing as b
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console import charts, filter_line, formats, panel
+from pyesdb.server.console.filter_hints import find_hints
 from pyesdb.server.console.frame import remember_store
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt, parse_whole_number
@@ -86,6 +87,7 @@ async def show_stream(visit: Visit) -> View:
         store=store,
         info=info,
         found=previews,
+        hints=await find_hints(visit, b.Previews(stream=name), has_matches=bool(events)),
         following=positions[-1] if len(events) > PAGE_ROWS else next_before,
         is_newest=is_newest,
         days=[list(day) for _, day in groupby(entries, lambda entry: entry.when.date())],

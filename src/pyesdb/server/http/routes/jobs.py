@@ -218,6 +218,9 @@ class Redacted(msgspec.Struct):
     snapshots_dropped: int
     snapshots_kept: int
     preview: Annotated[list[RedactedEvent], doc("The first three changed events.")]
+    warnings: Annotated[
+        list[str], doc("The paths that match nothing, and the events that `select` nearly matches.")
+    ]
 
 
 @routes.add(

@@ -1,0 +1,269 @@
+"""Finds the events and values that a filter or a redaction misses, although it probably means them.
+
+Matching stays literal, because subscriptions and indexes depend on it. So this module only words
+warnings. A path or a name that some event has literally is never taken for another notation.
+"""
+
+import json
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import chain, islice, product
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from pyesdb.model.encoding import decode_json, payload_key, payload_value, scalar_of_key
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.events import RecordedEvent, raw_metadata
+from pyesdb.model.json_paths import find_values
+from pyesdb.model.redaction import DATA
+from pyesdb.model.selectors import EVERYTHING, Clause, Selector, glob_to_regex
+from pyesdb.model.wording import plural
+
+Search = Callable[[Selector], Iterable[RecordedEvent]]
+"""Returns the events of a selector, lazily."""
+_WARNINGS_MAX, _POSITIONS_MAX, _CLAUSES_PER_SEARCH, _VARIED_FIELDS_MAX = 10, 20, 64, 3
+_BRACKETS = re.compile(r"""\[['"]?([^\]]*?)['"]?\]""")
+_SCALAR = re.compile(r"true|false|null|-?(?:0|[1-9][0-9]{0,40})(?:\.[0-9]{1,40})?")
+_BY_POSITION = "Select them by their positions:"
+
+
+def plain_path(path: str) -> str:
+    """Convert a path of JSONPath, jq or JSON Pointer to keys with dots between them."""
+    dotted = _BRACKETS.sub(lambda match: f".{match[1] or '*'}", path.strip())
+    dotted = dotted.replace("/", ".") if dotted.startswith("/") else dotted
+    return re.sub(r"^\$?\.+", "", dotted) or path
+
+
+def as_other_type(key: str) -> str | None:
+    """Return the `payload_key` of a number's text, or of the number or boolean in a text."""
+    value = scalar_of_key(key)
+    if not isinstance(value, str):
+        return payload_key(json.dumps(value))
+    return payload_key(json.loads(value.lower())) if _SCALAR.fullmatch(value.lower()) else None
+
+
+def _decode(text: bytes) -> Any:
+    with suppress(InvalidEvent):
+        return decode_json(text, "data")
+    return None
+
+
+def _find_alike(document: Any, path: str) -> list[tuple[str, Any]]:
+    """Return the values that a path may mean, each with its path as a redaction writes it."""
+    keys = plain_path(path).split(".")
+    spellings = [keys, keys[1:]] if keys[0] == DATA and keys[1:] else [keys]
+    with suppress(RecursionError):
+        return [pair for spelling in spellings for pair in _walk(document, spelling, ())]
+    return []
+
+
+def _walk(value: Any, keys: list[str], trail: tuple[str, ...]) -> Iterator[tuple[str, Any]]:
+    """Follow keys in any letter case, and into every element of an array."""
+    if not keys:
+        yield ".".join(trail), value
+    elif isinstance(value, dict):
+        for name, inner in cast("dict[str, Any]", value).items():
+            if keys[0] == "*" or name.casefold() == keys[0].casefold():
+                yield from _walk(inner, keys[1:], (*trail, "*" if keys[0] == "*" else name))
+    elif isinstance(value, list):
+        is_index = keys[0] == "*" or keys[0].isdecimal()
+        for index, inner in enumerate(cast("list[Any]", value)):
+            if not is_index:
+                yield from _walk(inner, keys, (*trail, "*"))
+            elif keys[0] in ("*", str(index)):
+                yield from _walk(inner, keys[1:], (*trail, keys[0]))
+
+
+class AbsentPaths:
+    """The paths of a redaction's new values that none of its selected events has."""
+
+    def __init__(self, paths: Iterable[str]) -> None:
+        self._working_forms = {path: "" for path in paths if path != DATA}
+
+    def examine(self, event: RecordedEvent) -> None:
+        """Look for the paths, and for other notations of them, in a selected event."""
+        for path, working_form in list(self._working_forms.items()):
+            part, _, inner = path.partition(".")
+            text = event.data if part == DATA else raw_metadata(event)
+            if find_values(text, [inner]):
+                del self._working_forms[path]
+            elif not working_form and (alike := _find_alike(_decode(text), inner)):
+                self._working_forms[path] = alike[0][0]
+
+    def warnings(self) -> Iterator[str]:
+        """Yield a warning for each path that no examined event has."""
+        for path, working_form in self._working_forms.items():
+            part, _, inner = path.partition(".")
+            advice = f"Write it as {working_form:.200}." if working_form else "Check its spelling."
+            yield f"No selected event has the path {inner:.200} in its {part}. {advice}"
+
+
+def explain_misses(
+    selector: Selector, search: Search, selected: Sequence[RecordedEvent] = ()
+) -> list[str]:
+    """Return warnings about the events that a selector nearly matches.
+
+    `selected` has some events of the selector, if the caller knows any. They save a search.
+    """
+    return _Comparison(selector, search, selected).warnings()[:_WARNINGS_MAX]
+
+
+class _Comparison:
+    """Searches with a wider selector, and explains each event that only the wider one matches."""
+
+    def __init__(
+        self, selector: Selector, search: Search, selected: Sequence[RecordedEvent]
+    ) -> None:
+        self._selector, self._search = selector, search
+        clauses = selector.clauses
+        starred = {part for clause in clauses for part in _starred_parts(clause)}
+        self._wildcards = {part for part in starred if not _finds(search, part)}
+        """Each has one name or value with a *, which no event has literally."""
+        self._absent_paths = {path for clause in clauses for path, _ in clause.payload}
+        scopes = [self._widen_names(clause) for clause in clauses if clause.payload]
+        self._has_events = False
+        for event in chain(selected, self._search_all(scopes)):
+            self._has_events = True
+            document = _decode(event.data)
+            self._absent_paths = {p for p in self._absent_paths if not payload_value(document, p)}
+            if not self._absent_paths:
+                break
+
+    def warnings(self) -> list[str]:
+        clauses = self._selector.clauses
+        wider = [wide for clause in clauses for wide in self._widen(clause) if wide != clause]
+        positions: dict[str, set[int]] = defaultdict(set)
+        explained: set[str] = set()
+        for event in self._search_all(wider):
+            document = _decode(event.data)
+            causes = [self._explain(clause, event, document) for clause in clauses]
+            if "" not in causes and (cause := next(filter(None, causes), None)):
+                positions[cause].add(event.position)
+                explained.update(path for path, _ in clauses[causes.index(cause)].payload)
+        warnings = [_describe(cause, sorted(found)) for cause, found in positions.items()]
+        return warnings + [
+            f"The filter's path {path:.200} matches no value in the events that it examined. "
+            "Check its spelling. A path has dots between its keys, and no wildcards or arrays."
+            for path in sorted(self._absent_paths - explained)
+            if self._has_events
+        ]
+
+    def _search_all(self, clauses: list[Clause]) -> Iterator[RecordedEvent]:
+        remaining = iter(dict.fromkeys(clauses))
+        while batch := tuple(islice(remaining, _CLAUSES_PER_SEARCH)):
+            yield from self._search(Selector(batch))
+
+    def _widen_names(self, clause: Clause) -> Clause:
+        """Drop the payload fields, and the lists of names that have a wildcard."""
+        parts = self._wildcards.intersection(_starred_parts(clause))
+        return Clause(
+            None if any(part.streams for part in parts) else clause.streams,
+            None if any(part.types for part in parts) else clause.types,
+            tuple(tag for tag in clause.tags if Clause(tags=(tag,)) not in self._wildcards),
+            clause.stream_patterns,
+            clause.type_patterns,
+        )
+
+    def _widen(self, clause: Clause) -> Iterator[Clause]:
+        """Yield clauses that cover all near misses. They keep what an index can answer."""
+        choices = [
+            [(path, variant) for variant in (key, as_other_type(key)) if variant]
+            for path, key in clause.payload
+            if path not in self._absent_paths
+            and Clause(payload=((path, key),)) not in self._wildcards
+        ]
+        fixed, varied = [c for c in choices if not c[1:]], [c for c in choices if c[1:]]
+        for fields in product(*fixed, *varied[:_VARIED_FIELDS_MAX]):
+            yield self._widen_names(clause).and_(Clause(payload=fields))
+
+    def _explain(self, clause: Clause, event: RecordedEvent, document: Any) -> str | None:
+        """Return "" for a match, the causes of a near miss, and None for any other event."""
+        patterns = replace(clause, streams=None, types=None, tags=())
+        if not patterns.matches_names(event.stream, event.type, ()):
+            return None
+        causes = [
+            self._explain_name("stream", clause.streams, [event.stream]),
+            self._explain_name("type", clause.types, [event.type]),
+            *(self._explain_name("tag", (tag,), event.tags) for tag in clause.tags),
+            *(self._explain_field(path, key, document) for path, key in clause.payload),
+        ]
+        if None in causes:
+            return None
+        found = sorted(filter(None, causes), key=lambda cause: cause.endswith(_BY_POSITION))
+        return " ".join(found)
+
+    def _explain_name(
+        self, kind: str, wanted: tuple[str, ...] | None, names: Sequence[str]
+    ) -> str | None:
+        if wanted is None or any(name in wanted for name in names):
+            return ""
+        for pattern in wanted:
+            part = replace(EVERYTHING, **{f"{kind}s": (pattern,)})
+            if part in self._wildcards and any(map(glob_to_regex(pattern).match, names)):
+                cause = f"The * in the {kind} {pattern:.200} is not a wildcard."
+                if kind == "tag":
+                    return f"{cause} {_BY_POSITION}"
+                python = f"select.pattern({kind}={pattern!r:.200})"
+                if kind == "stream" and "*" not in pattern[:-1] and pattern[:-1]:
+                    return f"{cause} Use --prefix {pattern[:-1]:.200}, or {python}."
+                return f"{cause} Repeat the filter for each {kind}, or use {python}."
+        return None
+
+    def _explain_field(self, path: str, key: str, document: Any) -> str | None:
+        if path not in self._absent_paths:
+            return self._explain_value(path, key, payload_value(document, path))
+        for working_form, value in _find_alike(document, path):
+            items = cast("list[Any]", value) if isinstance(value, list) else [value]
+            for stored in map(payload_key, items):
+                if (cause := self._explain_value(path, key, stored, working_form)) is None:
+                    continue
+                if stored != payload_value(document, working_form):
+                    return (
+                        f"The path {path:.200} of a filter has no wildcards, and does not look "
+                        f"into arrays. {_BY_POSITION}"
+                    )
+                return f"Write the path {path:.200} as {working_form:.200}. {cause}".rstrip()
+        return None
+
+    def _explain_value(
+        self, path: str, key: str, stored: str | None, working_form: str = ""
+    ) -> str | None:
+        if stored == key or stored is None:
+            return "" if stored else None
+        value, wanted = (scalar_of_key(each) for each in (stored, key))
+        if stored == as_other_type(key):
+            name, shown = working_form or path, json.dumps(value)
+            if not isinstance(value, str):
+                return f"The value of {name:.200} is {shown}, not a text. Write it without quotes."
+            return (
+                f"The value of {name:.200} is the text {shown}. Write it in double quotes; in a "
+                f"shell, write '{name:.200}={shown}'."
+            )
+        is_wildcard = Clause(payload=((path, key),)) in self._wildcards
+        if is_wildcard and isinstance(value, str) and glob_to_regex(wanted).match(value):
+            return f"The * in the value {wanted:.200} is not a wildcard. {_BY_POSITION}"
+        return None
+
+
+def _finds(search: Search, clause: Clause) -> bool:
+    return any(True for _ in search(Selector((clause,))))
+
+
+def _starred_parts(clause: Clause) -> Iterator[Clause]:
+    """Yield a clause for each name and each value that contains a *."""
+    yield from (Clause(streams=(name,)) for name in clause.streams or () if "*" in name)
+    yield from (Clause(types=(name,)) for name in clause.types or () if "*" in name)
+    yield from (Clause(tags=(tag,)) for tag in clause.tags if "*" in tag)
+    yield from (Clause(payload=(field,)) for field in clause.payload if "*" in field[1])
+
+
+def _describe(cause: str, positions: list[int]) -> str:
+    text = f"The filter skips {plural(len(positions), 'event')} that it nearly matches. {cause}"
+    if not cause.endswith(_BY_POSITION):
+        return text
+    rest = len(positions) - _POSITIONS_MAX
+    listed = " ".join(map(str, positions[:_POSITIONS_MAX]))
+    return f"{text} {listed}{f' and {rest:,} more' if rest > 0 else ''}."

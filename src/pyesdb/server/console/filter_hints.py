@@ -1,0 +1,71 @@
+"""Hints about the events that a filter line skips, although it probably means them."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from pyesdb.model.browsing import Previews
+from pyesdb.model.encoding import payload_key, scalar_of_key
+from pyesdb.model.errors import RequestError
+from pyesdb.model.near_misses import as_other_type, plain_path
+from pyesdb.server.console import filter_line
+from pyesdb.server.console.filter_line import Term
+from pyesdb.server.console.visit import Visit
+
+_ARRAY_OR_WILDCARD = re.compile(r"\*|\.[0-9]+(?:\.|$)")
+_SEARCHES_MAX = 4
+"""Each search may take 200 ms."""
+
+
+class Hint(NamedTuple):
+    """Why a filter skips events, and a link to the filter line that finds them."""
+
+    text: str
+    line: str
+    url: str
+
+
+async def find_hints(visit: Visit, within: Previews, *, has_matches: bool) -> list[Hint]:
+    """Try other spellings of the parameter `q`, and return those that find an event."""
+    hints: list[Hint] = []
+    if visit.is_poll:
+        return hints
+    with suppress(RequestError):  # the list shows the error
+        terms = filter_line.parse(visit.trimmed("q"))
+        for text, line in list(_respell(terms, has_matches=has_matches))[:_SEARCHES_MAX]:
+            if (await visit.ask(filter_line.build_search(line, replace(within, limit=1)))).events:
+                hints.append(
+                    Hint(text, line, visit.here(q=line, before=None, event=None, top=None))
+                )
+    return hints
+
+
+def _respell(terms: list[Term], *, has_matches: bool) -> Iterator[tuple[str, str]]:
+    """Yield explanations with their lines. A path that has matches is meant literally."""
+    for index, term in enumerate(terms):
+        if term.kind != "data":
+            continue
+        path = term.path if has_matches else plain_path(term.path)
+        others: list[tuple[str, Term]] = []
+        if not has_matches and ("*" in str(term.value) or _ARRAY_OR_WILDCARD.search(path)):
+            text = "A filter on data has no wildcards, and does not look into arrays."
+            others.append((text, Term("word", _to_text(term.value), "*" in str(term.value))))
+        elif path != term.path:
+            others.append(("A path has only dots between its keys.", term._replace(path=path)))
+        if key := as_other_type(payload_key(term.value) or ""):
+            value = scalar_of_key(key)
+            kind = "the text " if isinstance(value, str) else "no text, but "
+            text = f"In some events, {path} is {kind}{json.dumps(value)}. This filter skips them."
+            others.append((text, term._replace(path=path, value=value)))
+        for text, other in others:
+            yield text, filter_line.format_line([*terms[:index], other, *terms[index + 1 :]])
+
+
+def _to_text(value: object) -> str:
+    return value if isinstance(value, str) else json.dumps(value)
