@@ -471,8 +471,10 @@ def test_a_checkpoint_past_the_head_is_refused_only_if_the_store_has_lost_events
 
 
 def test_a_store_that_has_lost_events_is_refused_until_its_checkpoint_is_replaced(
-    workers: Workers,
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The worker remembers the loss even if it cannot record it in the checkpoint."""
+    monkeypatch.delattr("pyesdb.projections.checkpoint.Checkpoint.record_failure")
     worker = workers.new()
     worker.start("a")
     workers.kit.change("UPDATE pyesdb_checkpoint SET position = 2")

@@ -9,6 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import HandlerFailed, ProjectionGap
+from pyesdb.worker import AsyncWorker, SomeStoresFailed, Worker
 from tests.support.projections.kits import LONGEST_S, WRONG, Kit
 from tests.support.projections.turns import SHARED, Workers, on
 
@@ -61,6 +62,24 @@ def test_rows_that_0_2_0_has_rebuilt_with_a_lower_version_are_unknown(lite: Kit)
     lite.catch_up(new)
     lite.change("UPDATE pyesdb_checkpoint SET version = 1")
     assert (lite.catch_up(new).built, lite.status(new).built) == (None, None)
+
+
+@on("psycopg")
+def test_a_postgres_user_that_cannot_add_the_columns_runs_as_before(workers: Workers) -> None:
+    kit, role = workers.kit, workers.kit.schema
+    kit.catch_up(kit.projection(version=1))
+    restore_table_of_0_2_0(kit)
+    kit.change(
+        f"CREATE ROLE {role} LOGIN; GRANT ALL ON SCHEMA {kit.schema} TO {role}; "
+        f"GRANT ALL ON totals, pyesdb_checkpoint TO {role}"
+    )
+    kit.target = kit.url.replace("postgres@", f"{role}@")
+    worker = workers.new(workers.calling(lambda _, event: 1 / event.json()["n"], version=2))
+    worker.start("a")
+    a, s = worker.run(worker.append("a", 0), worker.append("s", 1))
+    assert (type(a.error), s.error) == (HandlerFailed, None)
+    kit.rebuild(kit.projection(version=2))
+    assert (kit.status(kit.projection(version=2)).built, kit.totals()) == (None, {"s": (1, 1)})
 
 
 # -- skipped events
@@ -160,6 +179,28 @@ def test_a_failed_setup_is_known_until_a_worker_has_started(workers: Workers) ->
     assert "nowhere" in kit.status(broken).error
     workers.new().finish(first.change("s"))
     assert kit.status(broken).error is None
+
+
+@on(*SHARED)
+def test_a_deploy_finds_and_rebuilds_the_outdated_stores(workers: Workers) -> None:
+    kit, old, new = (
+        workers.kit,
+        workers.new(workers.kit.projection(version=1)),
+        wider(workers.kit, 2),
+    )
+    old.start("ab")
+    old.finish(old.append("a", 1, type="Bad"), old.append("b", 1, type="Added"), old.append("s", 1))
+    new.on("Bad")(kit.handler(WRONG, lambda _: {}))
+    worker: Any = (AsyncWorker if kit.is_async else Worker)(kit.db)
+    worker.projection(new, into=kit.target)
+
+    def behind() -> dict[str, int]:
+        return {entry.store_id: entry.lag for entry in kit.call(worker.behind, "totals")}
+
+    assert behind() == {"a": 1, "b": 1, "s": 0}
+    with pytest.raises(SomeStoresFailed, match="stores: a"):
+        kit.call(worker.rebuild, "totals", outdated=True, keep_going=True)
+    assert (behind(), kit.totals()) == ({"a": 1}, {"b": (1, 1), "s": (1, 1)})
 
 
 # -- lost events
