@@ -114,6 +114,8 @@ STORE: dict[str, Callable[[Any], Any]] = {
     "stats": lambda store: store.stats(),
     "verify": lambda store: store.verify(),
     "info": lambda store: store.info(),
+    "plain": lambda store: store.plain().info(),
+    "resolve": lambda store: store.read_all(select=store.resolve(select.everything)).to_list(),
 }
 
 
