@@ -123,7 +123,8 @@ class CheckpointChecks:
         if absence is None or candidates is None or max(after, absence.after) >= upto:
             return upto
         cursor = pyesdb.Cursor(history.incarnation, max(after, absence.after))
-        async with origin.follow(candidates, cursor) as feed:
+        # without types, because the candidates may rightly have only one name of a class
+        async with origin.plain().follow(candidates, cursor) as feed:
             while feed.position < upto:
                 event = await feed.get(0)
                 if event is None:

@@ -54,7 +54,9 @@ def test_the_types_of_the_store_resolve_a_class(tmp_path: Path, selector: Any, t
     assert seen == seen_async == ["Old", "New"]
 
 
-def test_a_name_that_an_earlier_release_has_skipped_is_a_gap(tmp_path: Path) -> None:
+def test_a_name_that_an_earlier_release_has_skipped_is_a_gap(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     first, second = Projection("p"), Projection("p", version=1)
     noting(first, Issued), noting(second, Issued)
     with pyesdb.open(":memory:") as db:
@@ -62,3 +64,4 @@ def test_a_name_that_an_earlier_release_has_skipped_is_a_gap(tmp_path: Path) -> 
         first.catch_up(db.store(types=named("Old")), tmp_path / "read.db")
         with pytest.raises(ProjectionGap):
             second.catch_up(db.store(types=named("New", "Old")), tmp_path / "read.db")
+    assert "names of one class" not in caplog.text
