@@ -18,6 +18,7 @@ MATCHING = re.compile(
     rf"|[\"A-Z] (?:not )?in {TEXT}|\.(?:search|match|fullmatch|sub)\(.*{TEXT}"
 )
 READ_OTHER_LIBRARIES = {
+    "api/handler_outage.py": "confluent-kafka",
     "types/codecs.py": "msgspec",
     "model/json_text.py": "msgspec",
     "server/http/decoding.py": "msgspec",
