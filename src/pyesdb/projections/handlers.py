@@ -1,14 +1,19 @@
 """Calls a projection's handlers and hooks, and checks that they left the transaction intact."""
 
 import inspect
+import logging
 import os
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, cast
 
 import pyesdb
-from pyesdb.projections.declaration import NO_YIELD, BaseProjection, Hook
-from pyesdb.projections.errors import handler_error
-from pyesdb.projections.readmodel import ReadModel
+from pyesdb.projections.declaration import NO_YIELD, BaseProjection, BatchHandler, Handler, Hook
+from pyesdb.projections.errors import HandlerFailed, handler_error
+from pyesdb.projections.readmodel import ReadModel, is_retryable_conflict
+
+log = logging.getLogger(__name__)
 
 
 class HandlerRunner:
@@ -22,9 +27,49 @@ class HandlerRunner:
 
     async def handle(self, events: Sequence[pyesdb.RecordedEvent]) -> None:
         """Call each event's handler. Raises HandlerFailed, or the error of a lost connection."""
-        model, declared, tx = self._model, self._declared, self._model.tx
+        find = self._declared.handler
+        if not self._declared.has_batches:
+            return await self._call_each(events, find)
+        handled = [event for event in events if find(event.type) is not None]
+        for handler, run in groupby(handled, lambda event: find(event.type)):
+            adjacent = list(run)
+            is_batch = isinstance(handler, BatchHandler) and len(adjacent) > 1
+            if not (is_batch and await self._try_batch(cast(BatchHandler, handler), adjacent)):
+                await self._call_each(adjacent, find)
+        return None
+
+    async def _try_batch(self, handler: BatchHandler, events: list[pyesdb.RecordedEvent]) -> bool:
+        """Call a handler once for all events. If it fails, undo its changes and return False."""
+        model, first = self._model, events[0]
+
+        def call(tx: Any, _first: pyesdb.RecordedEvent) -> Any:
+            return handler.function(tx, events.copy())
+
+        await model.execute("SAVEPOINT pyesdb_batch")
+        try:
+            await self._call_each([first], lambda _: call)
+        except HandlerFailed as error:
+            if not (is_retryable_conflict(error) or model.refusal_hint()):
+                with suppress(Exception):  # this fails if the handler has ended the transaction
+                    await model.execute("ROLLBACK TO SAVEPOINT pyesdb_batch")
+                    await model.execute("RELEASE SAVEPOINT pyesdb_batch")
+                    log.warning(
+                        "Projection %r of %r repeats events %d to %d one by one, because their "
+                        "batch has failed: %r",
+                        *(self._name, first.store, first.position, events[-1].position),
+                        error.__cause__,
+                    )
+                    return False
+            raise
+        await model.execute("RELEASE SAVEPOINT pyesdb_batch")
+        return True
+
+    async def _call_each(
+        self, events: Sequence[pyesdb.RecordedEvent], find: Callable[[str], Handler | None]
+    ) -> None:
+        model, tx = self._model, self._model.tx
         for event in events:
-            handler = declared.handler(event.type)
+            handler = find(event.type)
             if handler is None:
                 continue
             try:
