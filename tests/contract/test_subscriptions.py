@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -265,3 +265,22 @@ def test_a_read_only_handle_shows_them_and_consumes_nothing(open_db: Any, data_d
         assert [info.name for info in db.store().subscriptions()] == ["sub"]
         with pytest.raises(pyesdb.AccessDenied):
             db.store().consume("sub")
+
+
+def test_a_subscription_starts_after_a_time(store: Any) -> None:
+    store.append("s", new_events(2))
+    moment = store.read_all(backwards=True).first().created
+    while store.read_all(backwards=True).first().created == moment:
+        store.append("s", new_events(1))
+    past = store.read_all(as_of=moment).to_list()[-1].position
+    assert store.save_subscription("mails", SELECT, after=moment).position == past
+    assert store.reset_subscription("mails", after=datetime(2000, 1, 1, tzinfo=UTC)).position == 0
+    assert store.reset_subscription("mails", after=moment).position == past
+
+
+def test_a_start_time_needs_a_zone_and_must_have_come(store: Any) -> None:
+    with pytest.raises(pyesdb.RequestError, match="time zone"):
+        store.save_subscription("mails", SELECT, after=datetime(2000, 1, 1))  # noqa: DTZ001
+    with pytest.raises(pyesdb.RequestError, match="in the future"):
+        store.save_subscription("mails", SELECT, after=datetime(2999, 1, 1, tzinfo=UTC))
+    assert store.subscriptions() == []

@@ -11,6 +11,7 @@ from pyesdb.model import commands as c
 from pyesdb.model import encoding, limits
 from pyesdb.model import queries as q
 from pyesdb.model.appends import limit_error
+from pyesdb.model.browsing import PositionsAt
 from pyesdb.model.checks import check_bool, check_int, check_one_of, check_optional_int
 from pyesdb.model.durations import seconds, to_datetime, to_us
 from pyesdb.model.error_text import AN_INT
@@ -24,6 +25,7 @@ from pyesdb.model.results import Snapshot, StreamInfo, snapshot_of
 from pyesdb.model.selectors import Selector, check_selector, restriction
 from pyesdb.model.subscriptions import check_replaces, check_settings
 from pyesdb.model.versions import Cursor, Token, expected_code
+from pyesdb.runtime.telemetry.clock import now_us
 
 
 def delete_stream(
@@ -310,6 +312,8 @@ def stream_names(prefix: object, after: object, limit: object, *, system: object
 
 PARKED_PAGE = 200
 """The number of parked events fetched per query."""
+_CLOCK_SKEW_US = 5_000_000
+"""A time that is at most this far ahead may be the present of another machine."""
 
 
 def check_subscription(name: object) -> str:
@@ -317,11 +321,22 @@ def check_subscription(name: object) -> str:
     return check_label(name, "The name of a subscription")
 
 
+def position_at(after: datetime) -> PositionsAt:
+    """Build the query for the position after which a subscription starts at a time."""
+    moment_us = to_us(after, "after")
+    if moment_us > now_us() + _CLOCK_SKEW_US:
+        raise RequestError(
+            f"The time {after.isoformat()} is in the future, so it has no position yet. The "
+            'subscription is unchanged. Start after an earlier time, or after "end".'
+        )
+    return PositionsAt((moment_us,))
+
+
 def _parse_start_position(after: object) -> int:
     if after == "end":
         return c.AT_END
     if isinstance(after, str):
-        raise RequestError(f'after must be a position or "end", not {after!r:.60}.')
+        raise RequestError(f'after must be a position, a datetime or "end", not {after!r:.60}.')
     return check_int(after, "after")
 
 

@@ -27,6 +27,13 @@ def parked(store: pyesdb.Store) -> list[int]:
     return [each.event.position for each in store.parked("mail")]
 
 
+def test_a_subscription_starts_after_a_time(admin: Browser, store: pyesdb.Store) -> None:
+    store.append("order-1", NewEvent("Placed", {}))
+    created = store.read("order-1").to_list()[0].created.isoformat()
+    admin.act(f"/stores/{store.id}/new-subscription", name="mail", after=created)
+    assert store.subscription_info("mail").position == 1
+
+
 def test_create_edit_and_remove(admin: Browser, store: pyesdb.Store) -> None:
     store.append("order-1", NewEvent("Placed", {}))
     new = f"/stores/{store.id}/new-subscription?q=type:Placed data.paid:true"

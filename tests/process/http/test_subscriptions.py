@@ -59,6 +59,15 @@ def attempts(claimed: Any) -> list[tuple[int, int, str]]:
     return [(each["position"], each["attempt"], each["last_reason"]) for each in claimed["events"]]
 
 
+def test_a_subscription_starts_after_a_time(shop: Shop) -> None:
+    shop.append("s", "Placed")
+    mailer = Mailer(shop, after="2000-01-31T12:00:00+01:00")
+    [event] = mailer.claim()["events"]
+    assert ok(mailer.send("POST", "/reset", {"after": event["created"]}))["position"] == 1
+    for wrong in "2000-01-31T12:00:00", "2999-01-31T12:00:00Z", "soon":
+        problem(mailer.send("POST", "/reset", {"after": wrong}), 400, "request_error")
+
+
 def test_a_subscription_is_created_listed_changed_and_removed(shop: Shop) -> None:
     body = {"select": [{"types": ["Placed"]}], "after": "end", "max_retries": 2}
     shop.append("s", "Placed")

@@ -184,6 +184,13 @@ def test_the_help_says_what_counts_where_nothing_is_said(filled: Shell) -> None:
     assert "[default" not in run_here("sub", "update", "--help").out
 
 
+def test_a_subscription_starts_after_a_time(filled: Shell) -> None:
+    filled("sub", "create", "late", "--after", "end")
+    filled("sub", "reset", "late", "--after", "2000-01-31 12:00", "--yes")
+    assert status(filled, "late")["position"] == 0
+    filled("sub", "create", "early", "--after", "2999-01-31", code=2)
+
+
 @pytest.mark.parametrize("end", ["end", "END", "End"])
 def test_the_end_in_any_spelling(filled: Shell, end: str) -> None:
     filled("sub", "create", "late", "--after", end)

@@ -49,7 +49,7 @@ def misread(
 
 def time_options(command: click.Command, name: str) -> Iterator[tuple[str, click.Parameter]]:
     for option in command.params:
-        if option.type.name in ("TIME", "POSITION|TIME", "WHEN"):
+        if option.type.name in ("TIME", "POSITION|TIME", "N|end|TIME", "WHEN"):
             yield f"{name} {option.opts[0]}", option
     if isinstance(command, click.Group):
         context = click.Context(command)

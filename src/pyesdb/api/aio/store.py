@@ -151,12 +151,19 @@ class AsyncStoreCalls:
 class AsyncSubscriptionCalls(AsyncStoreCalls):
     """Persistent subscriptions of one store. The methods behave like the methods of `Store`."""
 
+    async def _resolve_start(self, after: int | datetime | Literal["end"]) -> int | Literal["end"]:
+        if not isinstance(after, datetime):
+            return after
+        query = requests.position_at(after)
+        await self._wait("linearizable", None, None)  # a lagging replica has too few past events
+        return (await self._ask(query))[0]
+
     async def save_subscription(
         self,
         name: str,
         select: Selector,
         *,
-        after: int | Literal["end"] = 0,
+        after: int | datetime | Literal["end"] = 0,
         exist_ok: bool = False,
         exclusive: bool = False,
         custom: Mapping[str, Any] | None = None,
@@ -168,7 +175,7 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
             requests.save_subscription(
                 name,
                 resolve_selector(select, self._types),
-                after,
+                await self._resolve_start(after),
                 exist_ok,
                 settings,
                 exclusive=exclusive,
@@ -198,10 +205,10 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
                 raise
 
     async def reset_subscription(
-        self, name: str, *, after: int | Literal["end"]
+        self, name: str, *, after: int | datetime | Literal["end"]
     ) -> SubscriptionInfo:
         """See `Store.reset_subscription`."""
-        await self._submit(requests.reset_subscription(name, after))
+        await self._submit(requests.reset_subscription(name, await self._resolve_start(after)))
         return await self.subscription_info(name)
 
     async def subscriptions(self) -> list[SubscriptionInfo]:

@@ -154,19 +154,28 @@ class StoreCalls:
 class SubscriptionCalls(StoreCalls):
     """Persistent subscriptions of one store."""
 
+    def _resolve_start(self, after: int | datetime | Literal["end"]) -> int | Literal["end"]:
+        if not isinstance(after, datetime):
+            return after
+        query = requests.position_at(after)
+        self._wait("linearizable", None, None)  # a lagging replica has too few past events
+        return (self._ask(query))[0]
+
     def save_subscription(
         self,
         name: str,
         select: Selector,
         *,
-        after: int | Literal["end"] = 0,
+        after: int | datetime | Literal["end"] = 0,
         exist_ok: bool = False,
         exclusive: bool = False,
         custom: Mapping[str, Any] | None = None,
         replaces: str | Sequence[str] | None = None,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
-        """Create a persistent subscription that starts after a position ("end": new events only).
+        """Create a persistent subscription that starts after a position, a time, or "end".
+
+        A time skips the events that were `created` until then, and must not be in the future.
 
         Repeating the call with the same name, selector and settings changes nothing. If the
         selector or the settings differ, the call raises SubscriptionAlreadyExists. With `exist_ok`,
@@ -182,7 +191,7 @@ class SubscriptionCalls(StoreCalls):
             requests.save_subscription(
                 name,
                 resolve_selector(select, self._types),
-                after,
+                self._resolve_start(after),
                 exist_ok,
                 settings,
                 exclusive=exclusive,
@@ -217,9 +226,11 @@ class SubscriptionCalls(StoreCalls):
             if not missing_ok:
                 raise
 
-    def reset_subscription(self, name: str, *, after: int | Literal["end"]) -> SubscriptionInfo:
-        """Restart a subscription after a position. Drops in-flight, parked and deferred events."""
-        self._submit(requests.reset_subscription(name, after))
+    def reset_subscription(
+        self, name: str, *, after: int | datetime | Literal["end"]
+    ) -> SubscriptionInfo:
+        """Restart after a position or a time. Drops in-flight, parked and deferred events."""
+        self._submit(requests.reset_subscription(name, self._resolve_start(after)))
         return self.subscription_info(name)
 
     def subscriptions(self) -> list[SubscriptionInfo]:

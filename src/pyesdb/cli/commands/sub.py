@@ -3,6 +3,7 @@
 import itertools
 import time
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from typing import Any, Literal, TypeVar
 
 import click
@@ -103,8 +104,8 @@ def sub() -> None:
     "--after",
     type=Start(),
     default=0,
-    metavar="N|end",
-    help="Only positions above N; end: only new events.",
+    metavar="N|end|TIME",
+    help="Only positions above N, new events, or events created after TIME.",
 )
 @click.option("--exist-ok", is_flag=True, help="No error if it exists; it stays unchanged.")
 @click.option(
@@ -114,7 +115,7 @@ def sub() -> None:
 @common_options
 def create(
     name: str,
-    after: int | Literal["end"],
+    after: int | datetime | Literal["end"],
     exist_ok: bool,
     replaces: tuple[str, ...],
     **settings: Any,
@@ -218,13 +219,13 @@ def _print_progress(info: pyesdb.SubscriptionInfo, last: pyesdb.SubscriptionInfo
     "--after",
     type=Start(),
     required=True,
-    metavar="N|end",
-    help="Only positions above N; end: only new events.",
+    metavar="N|end|TIME",
+    help="Only positions above N, new events, or events created after TIME.",
 )
 @yes_option
 @common_options
-def reset(name: str, after: int | Literal["end"], yes: bool) -> None:
-    """Deliver again, starting after a position.
+def reset(name: str, after: int | datetime | Literal["end"], yes: bool) -> None:
+    """Deliver again, starting after a position or a time.
 
     Events in flight, parked events and deferred events are dropped.
     """

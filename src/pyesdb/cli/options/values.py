@@ -5,7 +5,7 @@ import json
 import re
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 import msgspec
@@ -48,18 +48,18 @@ class AsOf(_Time):
         return super().convert(value, param, ctx)
 
 
-class Start(ParamType):
-    """A position, or the end."""
+class Start(AsOf):
+    """A position, a time, or the end."""
 
-    name = "N|end"
+    name = "N|end|TIME"
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> int | Literal["end"]:
-        """Return the position, or "end"."""
+    def convert(self, value: Any, param: Any, ctx: Any) -> Any:
+        """Return the position, the time with its zone, or "end"."""
         if str(value).lower() == "end":
             return "end"
-        if str(value).isascii() and str(value).isdigit():
-            return int(value)
-        return self.fail(f"{value!r} is neither a position nor the word end.", param, ctx)
+        if str(value).isalpha():
+            self.fail(f"{value!r} is not a position, a time or the word end.", param, ctx)
+        return super().convert(value, param, ctx)
 
 
 _DURATION_MAX_S = 9_000_000_000

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from datetime import datetime
 from typing import Any, Literal, get_args
 
 from msgspec.structs import replace
@@ -176,13 +177,13 @@ def _parse_settings(form: Form) -> Any:
 
 
 def _start_field(label: str) -> Field:
-    hint = "A position. With 0 it delivers all events, and with end only new events."
+    hint = "A position or a time. With 0 it delivers all events, and with end only new events."
     return Field("after", label, "0", hint, required=True)
 
 
-def _parse_start(form: Form) -> int | Literal["end"]:
+def _parse_start(form: Form) -> int | datetime | Literal["end"]:
     is_end = form.required("after").strip().lower() == "end"
-    return "end" if is_end else form.number("after") or 0
+    return "end" if is_end else form.position_or_time("after") or 0
 
 
 @action("/new-subscription", needs="write")

@@ -37,7 +37,8 @@ PATH = f"{STORE}/subscription"
 _MISSING: list[Failure] = [e.SubscriptionNotFound]
 _Name = Annotated[Label, doc("The name of the subscription.")]
 _After = Annotated[
-    Number | Literal["end"], doc("Deliver the events after this position. `end`: only new events.")
+    Number | Annotated[str, rule(pattern="^(end|[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ][0-9].*)$")],
+    doc("Deliver the events after this position or past time. `end`: only new events."),
 ]
 _Retries = Annotated[
     int,
@@ -173,6 +174,20 @@ class NewSubscription(SubscriptionChanges, kw_only=True):
     ] = ()
 
 
+async def _resolve_start(request: Request, after: object) -> object:
+    """Convert a time to its position. The request's reads are linearizable."""
+    if not isinstance(after, str) or after == "end":
+        return after
+    try:
+        moment = msgspec.convert(after, Time)
+    except msgspec.ValidationError:
+        raise e.RequestError(
+            f"`after` must be a position, `end`, or a time like 2030-01-31T12:00:00Z, "
+            f"not {after!r:.60}."
+        ) from None
+    return (await request.ask(requests.position_at(moment)))[0]
+
+
 @routes.add(
     "PUT",
     PATH,
@@ -200,7 +215,7 @@ async def create_subscription(
     command = requests.save_subscription(
         query.name,
         selector,
-        after,
+        await _resolve_start(request, after),
         exist_ok=False,
         settings=fields,
         exclusive=exclusive,
@@ -238,11 +253,12 @@ class Reset(Strict):
 
 @routes.add("POST", f"{PATH}/reset", right="read and write", errors=[*_MISSING, e.CommandMismatch])
 async def reset_subscription(request: Request, query: OfSubscription, body: Reset) -> Subscription:
-    """Restart a subscription after a position.
+    """Restart a subscription after a position or a time.
 
     Its parked and deferred events are dropped, and all leases end.
     """
-    await request.submit(requests.reset_subscription(query.name, body.after))
+    after = await _resolve_start(request, body.after)
+    await request.submit(requests.reset_subscription(query.name, after))
     return _to_api_subscription(await request.store.subscription_info(query.name))
 
 
