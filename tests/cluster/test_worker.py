@@ -121,6 +121,30 @@ def test_the_feed_claims_only_after_the_upgrade(
                 handle_an_event_in_each_store()
 
 
+def test_parallel_batches_start_after_a_time_on_another_node(
+    served: Served, tmp_path: Path
+) -> None:
+    with pyesdb.open(served.url(1), timeout=60) as db:
+        rig, store = (
+            Harness(db, served.url(0), tmp_path, is_async=False),
+            store_elsewhere(served, db),
+        )
+        store.append("past", NewEvent("E"))
+        worker, after = rig.worker(), store.read("past").to_list()[0].created
+
+        @worker.consumer("notes", select.everything, after=after, batch=4, parallel=3)
+        def note(_store: Any, events: list[Any]) -> None:
+            rig.handled += [(event.stream, event.version) for event in events]
+
+        with rig.running(worker):
+            rig.until(store.subscriptions)
+            for stream in "abc" * 4:
+                store.append(stream, [NewEvent("E") for _ in range(5)])
+            rig.until(lambda: len(rig.handled) >= 60)
+    by_stream = sorted(rig.handled, key=lambda handled: handled[0])
+    assert by_stream == [(stream, version) for stream in "abc" for version in range(20)]
+
+
 def test_a_consumer_is_replaced(served: Served, tmp_path: Path) -> None:
     overview(served.nodes).upgrade()
     with pyesdb.open(served.url(1), timeout=60) as db:

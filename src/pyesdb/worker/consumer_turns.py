@@ -6,14 +6,15 @@ Written once as coroutines. With a synchronous database they block instead of wa
 
 import inspect
 import time
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from math import inf
+from typing import cast
 
-from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.sync.consumer import retry_after_s, settle_after_handler
 from pyesdb.model import queries as q
-from pyesdb.model.durations import time_us, to_datetime
+from pyesdb.model.durations import time_us, to_datetime, to_us
 from pyesdb.model.errors import DeadlineExceeded, PyesdbError, RequestError
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.runtime.concurrency.blocking import result_of
@@ -21,11 +22,14 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import fail_current_span, process_span
 from pyesdb.worker import schedule
+from pyesdb.worker.batching import BatchHistory, choose_events
 from pyesdb.worker.calls import HandlerCaller, Overdue
 from pyesdb.worker.declaration import ConsumerPlan, Defer
-from pyesdb.worker.detaching import ActiveTurn, SlowCallDetacher
+from pyesdb.worker.deploys import has_subscription
+from pyesdb.worker.detaching import SlowCallDetacher
 from pyesdb.worker.fed_claims import FedClaims
-from pyesdb.worker.jobs import ConsumerJob, record_failure
+from pyesdb.worker.jobs import ActiveTurn, ConsumerJob, Source, record_failure
+from pyesdb.worker.lanes import Lanes, next_check_time
 from pyesdb.worker.metrics import RunCounters
 from pyesdb.worker.polling import Poller
 from pyesdb.worker.projecting import BUSY_S
@@ -39,7 +43,7 @@ WAIT_MAX_S = 3600.0
 POSTPONE_S = 5.0
 """The longest pause for an event that waits for a detached call."""
 
-Source = ConsumerSteps | FedClaims
+Events = list[DeliveredEvent]
 
 
 class Misuse(BaseException):
@@ -60,6 +64,7 @@ class ConsumerTurns:
         stores: TenantStores,
         poller: Poller,
         detacher: SlowCallDetacher,
+        lanes: Lanes,
         meter: RunCounters,
         *,
         is_async: bool,
@@ -68,6 +73,7 @@ class ConsumerTurns:
         self._stores = stores
         self._poller = poller
         self._detacher = detacher
+        self._lanes = lanes
         self._meter = meter
         self._is_async = is_async
         self._strict = strict
@@ -94,6 +100,8 @@ class ConsumerTurns:
                 logger.debug("The last acks of %r were not stored: %s", job.plan.name, error)
             return inf
         try:
+            if job.row is None and (start := await self._find_start_time(job)):
+                return inf if self._strict else start
             due = await self._consume(turn)
         except BaseException as error:
             if not turn.detached:
@@ -119,9 +127,16 @@ class ConsumerTurns:
     async def _release_events(self, job: ConsumerJob, cause: BaseException | None) -> None:
         if job.claims is not None:
             job.claims.pause()
-        consumer, job.consumer = job.consumer, None
-        if consumer is not None:
-            await self._poller.close(consumer, cause)
+        await self._lanes.release_consumer(job, cause)
+
+    async def _find_start_time(self, job: ConsumerJob) -> float:
+        """Return when to check again whether the consumer's `after` has come (monotonic), or 0."""
+        after = job.plan.after
+        if not isinstance(after, datetime) or (wait_us := to_us(after) - now_us()) <= 0:
+            return 0.0
+        if await has_subscription(job.plan, self._stores.open(job.tenant)):
+            return 0.0
+        return time.monotonic() + min(wait_us / 1_000_000, WAIT_MAX_S)
 
     async def _consume(self, turn: ActiveTurn) -> float:
         """Handle the claimed events, and poll if necessary. Fed events cannot delay a due poll."""
@@ -129,15 +144,24 @@ class ConsumerTurns:
         end, due, polls = now + schedule.TURN_S, job.due, 0
         is_due = due <= now or self._strict
         job.must_poll = job.must_poll or is_due
+        if job.lanes:
+            if len(job.lanes) >= job.plan.parallel:
+                return inf if is_due else due  # the next lane that ends queues the job
+            await self._lanes.isolate_slow_lanes(job)
+        is_drained = False
         while not self._stopped:
-            if claimed := _take_event(job, may_be_fed=bool(polls) or not is_due):
-                await self._handle(turn, *claimed)
+            if claimed := self._take_events(turn, may_be_fed=bool(polls) or not is_due):
+                if job.plan.parallel > 1:
+                    await self._run_lane(turn, *claimed, due)
+                else:
+                    await self._handle(turn, *claimed)
                 if turn.detached:
                     return inf
-            elif job.must_poll or job.consumer:
+            elif job.must_poll or (job.consumer and not is_drained):
                 wait_s, polls = await self._poller.poll(job, is_due=is_due), polls + 1
-                if wait_s > 0:
-                    due = time.monotonic() + await self._check_idle(job, wait_s)
+                if is_drained := wait_s > 0:
+                    wait_s = await self._check_idle(job, wait_s)
+                    due = min(time.monotonic() + wait_s, next_check_time(job))
                 elif polls == 1:  # after a slow claim, the turn would end with its first event
                     end = time.monotonic() + schedule.TURN_S
                     continue
@@ -145,8 +169,60 @@ class ConsumerTurns:
                 return due
             if time.monotonic() >= end:
                 break
-        has_work = job.must_poll or job.consumer or (job.claims and job.claims.ready_count)
-        return time.monotonic() if has_work else due
+        must_poll = job.must_poll or (job.consumer and not is_drained)
+        return time.monotonic() if must_poll or job.has_claimed_events else due
+
+    async def _run_lane(self, turn: ActiveTurn, source: Source, events: Events, due: float) -> None:
+        cause: BaseException | None = None
+        self._lanes.start(turn, source, due)
+        try:
+            while events:
+                await self._handle(turn, source, events)
+                is_over = time.monotonic() >= turn.lane_start + schedule.TURN_S
+                is_over = is_over or self._stopped or bool(turn.positions)
+                events = [] if is_over else self._take_from(turn, source)
+        except BaseException as error:
+            cause = error
+            raise
+        finally:
+            await self._lanes.leave(turn, cause)
+
+    def _take_events(self, turn: ActiveTurn, *, may_be_fed: bool) -> tuple[Source, Events] | None:
+        """Start the next claimed events. The machine keeps the sources from sharing a stream."""
+        job = turn.job
+        if job.consumer is not None and (events := self._take_from(turn, job.consumer)):
+            return job.consumer, events
+        if may_be_fed and job.claims is not None and (events := self._take_from(turn, job.claims)):
+            job.must_poll = job.must_poll or job.polls_after_events
+            return job.claims, events
+        return None
+
+    def _take_from(self, turn: ActiveTurn, source: Source) -> Events:
+        job, plan = turn.job, turn.job.plan
+        if plan.batch is None and plan.parallel == 1:
+            event = source.take() if isinstance(source, FedClaims) else source.take(job)
+            return [event] if event else []
+        if plan.batch and job.batches is None:
+            job.batches = BatchHistory()
+        in_order = source.settings.in_order
+        choose = partial(
+            choose_events,
+            size=plan.batch or 1,
+            by_stream=in_order and plan.parallel > 1,
+            is_alone=partial(self._is_alone, job, in_order=in_order),
+        )
+        if isinstance(source, FedClaims):
+            return source.take_chosen(choose)
+        return source.take_chosen(turn, choose)
+
+    def _is_alone(self, job: ConsumerJob, event: DeliveredEvent, *, in_order: bool) -> bool:
+        """Whether an event is left out of batches: it may fail, or must not reach the handler."""
+        return bool(
+            (job.batches and job.batches.is_suspect(event))
+            or event.position in job.late_defers
+            or _defer_if_early(job.plan, event)
+            or self._detacher.find_blocker(job, event, in_order=in_order)
+        )
 
     async def _check_idle(self, job: ConsumerJob, wait_s: float) -> float:
         """After a poll without an event, return the time until the next poll."""
@@ -161,38 +237,59 @@ class ConsumerTurns:
                 job.has_failed_event = False
         return wait_s if wait_s == inf else min(wait_s, WAIT_MAX_S)
 
-    async def _handle(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> None:
+    async def _handle(self, turn: ActiveTurn, source: Source, events: Events) -> None:
+        """Call the handler, and settle the events. `_is_alone` keeps special cases out of lists."""
         self.worked = True
-        job = turn.job
-        if blocker := self._detacher.find_blocker(job, event, in_order=source.settings.in_order):
-            self._postpone(source, event, blocker)
-            return
-        late_defer = job.late_defers.pop(event.position, None)
+        job, event, defer = turn.job, events[0], None
+        if len(events) == 1:
+            in_order = source.settings.in_order
+            if blocker := self._detacher.find_blocker(job, event, in_order=in_order):
+                self._postpone(source, event, blocker)
+                return
+            defer = job.late_defers.pop(event.position, None) or _defer_if_early(job.plan, event)
         try:
-            result = (
-                late_defer
-                or _defer_if_early(job.plan, event)
-                or await self._call(turn, source, event)
-            )
+            result = defer or await self._call(turn, source, events)
             if isinstance(result, Defer):
-                self._defer(turn, source, event, result)
+                for deferred in events:
+                    self._defer(turn, source, deferred, result)
             elif result is not None:
                 self._check_result(job, result)
-        except Exception as error:  # noqa: BLE001  (the event is retried)
-            self._fail(job, event, error)
-            source.handled_at = job.handled_at
-            settle_after_handler(source, event, error)
+        except Exception as error:  # noqa: BLE001  (the events are retried)
+            self._on_failed_call(job, source, events, error)
             return
         except BaseException:
             if isinstance(source, FedClaims):
-                source.retry_uncounted(event, "", 0)
+                _return_events(source, events)
             raise
         if isinstance(result, Overdue):
-            self._nack(job, source, event, result.error)
+            self._on_failed_call(job, source, events, result)
             return
         job.has_failed_event, job.handled_at = False, time.monotonic()
+        if job.batches is not None:
+            job.batches.on_success(events)
         if not isinstance(result, Defer):
-            source.ack([event])
+            source.ack(events)
+
+    def _on_failed_call(
+        self, job: ConsumerJob, source: Source, events: Events, result: Exception | Overdue
+    ) -> None:
+        event, error = events[0], result.error if isinstance(result, Overdue) else result
+        if job.batches is not None:
+            job.batches.on_failure(events, source.settings.window)
+        if len(events) > 1:
+            self._fail(job, events, error)
+            logger.warning(
+                "Consumer %r repeats %d events of store %r one by one, because their batch has "
+                "failed: %r",
+                *(job.plan.name, len(events), event.store, error),
+            )
+            _return_events(source, events)
+        elif isinstance(result, Overdue):
+            self._nack(job, source, event, error)
+        else:
+            self._fail(job, events, error)
+            source.handled_at = job.handled_at
+            settle_after_handler(source, event, error)
 
     def _defer(self, turn: ActiveTurn, source: Source, event: DeliveredEvent, defer: Defer) -> None:
         source.defer(event, defer.until)
@@ -204,40 +301,52 @@ class ConsumerTurns:
     def _nack(
         self, job: ConsumerJob, source: Source, event: DeliveredEvent, error: Exception
     ) -> None:
-        reason = self._fail(job, event, error).error
+        reason = self._fail(job, [event], error).error
         logger.warning("Consumer %r failed to handle %r: %s", job.plan.name, event, error)
         source.nack(event, "retry", reason, retry_after_s(event.attempt))
 
     def _postpone(self, source: Source, event: DeliveredEvent, blocker: ActiveTurn) -> None:
         """Return an event to the subscription, because a call has outlasted its lease."""
         error = DeadlineExceeded("The handler is still running after ack_timeout.")
-        if event.position == blocker.position:
+        if event.position in blocker.positions:
             blocker.has_lost_lease = True
             if event.attempt <= 2:  # this attempt must count, or the store ignores the late ack
                 self._nack(blocker.job, source, event, error)
                 return
-        reason = self._fail(blocker.job, event, error).error
+        reason = self._fail(blocker.job, [event], error).error
         lease_s = source.settings.ack_timeout / 1_000_000
         source.retry_uncounted(event, reason, min(POSTPONE_S, lease_s))
 
-    async def _call(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> object:
+    async def _call(self, turn: ActiveTurn, source: Source, events: Events) -> object:
         plan, start = turn.job.plan, time.monotonic()
-        handler = partial(plan.handler, self._stores.handle_for(turn.job.tenant, event), event)
-        self._detacher.begin_call(turn, event, start, is_fed=isinstance(source, FedClaims))
+        stores, tenant = self._stores, turn.job.tenant
+        if plan.batch is None:
+            handler = partial(plan.handler, stores.handle_for(tenant, events[0]), events[0])
+        else:  # a copy, because the handler may change its list
+            handler = partial(plan.handler, stores.handle(tenant), events.copy())
+        self._detacher.begin_call(turn, events, start, is_fed=isinstance(source, FedClaims))
         try:
-            with process_span(plan.name, (event,)):
+            with process_span(plan.name, events):
                 result = await self.calls.call(turn.job, handler, plan.timeout_s)
                 if isinstance(result, Overdue):
                     fail_current_span(result.error)
                 return result
         finally:
-            self._detacher.end_call(turn)
-            self._meter.count_call(plan.name, time.monotonic() - start)
+            duration_s = time.monotonic() - start
+            # a call begins within the first quarter of its lease
+            is_late = duration_s * 1_000_000 >= 0.75 * source.settings.ack_timeout
+            self._detacher.end_call(turn, is_late=is_late)
+            self._meter.count_call(plan.name, duration_s)
 
     def _check_result(self, job: ConsumerJob, result: object) -> None:
         name = job.plan.name
         if inspect.isawaitable(result) and not self._is_async:
             raise _awaitable_error(job, result)
+        if job.plan.batch and _contains_defer(result):
+            raise RequestError(
+                f"The handler of consumer {name!r} returned a list with Defer. Return one Defer "
+                "for all events, or remove batch= to defer each event separately."
+            )
         if isinstance(result, (timedelta, datetime)) and name not in self._warned:
             self._warned.add(name)
             logger.warning(
@@ -247,23 +356,27 @@ class ConsumerTurns:
                 type(result).__name__,
             )
 
-    def _fail(self, job: ConsumerJob, event: DeliveredEvent, error: Exception) -> Failure:
+    def _fail(self, job: ConsumerJob, events: Events, error: Exception) -> Failure:
         if self._strict:
-            error.add_note(f"In consumer {job.plan.name!r} of store {event.store!r}: {event!r}")
+            first, more = events[0], f" and {len(events) - 1} more" * (len(events) > 1)
+            error.add_note(
+                f"In consumer {job.plan.name!r} of store {first.store!r}: {first!r}{more}"
+            )
             raise error
         job.has_failed_event = job.must_poll = True
         self._meter.count_failure(job.plan.name)
         return record_failure(job, error)
 
 
-def _take_event(job: ConsumerJob, *, may_be_fed: bool) -> tuple[Source, DeliveredEvent] | None:
-    """Start the next claimed event. The machine keeps the two sources from sharing a stream."""
-    if job.consumer is not None and (event := job.consumer.take(job)):
-        return job.consumer, event
-    if may_be_fed and job.claims is not None and (event := job.claims.take()):
-        job.must_poll = job.must_poll or job.polls_after_events
-        return job.claims, event
-    return None
+def _return_events(source: Source, events: Events) -> None:
+    """Return events uncounted. The last goes first, so that each stream stays held until then."""
+    for event in reversed(events):
+        source.retry_uncounted(event, "", 0)
+
+
+def _contains_defer(result: object) -> bool:
+    items = cast("Sequence[object]", result) if isinstance(result, (list, tuple)) else ()
+    return any(isinstance(item, Defer) for item in items)
 
 
 def _defer_if_early(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:

@@ -17,11 +17,12 @@ from pyesdb.api.handles import database_types
 from pyesdb.api.sync.consumer import check_run, is_handler_kind
 from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model.checks import check_bool
-from pyesdb.model.durations import seconds
-from pyesdb.model.errors import RequestError
+from pyesdb.model.durations import seconds, to_us
+from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.event_classes import members_of
+from pyesdb.model.limits import CLAIM_EVENTS_MAX, SUBSCRIPTION_WINDOW_MAX
 from pyesdb.model.names import check_tags
-from pyesdb.model.subscriptions import check_int_setting, check_replaces
+from pyesdb.model.subscriptions import Rules, check_int_setting, check_replaces
 from pyesdb.model.typed_event import TypedEvent
 from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
 from pyesdb.projections.target import Target, read_model
@@ -42,6 +43,10 @@ H = TypeVar("H", bound=Callable[[Any, TypedEvent[Any]], Result])
 TypedDecorator = Callable[
     [Callable[[Any, TypedEvent[B1]], Result]], Callable[[Any, pyesdb.DeliveredEvent], Any]
 ]
+BH = TypeVar("BH", bound=Callable[[Any, list[Any]], Result])
+BatchDecorator = Callable[
+    [Callable[[Any, list[TypedEvent[B1]]], Result]], Callable[[Any, list[Any]], Any]
+]
 Classes = (
     type[B1]
     | tuple[type[B1]]
@@ -49,6 +54,17 @@ Classes = (
     | tuple[type[B1], type[B2], type[B3]]
     | tuple[type[B1], type[B2], type[B3], type[B4]]
 )
+
+
+class ConsumerOptions(pyesdb.SubscriptionSettings, total=False):
+    """The arguments of `consumer` that do not affect the type of its handler."""
+
+    replaces: str | Sequence[str] | None
+    after: Literal[0, "end"] | datetime
+    delay: pyesdb.Duration | None
+    timeout: pyesdb.Duration | None
+    hidden: bool
+    parallel: int
 
 
 @dataclass(frozen=True)
@@ -60,12 +76,19 @@ class ConsumerPlan:
     select: pyesdb.Selector
     declared: pyesdb.Selector
     """The selector as the application has written it, perhaps with classes."""
-    after: Literal[0, "end"]
+    after: Literal[0, "end"] | datetime
     settings: pyesdb.SubscriptionSettings
     handler: Callable[[Any, Any], Any]
     delay: timedelta | None
     timeout_s: float | None
     hidden: bool
+    batch: int | None = None
+    parallel: int = 1
+
+    @property
+    def width(self) -> int:
+        """How many events of one store are handled at once."""
+        return (self.batch or 1) * self.parallel
 
 
 @dataclass(frozen=True)
@@ -128,12 +151,8 @@ class Declaration:
         name: str,
         select: pyesdb.Selector,
         *,
-        replaces: str | Sequence[str] | None = None,
-        after: Literal[0, "end"] = 0,
-        delay: pyesdb.Duration | None = None,
-        timeout: pyesdb.Duration | None = None,
-        hidden: bool = True,
-        **settings: Unpack[pyesdb.SubscriptionSettings],
+        batch: None = None,
+        **options: Unpack[ConsumerOptions],
     ) -> Callable[[H], H]: ...
 
     @overload
@@ -142,12 +161,8 @@ class Declaration:
         name: str,
         select: Classes[B1, B2, B3, B4],
         *,
-        replaces: str | Sequence[str] | None = None,
-        after: Literal[0, "end"] = 0,
-        delay: pyesdb.Duration | None = None,
-        timeout: pyesdb.Duration | None = None,
-        hidden: bool = True,
-        **settings: Unpack[pyesdb.SubscriptionSettings],
+        batch: None = None,
+        **options: Unpack[ConsumerOptions],
     ) -> TypedDecorator[B1 | B2 | B3 | B4]: ...
 
     @overload
@@ -156,13 +171,34 @@ class Declaration:
         name: str,
         select: UnionType | tuple[type[Any], ...],
         *,
-        replaces: str | Sequence[str] | None = None,
-        after: Literal[0, "end"] = 0,
-        delay: pyesdb.Duration | None = None,
-        timeout: pyesdb.Duration | None = None,
-        hidden: bool = True,
-        **settings: Unpack[pyesdb.SubscriptionSettings],
+        batch: None = None,
+        **options: Unpack[ConsumerOptions],
     ) -> TypedDecorator[Any]: ...
+
+    @overload
+    def consumer(
+        self, name: str, select: pyesdb.Selector, *, batch: int, **options: Unpack[ConsumerOptions]
+    ) -> Callable[[BH], BH]: ...
+
+    @overload
+    def consumer(
+        self,
+        name: str,
+        select: Classes[B1, B2, B3, B4],
+        *,
+        batch: int,
+        **options: Unpack[ConsumerOptions],
+    ) -> BatchDecorator[B1 | B2 | B3 | B4]: ...
+
+    @overload
+    def consumer(
+        self,
+        name: str,
+        select: UnionType | tuple[type[Any], ...],
+        *,
+        batch: int,
+        **options: Unpack[ConsumerOptions],
+    ) -> BatchDecorator[Any]: ...
 
     def consumer(
         self,
@@ -170,10 +206,12 @@ class Declaration:
         select: pyesdb.Selector | type[Any] | UnionType | tuple[type[Any], ...],
         *,
         replaces: str | Sequence[str] | None = None,
-        after: Literal[0, "end"] = 0,
+        after: Literal[0, "end"] | datetime = 0,
         delay: pyesdb.Duration | None = None,
         timeout: pyesdb.Duration | None = None,
         hidden: bool = True,
+        batch: int | None = None,
+        parallel: int = 1,
         **settings: Unpack[pyesdb.SubscriptionSettings],
     ) -> Callable[[Any], Any]:
         """Register `handler(store, event)` for the selected events of every store.
@@ -183,11 +221,18 @@ class Declaration:
         name, the consumer keeps its position, and workers with fewer names stop running it.
 
         The worker creates the persistent subscription `name` in each store, and applies `settings`
-        to an existing subscription. A new subscription starts at the store's first event, or with
-        `after="end"` at the moment when the worker first serves the store. With `delay`, each
-        event is deferred until that long after it was created, and only then given to the handler.
-        An event that is already deferred keeps its time if you change `delay`. With `hidden=False`,
-        deleted, truncated and expired events are skipped.
+        to an existing subscription. A new subscription starts at the store's first event. If
+        `after` is a time, it skips the events that were created until then. `after="end"` skips
+        those that the store has when the worker first serves it, even if the store is new.
+
+        With `delay`, each event is deferred until that long after it was created, and only then
+        given to the handler. An event that is already deferred keeps its time if you change
+        `delay`. With `hidden=False`, deleted, truncated and expired events are skipped.
+
+        With `batch`, the handler gets a list of up to that many events, in order. Its result
+        applies to all of them. If it fails, each event is passed again in a list of its own, and
+        only these calls count as attempts. With `parallel`, that many calls run at once for
+        different streams of one store. They count towards the worker's `concurrency`.
 
         To change `select`, choose a new name and pass the previous names as `replaces`. The
         consumer continues at their position, with their deferred and parked events.
@@ -200,13 +245,18 @@ class Declaration:
         declared = _to_selector(select)
         select = resolve_selector(declared, resolve_types(self.types))
         timeout_s = None if timeout is None else seconds(timeout, "timeout")
-        requests.save_subscription(name, select, after, exist_ok=True, settings=settings)  # checks
+        if isinstance(after, datetime):
+            to_us(after, "after")
+        elif after not in (0, "end"):
+            raise RequestError(
+                f'after must be 0, "end" or a datetime, not {after!r:.60}: each store has its own '
+                "positions."
+            )
+        start = 0 if isinstance(after, datetime) else after
+        requests.save_subscription(name, select, start, exist_ok=True, settings=settings)  # checks
+        settings = self._fit_window(settings, batch, parallel)
         requests.check_hidden(hidden)
         previous_names = check_replaces(name, replaces)
-        if after not in (0, "end"):
-            raise RequestError(
-                f'after must be 0 or "end", not {after!r}: each store has its own positions.'
-            )
         wait = None if delay is None else timedelta(seconds=seconds(delay, "delay"))
 
         def register(handler: H) -> H:
@@ -225,11 +275,32 @@ class Declaration:
                     wait,
                     timeout_s,
                     hidden,
+                    batch,
+                    parallel,
                 )
             )
             return handler
 
         return register
+
+    def _fit_window(
+        self, settings: pyesdb.SubscriptionSettings, batch: int | None, parallel: int
+    ) -> pyesdb.SubscriptionSettings:
+        """Check `batch` and `parallel`, and return settings whose window has room for them."""
+        size = 1 if batch is None else check_int_setting(batch, "batch", 1, CLAIM_EVENTS_MAX)
+        if check_int_setting(parallel, "parallel", 1, CONCURRENCY_MAX) > self.concurrency:
+            raise InvalidConfig(
+                f"parallel={parallel} exceeds the worker's concurrency={self.concurrency}, which "
+                "limits all its handlers together. Raise concurrency."
+            )
+        width, window = size * parallel, settings.get("window", SUBSCRIPTION_WINDOW_MAX)
+        if width > window:
+            alternative = ", or raise window" if "window" in settings else ""
+            raise InvalidConfig(
+                f"This consumer handles {width:,} events at once, but its window allows at most "
+                f"{window:,}. Lower batch or parallel{alternative}."
+            )
+        return {"window": width, **settings} if width > Rules().window else settings
 
     def resolved(self, database: EitherDatabase) -> Self:
         """Return a copy for one run, whose plans have names instead of classes.

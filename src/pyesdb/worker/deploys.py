@@ -1,9 +1,11 @@
 """Applies a changed declaration to the stores, and detects a takeover by a later release."""
 
 from collections.abc import Callable
+from datetime import datetime
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
 from pyesdb.model.checks import check_progress
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
     RequestError,
     StoreNotFound,
@@ -15,6 +17,7 @@ from pyesdb.model.names import check_store_id
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.renaming import follow_renaming
 
@@ -35,10 +38,11 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
     """
     info = await _find_subscription(store, plan.name)
     if info is None or [name for name in plan.replaces if await _find_subscription(store, name)]:
+        after = plan.after  # with a future time, the worker gets here only to replace
         saving = store.save_subscription(
             plan.name,
             plan.select,
-            after=plan.after,
+            after=min(after, to_datetime(now_us())) if isinstance(after, datetime) else after,
             replaces=plan.replaces,
             exist_ok=True,
             **plan.settings,
@@ -53,6 +57,11 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
         )
     if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
         await result_of(store.update_subscription(plan.name, **plan.settings))
+
+
+async def has_subscription(plan: ConsumerPlan, store: EitherStore) -> bool:
+    """Whether a store has the consumer's subscription, or one that the consumer replaces."""
+    return any([await _find_subscription(store, name) for name in (plan.name, *plan.replaces)])
 
 
 async def _find_subscription(store: EitherStore, name: str) -> SubscriptionInfo | None:

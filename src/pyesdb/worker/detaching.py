@@ -1,39 +1,21 @@
 """Detaches a slow handler call from its turn, so that the store's other streams continue.
 
-The call keeps its thread, its consumer and its event. The job's next turn polls as another
+The call keeps its thread, its consumer and its events. The job's next turn polls as another
 consumer, so the subscription orders their events as it does for two processes.
 """
 
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 
-from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.mutexes import new_lock
+from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.runtime.concurrency.timer import timer
-from pyesdb.worker.jobs import ConsumerJob
+from pyesdb.worker.jobs import ActiveTurn, ConsumerJob
 from pyesdb.worker.schedule import Schedule
 
 SLOW_S = 1.0
 """A call is detached after this time."""
-
-
-@dataclass(eq=False, slots=True)
-class ActiveTurn:
-    """A turn in progress. Once `detached`, it must not modify the job, which later turns own."""
-
-    job: ConsumerJob
-    own_consumer: ConsumerSteps | None = None
-    """After a detach: the consumer that holds the call's event. The turn must close it."""
-    is_fed: bool = False
-    """Whether the feed has claimed the event that the handler was last called for."""
-    position: int = 0
-    stream: str = ""
-    """The position and the stream of the event that the handler was last called for."""
-    detached: bool = False
-    has_lost_lease: bool = False
-    """True if the event being handled was redelivered during the call."""
 
 
 class SlowCallDetacher:
@@ -53,32 +35,40 @@ class SlowCallDetacher:
         self._is_armed = False
 
     def begin_call(
-        self, turn: ActiveTurn, event: RecordedEvent, now: float, *, is_fed: bool
+        self, turn: ActiveTurn, events: Sequence[DeliveredEvent], now: float, *, is_fed: bool
     ) -> None:
         """Record that a turn calls its handler."""
-        turn.position, turn.stream, turn.is_fed = event.position, event.stream, is_fed
+        turn.events, turn.is_fed = events, is_fed
+        if turn.detached:  # a lane
+            _block_events(turn)
+            return
         with self._mutex:
             self._calls[turn] = now
             if self._limit and not self._is_armed:
                 self._is_armed = timer().at(now + SLOW_S, self._detach_slow_calls)
 
-    def end_call(self, turn: ActiveTurn) -> None:
-        """Record that the call has ended. `turn.detached` does not change after this."""
+    def end_call(self, turn: ActiveTurn, *, is_late: bool) -> None:
+        """Record that the call has ended. `turn.detached` does not change after this.
+
+        With `is_late`, its events may already be on their way back, so they stay blocked.
+        """
         with self._mutex:
             self._calls.pop(turn, None)
+        if turn.detached and not (is_late or turn.has_lost_lease):
+            turn.positions, turn.streams = frozenset(), frozenset()
 
     def end_detached(self, turn: ActiveTurn) -> None:
         """Record that a detached turn has closed its consumer."""
         with self._mutex:
             self._detached.remove(turn)
-            self._schedule.end_detached(turn.job, turn.position)
+            self._schedule.end_detached(turn.job, turn)
 
     def find_blocker(
         self, job: ConsumerJob, event: RecordedEvent, *, in_order: bool
     ) -> ActiveTurn | None:
         """Return the detached turn that handles this event or, with `in_order`, its stream."""
-        for turn in self._detached.copy() if job.detached_calls else ():
-            is_same = turn.stream == event.stream if in_order else turn.position == event.position
+        for turn in (*self._detached.copy(), *job.lanes) if job.detached_calls else job.lanes:
+            is_same = event.stream in turn.streams if in_order else event.position in turn.positions
             if turn.job is job and is_same:
                 return turn
         return None
@@ -94,11 +84,17 @@ class SlowCallDetacher:
                 del self._calls[turn]
                 turn.detached = True
                 self._detached.add(turn)
+                _block_events(turn)
                 _keep_only_event(turn)
-                self._schedule.detach(turn.job, turn.position)
+                self._schedule.detach(turn.job, turn)
                 self._on_detach()
             self._is_armed = False
             return None
+
+
+def _block_events(turn: ActiveTurn) -> None:
+    turn.positions = frozenset([event.position for event in turn.events])
+    turn.streams = frozenset([event.stream for event in turn.events])
 
 
 def _keep_only_event(turn: ActiveTurn) -> None:

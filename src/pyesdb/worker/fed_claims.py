@@ -18,6 +18,7 @@ from os import urandom
 from typing import NamedTuple
 
 from pyesdb.api.consuming.consumer import WARN_EVERY_S, warn_of_slow_handler
+from pyesdb.api.consuming.in_flight import Choice
 from pyesdb.model import commands as c
 from pyesdb.model.durations import delay_us, time_us
 from pyesdb.model.events import Origin
@@ -149,6 +150,12 @@ class FedClaims:
         """Whether an ack or a nack is not known to be stored."""
         return bool(self._unstored)
 
+    @property
+    def runs_released_event(self) -> bool:
+        """Whether a handler runs for an event that was given up, or that a lost feed holds."""
+        with self._feed.mutex:
+            return not self._held.issuperset(self._running)
+
     # -- starting and stopping
 
     def resume(self, subscription: FedSubscription, row: SubscriptionRow) -> None:
@@ -233,12 +240,7 @@ class FedClaims:
         if not self._ready:
             return None
         with self._feed.mutex:
-            if not (ready := self._ready):
-                return None
-            # the monotonic clock stops while the machine sleeps, but the lease does not
-            is_overdue = now_us() > ready[0].claimed_us + self.settings.ack_timeout // 4
-            if is_overdue or time.monotonic() > self.stale_at:
-                self.give_back()
+            if not (ready := self._fresh_deliveries()):
                 return None
             delivery = ready.popleft()
             self.bytes -= delivery.size
@@ -246,6 +248,31 @@ class FedClaims:
                 self._clear_ready()
             self._running[delivery.event.position] = delivery
             return delivery.event
+
+    def take_chosen(self, choose: Choice) -> list[DeliveredEvent]:
+        """Like `take`, for the events that `choose` returns. Each stream has one call at a time."""
+        with self._feed.mutex:
+            if not (ready := self._fresh_deliveries()):
+                return []
+            running = self._running.values() if self.settings.in_order else ()
+            busy = {delivery.event.stream for delivery in running}
+            events = choose(one.event for one in ready if one.event.stream not in busy)
+            positions = {event.position for event in events}
+            self._ready = deque([one for one in ready if one.event.position not in positions])
+            for delivery in [one for one in ready if one.event.position in positions]:
+                self.bytes -= delivery.size
+                self._running[delivery.event.position] = delivery
+            if not self._ready:
+                self._clear_ready()
+            return events
+
+    def _fresh_deliveries(self) -> deque[_Delivery] | None:
+        if ready := self._ready:
+            # the monotonic clock stops while the machine sleeps, but the lease does not
+            is_overdue = now_us() > ready[0].claimed_us + self.settings.ack_timeout // 4
+            if is_overdue or time.monotonic() > self.stale_at:
+                self.give_back()
+        return self._ready
 
     def give_back(self) -> None:
         """Return the events that are not started. The caller holds the mutex."""

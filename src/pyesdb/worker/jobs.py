@@ -1,6 +1,6 @@
 """What a worker remembers of each store, and of each consumer and projection in it."""
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -8,12 +8,17 @@ from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.for_workers import EitherStore
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.queries import Reached, SubscriptionRow
+from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.worker.batching import BatchHistory
 from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
 from pyesdb.worker.fed_claims import FedClaims
 from pyesdb.worker.fed_events import FedEvents
 from pyesdb.worker.status import Failure
+
+Source = ConsumerSteps | FedClaims
+"""Holds claimed events, and takes their acks and nacks."""
 
 
 @dataclass(eq=False, slots=True)
@@ -94,6 +99,43 @@ class ConsumerJob(_BaseJob):
     """When an event was last handled successfully."""
     late_defers: dict[int, Defer] = field(default_factory=dict[int, Defer])
     """The results of calls that had lost their lease, by position, until the next delivery."""
+    lanes: "tuple[ActiveTurn, ...]" = ()
+    batches: BatchHistory | None = None
+    """Exists from the first call of a consumer with `batch`."""
+
+    def has_lane_in(self, source: Source) -> bool:
+        """Whether a lane takes its events from this source."""
+        return any(lane.source is source for lane in self.lanes)
+
+    @property
+    def has_claimed_events(self) -> bool:
+        """Whether events are claimed, but not started."""
+        consumer, claims = self.consumer, self.claims
+        return bool((consumer and consumer.in_flight.ready) or (claims and claims.ready_count))
+
+
+@dataclass(eq=False, slots=True)
+class ActiveTurn:
+    """A consumer's turn. Once `detached`, it must not modify the job, which later turns own."""
+
+    job: ConsumerJob
+    own_consumer: ConsumerSteps | None = None
+    """After a slow call's detach: the consumer that holds its events. The turn must close it."""
+    is_fed: bool = False
+    """Whether the feed has claimed `events`."""
+    events: Sequence[DeliveredEvent] = ()
+    """The events that the handler was last called for."""
+    positions: frozenset[int] = frozenset()
+    streams: frozenset[str] = frozenset()
+    """Once detached: the positions and the streams for which no other call may begin."""
+    detached: bool = False
+    has_lost_lease: bool = False
+    """True if an event being handled was redelivered during the call."""
+    source: Source | None = None
+    lane_start: float = inf
+    """For a lane: where it takes events, and when it began (monotonic)."""
+    is_slow: bool = False
+    """Whether nothing more is claimed for this lane's source, because its call is slow."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)

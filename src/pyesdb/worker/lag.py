@@ -1,11 +1,14 @@
 """Measures the lag of a consumer or a projection in all stores, without running it."""
 
 from dataclasses import replace
+from datetime import datetime
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, store_backend, watched_backend
 from pyesdb.api.sync.store import Store
 from pyesdb.model import queries as q
 from pyesdb.model.administration import ChangedStores
+from pyesdb.model.browsing import PositionsAt
+from pyesdb.model.durations import to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionNotFound
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.projections import ProjectionStatus
@@ -114,4 +117,9 @@ async def _read_first_parked(store: EitherStore, name: str) -> list[ParkedEvent]
 
 async def _lag_before_start(store: EitherStore, plan: ConsumerPlan) -> int:
     backend = await result_of(store_backend(store))
-    return 0 if plan.after == "end" else (await result_of(backend.ask(q.Progress()))).position
+    if plan.after == "end":
+        return 0
+    head, start = (await result_of(backend.ask(q.Progress()))).position, 0
+    if isinstance(plan.after, datetime):
+        [start] = await result_of(backend.ask(PositionsAt((to_us(plan.after),))))
+    return max(0, head - start)

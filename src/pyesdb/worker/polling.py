@@ -53,6 +53,7 @@ class Poller:
         With `is_due`, the cursor is stored without the usual delay after unselected events.
         """
         job.must_poll = False  # first, so that no later change is missed
+        job.polls_after_events = True  # for the lanes that end during this poll
         store = await self._stores.backend(job.tenant)
         await self.store_settlements(job)
         consumer = job.consumer = job.consumer or await self._open_consumer(job, store)
@@ -62,13 +63,15 @@ class Poller:
         if wait_s == 0:
             return 0.0
         if had_settlements:  # the poll may not have seen them
-            await self._run(consumer, consumer.flush)
+            await self.flush(consumer)
             return 0.0
-        if await self._release_lost_events(job, store, has_deliveries=wait_s < inf):
+        is_slow = bool(job.detached_calls or (job.claims and job.claims.runs_released_event))
+        if not is_slow and await self._release_lost_events(job, store, has_deliveries=wait_s < inf):
             return 0.0
-        job.consumer, job.polls_after_events = None, wait_s < inf
-        await self.close(consumer)
-        self._return_to_feed(job, consumer)
+        if not job.has_lane_in(consumer):
+            job.consumer, job.polls_after_events = None, wait_s < inf
+            await self.close(consumer)
+            self._return_to_feed(job, consumer, is_slow=is_slow)
         return min(wait_s, pause_s)
 
     async def _open_consumer(self, job: ConsumerJob, store: EitherBackend) -> ConsumerSteps:
@@ -81,24 +84,27 @@ class Poller:
             if set(row.select.clauses) != set(plan.select.clauses):  # it was just widened
                 raise SubscriptionRemoved(f"The selector of {plan.name!r} has just changed.")
             row = job.row = row._replace(select=plan.select)  # equal, and shared by all stores
-        return ConsumerSteps(
+        size, window = plan.batch or 1, row.kept.window
+        consumer = ConsumerSteps(
             store,
             plan.name,
             row,
-            None,
+            max(size, window - window % size) if plan.batch else None,  # only whole batches
             lambda _: False,
             database.check,
             hidden=requests.check_hidden(plan.hidden),
             consumer=self._feed.new_consumer_id(),
         )
+        consumer.page.set_unit(plan.width)
+        return consumer
 
-    def _return_to_feed(self, job: ConsumerJob, consumer: ConsumerSteps) -> None:
-        """Let the feed claim the next events, unless a detached call blocks one of the streams."""
+    def _return_to_feed(self, job: ConsumerJob, consumer: ConsumerSteps, *, is_slow: bool) -> None:
+        """Let the feed claim the next events, unless a slow call blocks one of the streams."""
         if (row := job.row) is None:  # the store may be an older copy now, so look again
             job.must_poll = True
             return
         row = row._replace(kept=consumer.settings)
-        if not self._uses_feed or job.detached_calls:
+        if not self._uses_feed or is_slow:
             return
         place = job.tenant.store_id, job.tenant.incarnation, job.index, row.number, row.kept.epoch
         subscription = FedSubscription(*place, job.plan.hidden, is_on=True)
@@ -124,10 +130,10 @@ class Poller:
     ) -> bool:
         """Release what a lost feed has claimed but never delivered. Return True if that was tried.
 
-        A detached call may be handling another event of that feed, so then the release waits.
+        No call may be handling another event of that feed.
         """
         claims, row = job.claims, job.row
-        if claims is None or row is None or not claims.lost_consumers or job.detached_calls:
+        if claims is None or row is None or not claims.lost_consumers:
             return False
         lost = claims.lost_consumers
         await self.store_settlements(job)
@@ -137,6 +143,10 @@ class Poller:
         with self._feed.mutex:
             claims.lost_consumers = tuple(id_ for id_ in claims.lost_consumers if id_ not in lost)
         return has_deliveries
+
+    async def flush(self, consumer: ConsumerSteps) -> None:
+        """Store a consumer's acks and nacks."""
+        await self._run(consumer, consumer.flush)
 
     async def close(self, consumer: ConsumerSteps, cause: BaseException | None = None) -> None:
         """Store a consumer's acks and nacks, and return the events that it holds."""

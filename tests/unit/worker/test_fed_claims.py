@@ -130,3 +130,12 @@ def test_a_lost_feed_keeps_its_consumer_for_the_running_event(
     [command] = claims.take_unstored()
     assert (command.consumer, command.acks, len(command.nacks)) == (lost, (1,), 1)
     assert claims.lost_consumers == (lost,)
+
+
+def test_a_stream_has_one_call_at_a_time(claims: FedClaims) -> None:
+    receive(claims, [], 1, 2, 3)
+    first = claims.take_chosen(lambda free: [next(free)])
+    assert claims.take_chosen(list) == []
+    claims.ack(first)
+    assert [event.position for event in claims.take_chosen(list)] == [2, 3]
+    assert (claims.ready_count, claims.bytes) == (0, 0)

@@ -67,8 +67,18 @@ class ClaimSizer:
 
     def __init__(self) -> None:
         self.events = self._FIRST
+        self._unit = 1
         self._last_claim: tuple[int, int, float] | None = None
         """The last claim's number of events, their size in bytes, and its time (monotonic)."""
+
+    def set_unit(self, events: int) -> None:
+        """Claim multiples of this number, because that many events are handled at once."""
+        self._unit = min(events, CLAIM_EVENTS_MAX)
+        self._resize(self.events, CLAIM_EVENTS_MAX)
+
+    def _resize(self, events: int, capacity: int) -> None:
+        unit = self._unit
+        self.events = max(1, min(capacity, max(unit, min(events, CLAIM_EVENTS_MAX) // unit * unit)))
 
     def on_received(self, events: Sequence[RecordedEvent]) -> None:
         """Record the events that a claim returned."""
@@ -79,7 +89,7 @@ class ClaimSizer:
     def on_all_blocked(self, taken: int) -> None:
         """Double the claim size if a claim selected a full page and every event was blocked."""
         if taken >= self.events:
-            self.events = min(CLAIM_EVENTS_MAX, self.events * 2)
+            self._resize(self.events * 2, CLAIM_EVENTS_MAX)
 
     def on_delivered(self, lease_s: float) -> None:
         """Adapt the size to the time that it took to deliver the last claim's events."""
@@ -91,11 +101,9 @@ class ClaimSizer:
         slow_s = min(self._SLOW_S, lease_s / 8)
         capacity = count * self._BYTES // max(1, size)
         if took_s > slow_s or capacity < count:
-            self.events = max(
-                1, min(capacity, int(count * slow_s / took_s) if took_s > slow_s else count)
-            )
+            self._resize(int(count * slow_s / took_s) if took_s > slow_s else count, capacity)
         elif took_s < min(self._QUICK_S, slow_s / 2) and count >= self.events:
-            self.events = min(CLAIM_EVENTS_MAX, self.events * 2, max(1, capacity))
+            self._resize(self.events * 2, capacity)
 
 
 class SentCommand(NamedTuple):
@@ -230,7 +238,7 @@ class ClaimSender:
         ]
         if redeliveries:
             deliveries += yield from self._read_redeliveries(redeliveries, lease)
-        self.in_flight.receive(deliveries, sent.created_at)
+        self.in_flight.receive(deliveries, sent.created_at, sent.batch.number)
         if cursor != self.cursor:
             self.cursor = self.scanned = cursor
         self.page.on_received(deliveries)

@@ -12,7 +12,7 @@ Invariants:
 
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from math import inf
 from typing import NamedTuple
 
@@ -27,6 +27,8 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 Owner = object
 """The thread or task that holds an event."""
+Choice = Callable[[Iterator[DeliveredEvent]], list[DeliveredEvent]]
+"""Chooses among the events that may be started. It must not skip an event of a chosen stream."""
 
 _NO_EPOCH = -1
 _LATE_MAX = 20_000
@@ -89,6 +91,8 @@ class InFlight:
         self._sent: dict[int, Settlements] = {}
         """Batches with an unknown outcome, by number. Their senders are waiting for the outcome."""
         self._number = 0
+        self._given_up: dict[str, int] = {}
+        """For each stream with a retried or returned event: the first batch that can report it."""
         self.closed = False
         """Whether claiming has stopped permanently."""
         self.since = inf
@@ -121,12 +125,20 @@ class InFlight:
 
     # -- delivering
 
-    def receive(self, events: Iterable[DeliveredEvent], claimed: float) -> None:
-        """Add the events of a committed claim, which was created at `claimed` (monotonic)."""
+    def receive(self, events: Iterable[DeliveredEvent], claimed: float, number: int) -> None:
+        """Add the events of a committed claim, which was created at `claimed` (monotonic).
+
+        `number` is that of the claim's batch. An event is returned if another thread has given up
+        an earlier event of its stream since then.
+        """
         deliveries = sorted(events, key=lambda event: event.position)
-        if not deliveries:
-            return
         with self._mutex:
+            if self._given_up:
+                self._given_up = late = {s: n for s, n in self._given_up.items() if n > number}
+                self._return([event for event in deliveries if event.stream in late])
+                deliveries = [event for event in deliveries if event.stream not in late]
+            if not deliveries:
+                return
             for event in deliveries:  # the lease of any earlier delivery has expired
                 previous = self.held.get(event.position) or self._late.get(event.position)
                 self._release(event.position)
@@ -153,14 +165,29 @@ class InFlight:
                         del self.ready[index]
                     else:
                         self.ready.popleft()
-                    self._deliveries += 1
-                    self.held[event.position] = LeasedEvent(
-                        owner, event.stream, self._lease_end, self._deliveries, event.attempt
-                    )
-                    if self._in_order:
-                        self._streams.setdefault(event.stream, []).append(owner)
+                    self._hold(owner, event)
                     return event
         return None
+
+    def take_chosen(self, owner: Owner, choose: Choice) -> list[DeliveredEvent]:
+        """Like `take`, for the events that `choose` returns."""
+        with self._mutex:
+            if self.ready and (time.monotonic() > self.stale_at or now_us() > self._stale_us):
+                self._return_ready()
+            events = choose(e for e in self.ready if self._may_deliver(owner, e.stream))
+            for event in events:
+                self._hold(owner, event)
+            if positions := {event.position for event in events}:
+                self.ready = deque([e for e in self.ready if e.position not in positions])
+            return events
+
+    def _hold(self, owner: Owner, event: DeliveredEvent) -> None:
+        self._deliveries += 1
+        self.held[event.position] = LeasedEvent(
+            owner, event.stream, self._lease_end, self._deliveries, event.attempt
+        )
+        if self._in_order:
+            self._streams.setdefault(event.stream, []).append(owner)
 
     def _may_deliver(self, owner: Owner, stream: str) -> bool:
         if not self._in_order:
@@ -271,10 +298,11 @@ class InFlight:
             self._nacks.append(nack)
             blocks = action in ("retry", "return") or (action == "park" and self._parks_streams)
             if self._in_order and blocks:
+                self._given_up[delivery.stream] = self._number
                 later_events = [e for e in self.ready if e.stream == delivery.stream]
                 if later_events:
                     self.ready = deque(e for e in self.ready if e.stream != delivery.stream)
-                    self._nacks += [Nack(e.position, "return", "", 0) for e in later_events]
+                    self._return(later_events)
             self._mark_unsent()
 
     def defer(self, event: object, until_us: int) -> None:
@@ -359,6 +387,10 @@ class InFlight:
     def has_sent_nacks(self) -> bool:
         """Whether a batch in flight has a nack. For the `take` of `send`, which holds the mutex."""
         return any(batch.nacks for batch in self._sent.values())
+
+    def omits_nacks(self, batch: Settlements) -> bool:
+        """Whether some nacks do not fit into a batch. Also for the `take` of `send`."""
+        return len(batch.nacks) < len(self._nacks)
 
     def pending_acks(self) -> tuple[int, frozenset[int]]:
         """Return `unsent_count` and the numbers of the batches in flight, read atomically."""
@@ -455,9 +487,14 @@ class InFlight:
             self._return_ready()
 
     def _return_ready(self) -> None:
-        self._nacks += [Nack(event.position, "return", "", 0) for event in self.ready]
+        if self._in_order:
+            self._given_up |= {event.stream: self._number for event in self.ready}
+        self._return(self.ready)
         self.ready.clear()
         self.stale_at = inf
+
+    def _return(self, events: Iterable[DeliveredEvent]) -> None:
+        self._nacks += [Nack(event.position, "return", "", 0) for event in events]
         self._mark_unsent()
 
     @property

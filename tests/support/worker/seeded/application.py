@@ -7,12 +7,14 @@
 | the projection `ledger`, in one file for all stores | version 1 handles A | version 2: A and B |
 | the projection `own`, in a file for each store | handles A and B | the same |
 
-An event's `plan` says what the first call of each handler does. Later calls succeed.
+An event's `plan` says what the first call of each handler does. Later calls succeed. Except in
+0.2.0, `mails` runs in parallel batches, and a batch fails if one of its events has a plan left.
 """
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
 from collections.abc import Callable
 from datetime import timedelta
@@ -54,12 +56,14 @@ class Application:
     def worker(self, *, is_async: bool = False) -> Any:
         worker: Any = (AsyncWorker if is_async else Worker)()
         to_handler = self._async_handler if is_async else self._handler
+        has_batches = "batch" in inspect.signature(worker.consumer).parameters
+        options = {"max_retries": 1000} | ({"batch": 3, "parallel": 3} if has_batches else {})
         if self._release == 1:
-            mails = worker.consumer("mails", select.event_type("A"), max_retries=1000)
+            mails = worker.consumer("mails", select.event_type("A"), **options)
         else:
             selector = select.event_type("A", "B")
-            mails = worker.consumer("mails-2", selector, replaces="mails", max_retries=1000)
-        mails(to_handler("mails"))
+            mails = worker.consumer("mails-2", selector, replaces="mails", **options)
+        mails(self._batch_handler(to_handler("mails")) if has_batches else to_handler("mails"))
         audit = worker.consumer("audit", select.everything, timeout=TIMEOUT_S, max_retries=1000)
         audit(to_handler("audit"))
         for projection, into in self.projections(AsyncProjection if is_async else Projection):
@@ -70,11 +74,14 @@ class Application:
         reason = getattr(event, "last_reason", "")
         self._journal.add(Record(kind, self._process, name, event.store, event.position, reason))
 
+    def _plan_path(self, name: str, event: Any) -> Path:
+        return self._folder / f"{name}-{event.store}-{event.position}.used"
+
     def _take_plan(self, name: str, event: Any) -> str:
         """Return the event's plan for the first call of a handler in any process."""
         if plan := event.json()["plan"]:
             try:
-                (self._folder / f"{name}-{event.store}-{event.position}.used").touch(exist_ok=False)
+                self._plan_path(name, event).touch(exist_ok=False)
             except FileExistsError:
                 return ""
         return plan
@@ -113,6 +120,19 @@ class Application:
             return 86_400.0
         self.record("start", name, event)
         return PAUSES_S.get(plan, 0.0) if name == "mails" else 0.0
+
+    def _batch_handler(self, handle_one: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+        def handle(store: Any, events: list[Any]) -> Any:
+            if len(events) == 1:
+                return handle_one(store, events[0])
+            if any(e.json()["plan"] and not self._plan_path("mails", e).exists() for e in events):
+                raise ValueError("planned")
+            for event in events:
+                self.record("start", "mails", event)
+                self.record("done", "mails", event)
+            return None
+
+        return handle
 
     def _handler(self, name: str) -> Callable[[Any, Any], Defer | None]:
         def handle(_store: Any, event: Any) -> Defer | None:

@@ -17,14 +17,19 @@ def record_fed_events() -> None:
     """A handler cannot tell whether the feed or a poll has claimed its event."""
     from pyesdb.worker.fed_claims import FedClaims
 
-    take = FedClaims.take
+    take, take_chosen = FedClaims.take, FedClaims.take_chosen
 
     def take_and_record(claims: FedClaims) -> Any:
         if (event := take(claims)) is not None:
             application.record("fed", claims.name.removesuffix("-2"), event)
         return event
 
-    FedClaims.take = take_and_record
+    def choose_and_record(claims: FedClaims, choose: Any) -> Any:
+        for event in (events := take_chosen(claims, choose)):
+            application.record("fed", claims.name.removesuffix("-2"), event)
+        return events
+
+    FedClaims.take, FedClaims.take_chosen = take_and_record, choose_and_record
 
 
 if find_spec("pyesdb.worker.fed_claims"):  # 0.2.0 has no feed

@@ -1,0 +1,68 @@
+"""Chooses the events for one call of a consumer's handler, and remembers the failed batches.
+
+A failed batch returns its events to the subscription without counting an attempt. They come back
+in their order, and are then passed one at a time, so that only the bad event uses attempts.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice, takewhile
+
+from pyesdb.model.subscriptions import DeliveredEvent
+
+
+class BatchHistory:
+    """The failures of a consumer with `batch` in one store. Threads may share it."""
+
+    __slots__ = ("_failed", "_retries_succeed")
+
+    def __init__(self) -> None:
+        self._failed: dict[int, None] = {}
+        """The events of failed batches that have not had their own call, the oldest first."""
+        self._retries_succeed = False
+        """Whether a retry has succeeded since the last failure. If so, an outage has probably
+        ended, and the other retries need not drain one by one."""
+
+    def is_suspect(self, event: DeliveredEvent) -> bool:
+        """Whether an event needs its own call, because it would probably fail a batch."""
+        return event.position in self._failed or (event.attempt > 1 and not self._retries_succeed)
+
+    def on_success(self, events: Sequence[DeliveredEvent]) -> None:
+        """Record a call that has returned."""
+        self._failed.pop(events[0].position, None)
+        if events[0].attempt > 1:
+            self._retries_succeed = True
+
+    def on_failure(self, events: Sequence[DeliveredEvent], window: int) -> None:
+        """Record a failed call. At most `window` events are remembered, also in a long outage."""
+        self._retries_succeed = False
+        if len(events) == 1:
+            self._failed.pop(events[0].position, None)
+            return
+        self._failed.update(dict.fromkeys([event.position for event in events]))
+        for position in list(self._failed)[:-window]:
+            self._failed.pop(position, None)
+
+
+def choose_events(
+    free: Iterator[DeliveredEvent],
+    *,
+    size: int,
+    by_stream: bool,
+    is_alone: Callable[[DeliveredEvent], bool],
+) -> list[DeliveredEvent]:
+    """Return up to `size` events that leave no earlier event of their streams behind.
+
+    With `by_stream`, they come from as few streams as possible, which leaves the other streams to
+    parallel calls.
+    """
+    if (first := next(free, None)) is None:
+        return []
+    if size == 1 or is_alone(first):
+        return [first]
+    if by_stream:
+        streams: dict[str, list[DeliveredEvent]] = {first.stream: []}
+        for event in free:
+            streams.setdefault(event.stream, []).append(event)
+        free = (event for events in streams.values() for event in events)
+    others = takewhile(lambda event: not is_alone(event), islice(free, size - 1))
+    return sorted([first, *others], key=lambda event: event.position)
