@@ -21,6 +21,7 @@ from benchmarks import (
     results,
     server,
     sleeping_stores,
+    slow_effects,
     tenants,
     tenants_cluster,
 )
@@ -316,6 +317,21 @@ GOALS = [
     Goal("many-reopen", "many_stores", many_stores.REOPEN, "pyesdb", None, 5_000, at_most=True),
     *_tenants(),
     *_journey(),
+    Goal(
+        "outbox-batch",
+        "slow_effects",
+        slow_effects.OUTBOX,
+        slow_effects.BATCH,
+        None,
+        2_000,
+        beside="pyesdb",
+    ),
+    Goal(
+        "outbox-parallel", "slow_effects", slow_effects.OUTBOX, slow_effects.PARALLEL, "pyesdb", 5.0
+    ),
+    Goal(
+        "rebuild-batch", "slow_effects", slow_effects.REBUILD, slow_effects.ON_BATCH, "pyesdb", 10.0
+    ),
     *_growth("growth-slices", growth.SLICES),
     *_growth("growth-replay", growth.REPLAY),
     *_growth("growth-single", growth.SINGLE),

@@ -27,6 +27,7 @@ ROWS = (
     "many_stores",
     "tenants",
     "journey",
+    "slow_effects",
     "growth",
     "disk_usage",
     "recovery",

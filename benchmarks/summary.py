@@ -35,6 +35,7 @@ SETUPS = {
     "console": "server",
     "tenants": "embedded and server",
     "journey": "server",
+    "slow_effects": "embedded and server",
     "continuous_backup": "embedded and server",
     "cluster": "cluster",
     "failover": "cluster",

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from benchmarks import disk_usage, growth, recovery, report, results, syncs
+from benchmarks import disk_usage, growth, recovery, report, results, slow_effects, syncs
 from benchmarks.conditions import Deciding
 from benchmarks.goals import GOALS
 from benchmarks.peers.durable import make_durable
@@ -114,7 +114,9 @@ def test_a_row_measures_us_and_says_why_others_are_missing(
     monkeypatch.setattr(growth, "LONGEST", SMALL)
     cases = import_module(f"benchmarks.{row}").run(tiny(tmp_path))
     for case in cases:
-        is_uncountable = syncs.UNAVAILABLE in case.absent.values()
+        is_uncountable = (
+            syncs.UNAVAILABLE in case.absent.values() or case.name == slow_effects.REBUILD
+        )
         assert is_uncountable or any(who.startswith("pyesdb") for who in case.samples), case
         assert all(sample > 0 for samples in case.samples.values() for sample in samples)
         assert [why for why in case.absent.values() if "failed" in why] == []
