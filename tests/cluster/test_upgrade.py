@@ -262,6 +262,22 @@ def test_nothing_is_redacted_before_the_upgrade(nodes: Nodes) -> None:
     assert (result.events, result.snapshots_dropped) == (1, 1)
 
 
+def test_no_stream_is_recovered_before_the_upgrade(nodes: Nodes) -> None:
+    store = nodes.databases[0].create_store("shop")
+    for stream in "early", "late":
+        store.append(stream, NewEvent("Booked"))
+    store.delete_stream("early")
+    with pytest.raises(NewerFormat, match="pyesdb cluster upgrade"):
+        store.recover_stream("early")
+    overview(nodes).upgrade()
+    store.delete_stream("late")
+    assert nodes.databases[1].store("shop").recover_stream("late").events == 1
+    with pytest.raises(pyesdb.StreamNotRecoverable, match="before the upgrade"):
+        store.recover_stream("early")
+    nodes.catch_up()
+    assert [list(db.store("shop").streams()) for db in nodes.databases] == [["late"]] * 3
+
+
 def test_no_subscription_is_replaced_before_the_upgrade(nodes: Nodes) -> None:
     store = nodes.databases[0].create_store("shop")
     store.save_subscription("old", select.everything)

@@ -55,6 +55,7 @@ WRITES: dict[str, Any] = {
     "append": lambda db: db.store().append("s", one()),
     "append_many": lambda db: db.store().append_many([Append("s", one())]),
     "delete_stream": lambda db: db.store().delete_stream("s"),
+    "recover_stream": lambda db: db.store().recover_stream("s"),
     "tombstone_stream": lambda db: db.store().tombstone_stream("s"),
     "truncate_stream": lambda db: db.store().truncate_stream("s", before_version=1),
     "set_stream_metadata": lambda db: db.store().set_stream_metadata("s", max_count=1),

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from pyesdb.model import commands as c
 from pyesdb.model import encoding, limits
 from pyesdb.model import queries as q
+from pyesdb.model.administration import RecoverStream
 from pyesdb.model.appends import limit_error
 from pyesdb.model.browsing import PositionsAt
 from pyesdb.model.checks import check_bool, check_int, check_one_of, check_optional_int
@@ -18,7 +19,7 @@ from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import DeadlineExceeded, HistoryChanged, InvalidConfig, RequestError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
-from pyesdb.model.names import EVENTS, check_label, check_stream, check_target
+from pyesdb.model.names import check_label, check_retention_target, check_stream, check_target
 from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import Snapshot, StreamInfo, snapshot_of
@@ -50,12 +51,12 @@ def _check_optional_number(value: object, name: str) -> int | UnsetType:
 def truncate_stream(stream: object, before_version: object) -> c.TruncateStream:
     """Build the command for `truncate_stream`."""
     before = check_int(before_version, "before_version")
-    return c.with_digest(c.TruncateStream, uuid7_bytes(), _check_retention_target(stream), before)
+    return c.with_digest(c.TruncateStream, uuid7_bytes(), check_retention_target(stream), before)
 
 
-def _check_retention_target(stream: object) -> str:
-    """Check that users may set this stream's retention. Only user streams and `EVENTS` qualify."""
-    return EVENTS if stream == EVENTS else check_target(stream)
+def recover_stream(stream: object) -> RecoverStream:
+    """Build the job for `recover_stream`."""
+    return RecoverStream(uuid7_bytes(), check_retention_target(stream))
 
 
 UNCHANGED: Any = type("Unchanged", (), {"__repr__": lambda self: "unchanged"})()  # type: ignore[misc]
@@ -87,7 +88,7 @@ def build_metadata_command(
     return c.with_digest(
         c.SetStreamMetadata,
         uuid7_bytes(),
-        _check_retention_target(stream),
+        check_retention_target(stream),
         changes,
         _check_optional_number(before_version, "before_version"),
         _check_optional_number(expected_revision, "expected_revision"),

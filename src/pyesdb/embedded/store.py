@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node import full_disk, redaction, scavenging
 from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.stream_recovery import recover_stream
 from pyesdb.engine.sqlite.forking import detect_fork
 from pyesdb.engine.store.checking import verify as checking
 from pyesdb.engine.store.reader import NameCache, Reader
@@ -15,7 +16,7 @@ from pyesdb.engine.store.reading.answers import BRIEF, answer
 from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, create_read
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
-from pyesdb.model.administration import Job, Redaction, Scavenge, Verify
+from pyesdb.model.administration import Job, RecoverStream, Redaction, Scavenge, Verify
 from pyesdb.model.commands import TRACES_SINCE, AppendEvents, Command, SetStreamMetadata
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
@@ -175,7 +176,10 @@ class EmbeddedStore(LocalStore):
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> T:
         """Run a long job. `check_cancelled` is called between steps, and raises to cancel."""
-        typed_job = cast(Verify | Scavenge | Redaction, job)
+        typed_job = cast(Verify | Scavenge | Redaction | RecoverStream, job)
+        if isinstance(typed_job, RecoverStream):
+            self.node.check_writable()
+            return cast(T, recover_stream(self.node, self.runtime, typed_job))
         if isinstance(typed_job, Redaction):
             return cast(T, self._redact(typed_job, on_progress, check_cancelled))
         if isinstance(typed_job, Scavenge):

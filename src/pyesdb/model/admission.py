@@ -18,6 +18,7 @@ from pyesdb.model.events import LARGE_BYTES, Record, record_bytes
 from pyesdb.model.names import (
     EVENTS,
     check_label,
+    check_retention_target,
     check_stream,
     check_tags,
     check_target,
@@ -47,10 +48,10 @@ def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
             check_target(command.stream)
             _check_expected(command.expected)
         case c.TruncateStream():
-            _check_retention_target(command.stream)
+            check_retention_target(command.stream)
             _check_int(command.before, "before")
         case c.SetStreamMetadata():
-            _check_retention_target(command.stream)
+            check_retention_target(command.stream)
             _check_stream_metadata(command.changes)
             _check_ints((command.before or 0, command.revision or 0), "A version or a revision")
         case c.RecordSnapshot():
@@ -110,12 +111,6 @@ def _check_common_fields(command: c.Command) -> None:
 def _check_int(value: int, what: str, *, least: int = 0, most: int = limits.POSITION_MAX) -> None:
     if not least <= value <= most:
         raise RequestError(f"{what} must be from {least} to {most}, not {value}.")
-
-
-def _check_retention_target(stream: str) -> None:
-    """Check the target of a retention change: a user's stream, or `$events`."""
-    if stream != EVENTS:
-        check_target(stream)
 
 
 def _check_expected(expected: int) -> None:

@@ -74,6 +74,11 @@ def _check_type(name: str) -> str:
     return str.__str__(name)  # a subclass, such as numpy's, cannot be encoded
 
 
+def check_retention_target(stream: object) -> str:
+    """Check that users may set this stream's retention. Only user streams and `EVENTS` qualify."""
+    return EVENTS if stream == EVENTS else check_target(stream)
+
+
 def check_type(name: object) -> str:
     """Check an event type; raises InvalidEvent."""
     if not isinstance(name, str):

@@ -115,6 +115,26 @@ def _subscription_exists_text(f: Fields) -> str:
     )
 
 
+_UNRECOVERABLE = {
+    "unrecorded": (
+        "The stream has no deletion or truncation to undo. Nothing was changed. Only the last one "
+        "is recorded, and none from before the upgrade to 0.3.0. A backup may have the events."
+    ),
+    "written": (
+        "The stream was written since its deletion, so the old events do not belong before the "
+        "new ones. Nothing was changed. Until a scavenge, the store's list of events has them."
+    ),
+    "scavenged": (
+        "A scavenge has removed the stream's hidden events. Nothing was changed. A backup may "
+        "have them."
+    ),
+    "retention": (
+        "The stream's max_age or max_count hides these events, too. Nothing was changed. If the "
+        "limit has not hidden any later event yet, raise it, and try again."
+    ),
+}
+"""The texts of `StreamNotRecoverable`, by reason."""
+
 _TEXTS: dict[str, Callable[[Fields], str]] = {
     "wrong_expected_version": lambda f: (
         f"Stream {f['stream']!r} is at "
@@ -134,6 +154,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         + advice("; an append with ANY recreates it.", "recreate_stream")
     ),
     "stream_tombstoned": lambda f: f"Stream {f['stream']!r} was tombstoned: use another name.",
+    "stream_not_recoverable": lambda f: _UNRECOVERABLE[f["reason"]],
     "limit_exceeded": _limit_text,
     "tracking_conflict": lambda f: (
         f"Source {f['source']!r} is recorded up to {f['recorded']}, so {f['position']} is stored "

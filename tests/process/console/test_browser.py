@@ -434,6 +434,18 @@ def test_a_downloaded_backup_is_restored(user: Tab, store: pyesdb.Store) -> None
     user.see("#event-1", "Placed")
 
 
+def test_a_deleted_stream_is_recovered_from_its_page(user: Tab, store: pyesdb.Store) -> None:
+    store.append("order-1", [NewEvent("Placed"), NewEvent("Paid")])
+    store.delete_stream("order-1")
+    user.open(f"/stores/{store.id}/stream?name=order-1")
+    user.press("Recover…")
+    user.see(".sheet", "Undo the deletion of order-1?")
+    user.press("Recover stream")
+    user.see(".flash", "Recovered 2 events.")
+    user.see("#event-2", "Paid")
+    assert [event.position for event in store.read("order-1")] == [1, 2]
+
+
 def test_a_long_statement_is_sent_whole(user: Tab, store: pyesdb.Store) -> None:
     user.open(f"/stores/{store.id}/sql")
     user.fill("Statement", f"SELECT length('{'é ' * 20_000}') AS n")

@@ -146,6 +146,28 @@ def test_the_audit_has_each_destructive_action_but_no_name(
     assert "ada-" not in admin.get(f"{base}/audit").text
 
 
+def test_a_recovery_shows_its_losses_and_is_audited_once(
+    server: HttpServer, admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
+) -> None:
+    page = f"{base}/stream?name=ada-1"
+    store.truncate_stream("ada-1", before_version=1)
+    admin.act(admin.get(page).link("Undo truncation…"))
+    store.record_snapshot("Order", "ada-1", 2, {})
+    store.delete_stream("ada-1")
+    token = operations.add_token(db, "no-manager", stores=[store.id], may=["read", "write"])
+    with browser(server.port, token) as user:
+        assert "Recover…" not in user.get(page).text
+    result = admin.act(admin.get(page).link("Recover…"))
+    assert "lost 1 snapshot" in result.one(".sheet").one(".banner").text
+    assert store.stream_info("ada-1").first_version == 0
+    shown = admin.get(f"{base}/audit").text
+    assert (shown.count("Stream recovered"), shown.count("stream ada-1")) == (2, 2)
+    store.delete_stream("ada-1")
+    store.scavenge()
+    assert "Recover…" not in admin.get(page).text
+    assert "scavenge" in admin.act(f"{base}/stream/recover?name=ada-1").errors[0]
+
+
 def test_only_the_readers_of_a_store_see_its_actions(
     server: HttpServer, admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:

@@ -258,6 +258,18 @@ def test_a_stream_is_configured_and_truncated(shop: Shop) -> None:
     assert positions(shop.get("/stream/events", stream="s")) == [4]
 
 
+def test_a_deleted_stream_is_recovered_once(shop: Shop) -> None:
+    key = {"idempotency-key": "undo"}
+    shop.append("s", "A", "B")
+    ok(shop.send("DELETE", "/stream", stream="s"))
+    first = ok(shop.send("POST", "/stream/recover", None, key, stream="s"))
+    assert (first["events"], first["reclaimed"], first["deadlines_cancelled"]) == (2, 0, False)
+    assert positions(shop.get("/stream/events", stream="s")) == [1, 2]
+    assert ok(shop.send("POST", "/stream/recover", None, key, stream="s")) == first
+    again = problem(shop.send("POST", "/stream/recover", stream="s"), 409, "stream_not_recoverable")
+    assert again["reason"] == "unrecorded"
+
+
 def test_metadata_is_changed_at_a_revision_and_before_the_first_event(shop: Shop) -> None:
     def patch(body: Any, **query: Any) -> Any:
         return shop.send("PATCH", "/stream", body, stream="s", **query)

@@ -15,11 +15,12 @@ from pyesdb import select
 from pyesdb.engine.log.contract import Batch, Log, LogStatus, State
 from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE
 from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model.commands import set_expiry
 from pyesdb.model.limits import EXPIRES_US
-from pyesdb.model.outcomes import Appended, Outcome
+from pyesdb.model.outcomes import Appended, Done, Outcome
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 from tests.support.machine.digest import logical_digest
 from tests.support.machine.lab import SECOND, START
@@ -207,6 +208,36 @@ def test_all_files_defer_alike(tmp_path: Path, seed: int) -> None:
     for member in members:
         assert member.outcomes == members[0].outcomes
         member.applier.close()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_all_files_recover_streams_alike(tmp_path: Path, seed: int) -> None:
+    random = Random(seed)
+    clock = Clock(random)
+    sim = SharedLog(seed, clock, FAULTS["storm"])
+    members = [Member(sim, tmp_path / f"{n}.db") for n in range(3)]
+    recoveries: list[bytes] = []
+    for number in range(1, 300):
+        chosen, command = random.choice(members), some_command(random, number)
+        clock.now += SECOND // 10
+        if number == 40:  # earlier deletions are not recorded
+            command = c.with_digest(c.RaiseMachine, command.id, c.RECOVERS_SINCE)
+        elif number % 4 == 1:
+            stream = f"s{random.randrange(4)}"
+            command = c.with_digest(c.RecoverStream, command.id, stream, clock.now)
+            recoveries.append(command.id)
+        chosen.propose(command, clock.now)
+        for _ in range(random.randrange(8)):
+            sim.step()
+        if random.random() < 0.05:
+            chosen.applier.close()
+    sim.settle()
+    assert any(isinstance(members[0].outcomes[id_][0], Done) for id_ in recoveries)
+    assert len({member.end() for member in members}) == 1
+    for member in members:
+        assert member.outcomes == members[0].outcomes
+        member.applier.close()
+    assert verify_file(tmp_path / "0.db").ok
 
 
 def once_each(outcomes: dict[bytes, list[Outcome]]) -> None:

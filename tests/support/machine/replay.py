@@ -97,6 +97,7 @@ NODE = (
     c.Forget,
     c.Redact,
     c.RedactEvents,
+    c.RecoverStream,
     c.Cleaned,
     c.ClaimNew,
     c.Configure,

@@ -80,6 +80,7 @@ class Tour:
             "delete_snapshot": {"params": snapshot},
             "redact_events": {"json": {"positions": [1], "whole_data": 0, "reason": "tour"}},
             "truncate_stream": {"params": stream, "json": {"before_version": 1}},
+            "recover_stream": {"params": stream},
             "delete_stream": {"params": stream},
             "scavenge_store": {},
             "rotate_token": {"params": name},

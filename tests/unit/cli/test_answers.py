@@ -67,6 +67,7 @@ LINES: dict[str, list[str]] = {
     "stream info": ["stream info s --store a"],
     "stream metadata": ["stream metadata s --max-age 30d --max-count 9 --custom {} --store a"],
     "stream truncate": ["stream truncate s --before 1 --store a"],
+    "stream recover": ["stream recover s --store a"],
     "sql": ["sql SELECT(1) --store a"],
     "streams": ["streams --store a"],
     "sub create": ["sub create all --store a", "sub create late --after end --store a"],

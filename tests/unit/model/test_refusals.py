@@ -24,6 +24,7 @@ FIELDS = {
     "stream_not_found": {"stream": "s"},
     "stream_deleted": {"stream": "s"},
     "stream_tombstoned": {"stream": "s"},
+    "stream_not_recoverable": {"reason": "written"},
     "subscription_not_found": {"name": "sub"},
     "subscription_already_exists": {"name": "sub"},
 }
@@ -45,7 +46,7 @@ def test_every_refusal_has_a_text_with_its_facts() -> None:
         assert str(error) == text_of(code, fields) != ""
         for name, value in fields.items():
             assert hasattr(error, name)
-            if isinstance(value, str) and name != "setting":
+            if isinstance(value, str) and name not in ("setting", "reason"):
                 assert repr(value) in str(error)
     assert "12,000 is more than max_append_events = 10; split the call" in str(
         error_of(Refused("limit_exceeded", FIELDS["limit_exceeded"]))

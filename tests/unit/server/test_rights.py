@@ -51,7 +51,7 @@ ON_ITS_STORE = {
     "manage": {
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
-        "Redaction",
+        "Redaction", "RecoverStream",
         "ListBackupWindows", "RestoreToTime", "PlanRestoreToTime",
         "EraseBackups", "FinishBackupErasure",
     },

@@ -95,6 +95,7 @@ STORE: dict[str, Callable[[Any], Any]] = {
     "delete_stream": lambda store: store.delete_stream("order-1"),
     "tombstone_stream": lambda store: store.tombstone_stream("order-1"),
     "truncate_stream": lambda store: store.truncate_stream("order-1", before_version=1),
+    "recover_stream": lambda store: store.recover_stream("order-1"),
     "set_stream_metadata": lambda store: store.set_stream_metadata("order-1", max_count=1),
     "redact": lambda store: store.redact(1, data={"name": ""}, dry_run=True),
     "scavenge": lambda store: store.scavenge(),
@@ -261,7 +262,13 @@ RIGHTS: dict[str, tuple[set[str], dict[str, Callable[[Any], Any]]]] = {
         {"manage", "admin"},
         {
             name: STORE[name]
-            for name in ("set_stream_metadata", "redact", "scavenge", "tombstone_stream")
+            for name in (
+                "set_stream_metadata",
+                "redact",
+                "scavenge",
+                "tombstone_stream",
+                "recover_stream",
+            )
         },
     ),
 }

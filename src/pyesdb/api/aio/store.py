@@ -31,6 +31,7 @@ from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.results import (
     AppendManyResult,
     AppendResult,
+    RecoveryResult,
     RedactionResult,
     ScavengeResult,
     Snapshot,
@@ -473,6 +474,11 @@ class AsyncStore(AsyncSubscriptionCalls):
         """See `Store.truncate_stream`."""
         await self._submit(requests.truncate_stream(stream, before_version), timeout)
         return await self.stream_info(stream)
+
+    async def recover_stream(self, stream: str) -> RecoveryResult:
+        """See `Store.recover_stream`."""
+        self._database.check_writable()
+        return await self._run(requests.recover_stream(stream), None)
 
     async def set_stream_metadata(
         self,

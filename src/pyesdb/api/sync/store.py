@@ -29,6 +29,7 @@ from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.results import (
     AppendManyResult,
     AppendResult,
+    RecoveryResult,
     RedactionResult,
     ScavengeResult,
     Snapshot,
@@ -523,6 +524,19 @@ class Store(SubscriptionCalls):
         """Hide the events below a version. This never hides events that are appended later."""
         self._submit(requests.truncate_stream(stream, before_version), timeout)
         return self.stream_info(stream)
+
+    def recover_stream(self, stream: str) -> RecoveryResult:
+        """Undo the last deletion or truncation of a stream. The audit records this call.
+
+        The events are visible again with their ids and positions, so no subscription receives them
+        twice. Events that a scavenge has removed or that retention hides do not return, nor do the
+        snapshots and deadlines that a deletion has dropped: check the result.
+
+        Raises StreamNotRecoverable if no event can return, or if the stream was written since its
+        deletion. Raises StreamTombstoned and StreamNotFound.
+        """
+        self._database.check_writable()
+        return self._run(requests.recover_stream(stream), None)
 
     def set_stream_metadata(
         self,

@@ -1,4 +1,4 @@
-"""`pyesdb stream ...`: inspect, delete and truncate one stream, and set its retention."""
+"""`pyesdb stream ...`: inspect, delete, truncate and recover one stream, and set its retention."""
 
 from typing import Any
 
@@ -11,8 +11,9 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import json_fields, json_value
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
-from pyesdb.cli.output.documents import StreamInfo
+from pyesdb.cli.output.documents import RecoveredStream, StreamInfo
 from pyesdb.config import text
+from pyesdb.model import recovery_text
 from pyesdb.model.results import stored_metadata
 
 _stream_argument = click.argument("name", metavar="STREAM", shell_complete=complete_stream_names)
@@ -82,6 +83,21 @@ def truncate(name: str, before: int) -> None:
     """Hide the events of STREAM below a version."""
     with database() as db:
         _print_info(db.store(current().store).truncate_stream(name, before_version=before))
+
+
+@stream.command(cls=show.JsonCommand, prints=RecoveredStream)
+@_stream_argument
+@common_options
+def recover(name: str) -> None:
+    """Undo the last deletion or truncation of STREAM.
+
+    The events keep their ids and positions, so no subscription receives them twice. This works
+    until a scavenge removes them, or until an append revives the deleted stream.
+    """
+    with database() as db:
+        result = db.store(current().store).recover_stream(name)
+    lines = [recovery_text.describe(result), *recovery_text.losses(result)]
+    show.print_result(" ".join(lines), RecoveredStream.of(result))
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)

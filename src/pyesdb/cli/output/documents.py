@@ -288,6 +288,21 @@ class StreamInfo(Document):
     revision: int
 
 
+class RecoveredStream(Document):
+    """How many events are visible again, and what has not come back.
+
+    `reclaimed` events were lost to a scavenge, and `expired` events are hidden by retention.
+    """
+
+    stream: str
+    events: int
+    first_version: int
+    reclaimed: int
+    expired: int
+    snapshots_dropped: int
+    deadlines_cancelled: bool
+
+
 class Snapshot(Document):
     """A snapshot; `data` when it is JSON, else `data_base64`."""
 

@@ -7,6 +7,7 @@ Invariants: a deferred event blocks no other event. The work of a command does n
 number of deferred events.
 """
 
+from pyesdb.engine.machine.hiding import record_cancelled_deadline
 from pyesdb.engine.machine.state import ACTIVE, ERASING_PAST_DEFERRED_SINCE
 from pyesdb.engine.machine.subscriptions import WAKE_ROWS, Subscription
 from pyesdb.engine.machine.transaction import Tx
@@ -27,6 +28,7 @@ def defer(subscription: Subscription, position: int, stream: int, until: int) ->
         tx.run("defer_delivery", until, REASON, subscription.id, position)
     else:
         tx.find("drop_owed", [position], subscription.id)
+        record_cancelled_deadline(tx, stream)
 
 
 def _precedes_revival(tx: Tx, stream: int, position: int) -> bool:

@@ -1,7 +1,7 @@
 """Snapshots: stored by stream, source and version. A snapshot is deleted with its stream."""
 
 from pyesdb.engine.machine.refusals import refuse
-from pyesdb.engine.machine.state import REDACTED_AT
+from pyesdb.engine.machine.state import RECOVERED_AT, REDACTED_AT
 from pyesdb.engine.machine.streams import get_active
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot
@@ -17,6 +17,8 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
         return refuse(
             "request_error", stream=command.stream, version=command.version, last=stream.last
         )
+    if command.loaded_at and command.loaded_at <= tx.meta.get(RECOVERED_AT, 0):
+        return Done(0)  # skip the snapshot for good: the load may have missed truncated events
     if command.loaded_at and command.loaded_at <= tx.meta.get(REDACTED_AT, 0):
         return Done()  # skip the snapshot: it may hold values redacted since the load
     key = (command.stream, command.source, command.version)

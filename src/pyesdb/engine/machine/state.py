@@ -17,6 +17,8 @@ DEFERS_SINCE = 3
 """The first version with deferred events."""
 REDACTED_AT = "redacted_at"
 """The row of `meta` with the store's position at the time of its last redaction."""
+RECOVERED_AT = "recovered_at"
+"""The row of `meta` with the store's position when a truncation was last undone."""
 REVISIONS_SINCE = 3
 """The first version that counts the changes of a stream's metadata."""
 TRANSIENT_LIMITS_SINCE = 4

@@ -2,6 +2,7 @@
 
 from msgspec import UNSET
 
+from pyesdb.engine.machine.hiding import record_deletion, record_truncation
 from pyesdb.engine.machine.refusals import (
     not_found,
     over_limit,
@@ -41,12 +42,14 @@ def delete(tx: Tx, command: DeleteStream) -> Done | Refused:
         return stream_deleted(command.stream)
     if refusal := _check_delete_version(command, stream):
         return refusal
+    if not command.tombstone:
+        record_deletion(tx, command.stream, stream)
     stream.state = TOMBSTONED if command.tombstone else DELETED
     stream.first = stream.last + 1
     tx.touch(command.stream, stream)
     tx.run("drop_stream_snapshots", command.stream)  # a revived stream must not load its old state
     drop_deferred(tx, stream.id)
-    _increment_revision(tx, stream)
+    increment_revision(tx, stream)
     return Done()
 
 
@@ -63,7 +66,7 @@ def _add_empty_stream(tx: Tx, name: str) -> Stream | Refused:
     return stream
 
 
-def _increment_revision(tx: Tx, stream: Stream) -> int | None:
+def increment_revision(tx: Tx, stream: Stream) -> int | None:
     """Count a change of a stream's metadata, and return the new revision.
 
     Revisions have their own table, because a file of machine version 2 cannot have the column.
@@ -101,11 +104,20 @@ def truncate(tx: Tx, command: TruncateStream) -> Done | Refused:
     stream = get_active(tx, command.stream)
     if isinstance(stream, Refused):
         return stream
-    if min(command.before, stream.last + 1) > stream.first:
-        stream.first = min(command.before, stream.last + 1)
+    if _truncate(tx, command.stream, stream, command.before):
         tx.touch(command.stream, stream)
-        _increment_revision(tx, stream)
+        increment_revision(tx, stream)
     return Done()
+
+
+def _truncate(tx: Tx, name: str, stream: Stream, before: int) -> bool:
+    """Raise the first visible version, and return whether it has changed."""
+    until = min(before, stream.last + 1)
+    if until <= stream.first:
+        return False
+    record_truncation(tx, name, stream, until)
+    stream.first = until
+    return True
 
 
 def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
@@ -133,7 +145,7 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
     stream = _metadata_target(tx, command)
     if isinstance(stream, Refused):
         return stream
-    stream.first = max(stream.first, min(command.before or 0, stream.last + 1))
+    _truncate(tx, command.stream, stream, command.before or 0)
     changes = command.changes
     if "max_age" in changes:
         stream.max_age = changes["max_age"]  # type: ignore[assignment]
@@ -145,7 +157,7 @@ def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
     tx.flush()
     if "custom" in changes:
         tx.run("set_stream_custom", changes["custom"], stream.id)
-    revision = _increment_revision(tx, stream)
+    revision = increment_revision(tx, stream)
     return Done(revision if needs_version_3(command) else None)
 
 
@@ -170,7 +182,15 @@ def expire(tx: Tx, command: Expire) -> Done:
 
 
 def _hide_before(tx: Tx, name: str, stream: Stream, created: int) -> None:
-    low, high = stream.first, stream.last + 1
+    first = first_created_since(tx, stream, stream.first, created)
+    if first > stream.first:
+        stream.first = first
+        tx.touch(name, stream)
+
+
+def first_created_since(tx: Tx, stream: Stream, start: int, created: int) -> int:
+    """The first version from `start` on whose event is not older than `created`."""
+    low, high = start, stream.last + 1
     while low < high:  # `created` never decreases along a stream
         middle = (low + high) // 2
         rows = tx.all("event_created", stream.id, middle)
@@ -178,6 +198,4 @@ def _hide_before(tx: Tx, name: str, stream: Stream, created: int) -> None:
             low = rows[0][1] + 1
         else:
             high = middle
-    if low > stream.first:
-        stream.first = low
-        tx.touch(name, stream)
+    return low

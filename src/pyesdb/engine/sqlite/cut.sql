@@ -50,6 +50,12 @@ DELETE FROM stream_revival WHERE stream NOT IN (SELECT id FROM stream);
 -- name: cut_revival_positions
 UPDATE stream_revival SET position = min(position, ? + 1);
 
+-- name: cut_hidings
+DELETE FROM stream_hiding WHERE stream NOT IN (SELECT id FROM stream);
+UPDATE stream_hiding SET until = min(until, (SELECT s.first FROM stream s WHERE s.id = stream));
+UPDATE stream_hiding SET first = min(first, until);
+DELETE FROM stream_hiding WHERE first = until AND NOT deleted;
+
 -- name: cut_prunings
 DELETE FROM pruned WHERE position > ?;
 

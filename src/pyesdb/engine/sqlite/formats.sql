@@ -112,6 +112,17 @@ CREATE TABLE event_key (            -- recognizes repeated events (machine.event
 -- name: format_5
 PRAGMA user_version=5;
 
+CREATE TABLE stream_hiding (        -- a stream's last deletion or truncation (machine.hiding)
+    stream INTEGER PRIMARY KEY,
+    deleted INTEGER NOT NULL,       -- 1 deletion, 0 truncation
+    first INTEGER NOT NULL,         -- the first visible version before it
+    until INTEGER NOT NULL,         -- and after it
+    time INTEGER NOT NULL,
+    snapshots INTEGER NOT NULL,     -- deletion: how many it dropped
+    sources BLOB NOT NULL,          -- truncation: digests of the sources whose snapshots covered it
+    deadlines INTEGER NOT NULL      -- 1 if the deletion has dropped a deferred event
+) STRICT;
+
 -- name: format_1_views
 -- Each view names an index that format 3 makes partial, so it fails once the file is migrated.
 CREATE TEMP VIEW by_stream AS SELECT * FROM main.event INDEXED BY event_by_stream;

@@ -51,6 +51,10 @@ class Problem(msgspec.Struct):
     setting: Annotated[str | UnsetType, doc("`limit_exceeded`: the name of the limit.")] = UNSET
     limit: int | UnsetType = UNSET
     value: int | UnsetType = UNSET
+    reason: Annotated[
+        str | UnsetType,
+        doc("`stream_not_recoverable`: `unrecorded`, `written`, `scavenged` or `retention`."),
+    ] = UNSET
 
 
 _ERROR_FIELDS = Problem.__struct_fields__[Problem.__struct_fields__.index("retry_after") :]

@@ -32,7 +32,7 @@ from pyesdb.model.outcomes import Appended, decode_outcome
 Row = tuple[Any, ...]
 _ROWS = 2000
 _BYTES = 4 << 20
-_LATER_TABLES = "stream_revision", "event_key", "stream_revival"
+_LATER_TABLES = "stream_revision", "event_key", "stream_revival", "stream_hiding"
 _TABLES = (
     "sqlite_schema", "meta", "state", "mark", "stream", "type", "tag", "pruned", "command",
     "tracking", "snapshot", "subscription", "delivery", *_LATER_TABLES,

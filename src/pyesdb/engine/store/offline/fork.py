@@ -20,6 +20,7 @@ from pyesdb.engine.machine.append import stored_digest
 from pyesdb.engine.machine.state import (
     DELETED,
     ERASING_PAST_DEFERRED_SINCE,
+    RECOVERED_AT,
     REDACTED_AT,
     REVISIONS_SINCE,
     State,
@@ -31,7 +32,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.model.commands import KEYS_SINCE, encoded_bytes, events_digest
+from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_bytes, events_digest
 from pyesdb.model.encoding import decode_json
 from pyesdb.model.events import Record
 from pyesdb.model.outcomes import Appended, decode_outcome
@@ -80,8 +81,11 @@ def _truncate_after(tx: Tx, position: int) -> None:
     if tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
         tx.run("cut_revivals")
         tx.run("cut_revival_positions", position)
-    if tx.meta.get(REDACTED_AT, 0) > position:
-        tx.set_meta(REDACTED_AT, position)
+    if tx.meta["machine"] >= RECOVERS_SINCE:
+        tx.run("cut_hidings")
+    for key in (REDACTED_AT, RECOVERED_AT):
+        if tx.meta.get(key, 0) > position:
+            tx.set_meta(key, position)
     for name in ("cut_types", "cut_tags", "cut_tracking"):
         tx.run(name)
     tx.run("cut_cursors", position)

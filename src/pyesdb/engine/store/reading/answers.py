@@ -113,7 +113,7 @@ def _metadata_revision(reader: Reader, row: tuple[Any, ...]) -> int:
 
 
 def visible_from(reader: Reader, stream: str) -> int:
-    """The first visible version of a stream. This version never decreases."""
+    """The first visible version of a stream. Only a recovery lowers it."""
     rows = reader.all("visible_from", stream)
     return rows[0][0] if rows else 0
 

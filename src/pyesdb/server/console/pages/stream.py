@@ -11,6 +11,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import browsing as b
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.selectors import select
 from pyesdb.server.console import charts, filter_line, formats, panel
 from pyesdb.server.console.filter_hints import find_hints
 from pyesdb.server.console.frame import remember_store
@@ -86,6 +87,7 @@ async def show_stream(visit: Visit) -> View:
         "stream.html",
         store=store,
         info=info,
+        is_scavenged=info.state == "deleted" and not await _has_stored_events(visit, name),
         found=previews,
         hints=await find_hints(visit, b.Previews(stream=name), has_matches=bool(events)),
         following=positions[-1] if len(events) > PAGE_ROWS else next_before,
@@ -100,6 +102,12 @@ async def show_stream(visit: Visit) -> View:
         parked=await panel.find_parked(visit, positions),
         panel=await panel.load_open_event(visit, positions),
     )
+
+
+async def _has_stored_events(visit: Visit, name: str) -> bool:
+    """Whether the store's file has an event of the stream, even a hidden one."""
+    query = b.Previews(select.stream(name), limit=1, data_bytes=0, system=True)
+    return bool((await visit.ask(query)).events)
 
 
 async def _read_page(visit: Visit, name: str, line: str, last: int | None) -> b.PreviewPage:

@@ -8,6 +8,7 @@ from typing import Any
 from pyesdb.config.text import parse_duration
 from pyesdb.model import administration as a
 from pyesdb.model import browsing as b
+from pyesdb.model import recovery_text
 from pyesdb.model.states import StreamState
 from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log, hiding
@@ -17,6 +18,7 @@ from pyesdb.server.console.setting_fields import check_unit, format_duration_inp
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
 _UNTIL_SCAVENGE = "The store's list of events shows them until a scavenge removes them."
+_RECOVERABLE = "Until then, a user with the right 'manage' can recover them."
 
 
 @page("/stores/{store}/streams")
@@ -97,7 +99,7 @@ async def truncate_stream(visit: Visit) -> ActionForm:
     hint = f"The stream has the versions {info.first_version:,} to {info.version:,}."
     return ActionForm(
         f"Truncate {info.stream}?",
-        f"The events before this version are hidden permanently. {_UNTIL_SCAVENGE}",
+        f"The events before this version are hidden. {_UNTIL_SCAVENGE} {_RECOVERABLE}",
         "Truncate",
         submit,
         _stream_url(visit),
@@ -118,12 +120,37 @@ async def delete_stream(visit: Visit) -> ActionForm:
 
     return ActionForm(
         f"Delete {info.stream} with its {plural(info.count, 'event')}?",
-        f"The events are hidden permanently. {_UNTIL_SCAVENGE} An append revives the stream.",
+        f"The events are hidden. {_UNTIL_SCAVENGE} {_RECOVERABLE} An append revives the stream "
+        "without them. Its snapshots and deadlines are dropped permanently.",
         "Delete stream",
         submit,
         _stream_url(visit),
         is_dangerous=True,
         subject=info.version,
+    )
+
+
+@action("/stores/{store}/stream/recover", needs="manage")
+async def recover_stream(visit: Visit) -> ActionForm:
+    """Undo the last deletion or truncation, unless another followed since the form was shown."""
+    info = await visit.store.stream_info(visit.required("name"))
+
+    async def submit(_: Form) -> ActionResult | View:
+        result = await visit.store.recover_stream(info.stream)  # the node writes the audit entry
+        message, back = recovery_text.describe(result), _stream_url(visit)
+        if losses := recovery_text.losses(result):
+            return View("recovered.html", name=info.stream, done=message, losses=losses, back=back)
+        return ActionResult(message, back)
+
+    what = "truncation" if info.state == "active" else "deletion"
+    return ActionForm(
+        f"Undo the {what} of {info.stream}?",
+        "The events become visible again, with their ids and positions. No subscription receives "
+        "them twice. Events that a scavenge has removed or that retention hides do not return.",
+        "Recover stream",
+        submit,
+        _stream_url(visit),
+        subject=info.revision,
     )
 
 

@@ -1,4 +1,4 @@
-"""The routes that describe, configure, truncate and delete one stream."""
+"""The routes that describe, configure, truncate, delete and recover one stream."""
 
 from typing import Annotated, Any, Literal
 
@@ -55,7 +55,7 @@ class Stream(StreamSummary):
     """Everything about a stream except its events."""
 
     custom: JsonObject
-    revision: Annotated[int, doc("How often it was configured, truncated or deleted.")]
+    revision: Annotated[int, doc("How often it was configured, truncated, deleted or recovered.")]
 
 
 def to_api_summary(info: StreamInfo | StreamRow) -> StreamSummary:
@@ -183,3 +183,37 @@ async def truncate_stream(request: Request, query: OfStream, body: Truncation) -
     """Hide the oldest events of a stream."""
     await request.submit(requests.truncate_stream(query.stream, body.before_version))
     return await _describe_stream(request, query.stream)
+
+
+class RecoveredStream(msgspec.Struct):
+    """What a recovery has made visible again, and what has not come back."""
+
+    stream: str
+    events: Annotated[int, doc("The number of events that are visible again.")]
+    first_version: Annotated[int, doc("The version of the first visible event.")]
+    reclaimed: Annotated[int, doc("Events that a scavenge removed, or that precede such an event.")]
+    expired: Annotated[int, doc("Events that `max_age` or `max_count` hides.")]
+    snapshots_dropped: Annotated[int, doc("Snapshots that were deleted, or no longer fit.")]
+    deadlines_cancelled: Annotated[bool, doc("True if the deletion dropped deferred events.")]
+
+
+@routes.add(
+    "POST",
+    f"{_PATH}/recover",
+    right="manage",
+    errors=[*_ERRORS, e.StreamTombstoned, e.StreamNotRecoverable, e.CommandMismatch],
+)
+async def recover_stream(request: Request, query: OfStream) -> RecoveredStream:
+    """Undo the last deletion or truncation of a stream.
+
+    The events keep their ids and positions. This works until a scavenge removes them, or until an
+    append revives the deleted stream.
+    """
+
+    async def run() -> RecoveredStream:
+        job = requests.recover_stream(query.stream)
+        job = msgspec.structs.replace(job, command_id=request.command_id().bytes)
+        result = await (await request.handle.backend(request.store_id)).run(job, None)
+        return RecoveredStream(**msgspec.structs.asdict(result))
+
+    return await request.run_once(("recover", query.stream), run)

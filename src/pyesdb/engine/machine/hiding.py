@@ -1,0 +1,62 @@
+"""Records the last deletion or truncation of each stream, so that `recovering` can undo it.
+
+Invariant: the record has no names, so an erasure need not visit it.
+"""
+
+from typing import NamedTuple
+
+from pyesdb.engine.machine.state import Stream
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.commands import RECOVERS_SINCE, digest_of
+
+_DIGEST_BYTES = 16
+
+
+class Hiding(NamedTuple):
+    """A row of `stream_hiding`: the versions from `first` to below `until` were hidden."""
+
+    deleted: int
+    first: int
+    until: int
+    time: int
+    snapshots: int = 0
+    sources: bytes = b""
+    deadlines: int = 0
+
+    def was_covered_by(self, source: str) -> bool:
+        """Whether a snapshot of this source included the events when they were truncated."""
+        digest, starts = digest_of(source), range(0, len(self.sources), _DIGEST_BYTES)
+        return any(self.sources.startswith(digest, start) for start in starts)
+
+
+def _is_recorded(tx: Tx) -> bool:
+    return tx.meta["machine"] >= RECOVERS_SINCE
+
+
+def last_hiding(tx: Tx, stream: Stream) -> Hiding | None:
+    """The last deletion or truncation of a stream, unless it is unknown or was undone."""
+    rows = tx.all("hiding", stream.id) if _is_recorded(tx) else None
+    return Hiding(*rows[0]) if rows else None
+
+
+def record_deletion(tx: Tx, name: str, stream: Stream) -> None:
+    """Call this before the deletion changes the stream, its snapshots and its deferred events."""
+    if _is_recorded(tx):
+        snapshots = len(tx.all("snapshots_since", name, 0))
+        deadlines = len(tx.all("deferred_of_stream", stream.id, 1))
+        hiding = Hiding(1, stream.first, stream.last + 1, tx.now, snapshots, b"", deadlines)
+        tx.run("set_hiding", stream.id, *hiding)
+
+
+def record_truncation(tx: Tx, name: str, stream: Stream, until: int) -> None:
+    """Call this before the truncation changes the stream."""
+    if _is_recorded(tx):
+        sources = dict.fromkeys(row[0] for row in tx.all("snapshots_since", name, until - 1))
+        hiding = Hiding(0, stream.first, until, tx.now, sources=b"".join(map(digest_of, sources)))
+        tx.run("set_hiding", stream.id, *hiding)
+
+
+def record_cancelled_deadline(tx: Tx, stream: int) -> None:
+    """Record that a consumer could not defer an event, because its stream was deleted."""
+    if _is_recorded(tx):
+        tx.run("set_hiding_deadlines", stream)
