@@ -1,27 +1,19 @@
 """Applies a changed declaration to the stores, and detects a takeover by a later release."""
 
-from collections.abc import Callable
 from datetime import datetime
 
-from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
-from pyesdb.model.checks import check_progress
+from pyesdb.api.for_workers import EitherStore
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
-    RequestError,
-    StoreNotFound,
-    StoreRemoved,
     SubscriptionAlreadyExists,
     SubscriptionNotFound,
 )
-from pyesdb.model.names import check_store_id
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.worker.declaration import ConsumerPlan, Declaration
+from pyesdb.worker.declaration import ConsumerPlan
 from pyesdb.worker.renaming import follow_renaming
-
-OnProgress = Callable[[int, int], None]
 
 
 def is_superseded(error: BaseException) -> bool:
@@ -69,56 +61,3 @@ async def _find_subscription(store: EitherStore, name: str) -> SubscriptionInfo 
         return await result_of(store.subscription_info(name))
     except SubscriptionNotFound:
         return None
-
-
-async def rebuild_stores(
-    worker: Declaration,
-    name: str,
-    database: EitherDatabase,
-    only: str | None,
-    on_progress: OnProgress | None,
-) -> list[str]:
-    """Rebuild a projection for all stores, or for the store `only`; see `Worker.rebuild`."""
-    plan = worker.projection_plan(name)
-    plan.projection.reset_hook()  # raises RequestError if there is none
-    check_progress(on_progress)
-    store_ids = await _served_stores(worker, database, only)
-    report: OnProgress = on_progress or (lambda _done, _total: None)
-    report(0, len(store_ids))
-    checkpoints = set[str]()
-    for done, store_id in enumerate(store_ids, 1):
-        store = database.store(store_id, types=worker.types)
-        try:
-            target = plan.into(store_id)
-            await result_of(plan.projection.rebuild(store, target))
-            if only is None and store_id not in checkpoints:  # list a shared read model once
-                checkpoints.update(await result_of(plan.projection.stores(target)))
-        except (StoreNotFound, StoreRemoved):
-            pass  # the store was removed after the list was made
-        except Exception as error:
-            error.add_note(
-                f"In store {store_id!r}. The rebuild has stopped after {done - 1} of "
-                f"{len(store_ids)} stores, and the stores with later ids are unchanged"
-            )
-            raise
-        await result_of(watched_backend(database).close_files(store_id))
-        report(done, len(store_ids))
-    if others := checkpoints.difference(store_ids):
-        others.difference_update(await result_of(database.list_stores(prefix=worker.prefix)))
-    return sorted(store_id for store_id in others if store_id.startswith(worker.prefix))
-
-
-async def _served_stores(
-    worker: Declaration, database: EitherDatabase, only: str | None
-) -> list[str]:
-    prefix = worker.prefix if only is None else check_store_id(only)
-    store_ids = await result_of(database.list_stores(prefix=prefix, tags=worker.tags))
-    if only is None:
-        return list(store_ids)
-    if only not in store_ids or not only.startswith(worker.prefix):
-        await result_of(database.store(only).info())  # raises StoreNotFound
-        raise RequestError(
-            f"This worker does not serve store {only!r}, which lacks its prefix or its tags. "
-            "Nothing was rebuilt."
-        )
-    return [only]
