@@ -44,7 +44,7 @@ class Sizes:
 
     tenants: int = 2000
     rounds: int = 5
-    seconds: float = 3.0
+    seconds: float = 5.0
     """The length of a round with many tenants. The other rounds are half as long."""
     idle_after_s: float = 35.0
     """A worker counts as idle once it has closed its read models."""
@@ -218,7 +218,7 @@ PARTS: dict[str, Callable[[Journey], None]] = {
 
 def run(plan: Plan) -> list[Case]:
     """All parts. Only the smallest plan, for tests, has fewer tenants."""
-    sizes = Sizes(rounds=max(1, plan.rounds - 2), seconds=3 * plan.seconds)
+    sizes = Sizes(rounds=max(1, plan.rounds - 2), seconds=5 * plan.seconds)
     if plan.effort < 1:
         sizes = Sizes(plan.stores, sizes.rounds, sizes.seconds, idle_after_s=0)
     journey = Journey(plan.folder, sizes)
