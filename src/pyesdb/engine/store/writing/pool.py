@@ -23,6 +23,7 @@ from typing import NamedTuple, TypeVar
 
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.pending import AsyncCall, PendingCall, RemoteCall, Wake, wake_all
+from pyesdb.engine.store.writing.slow_disk import SlowDiskThreads
 from pyesdb.model.mutexes import new_lock
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
@@ -171,6 +172,7 @@ class WritePool:
     def __init__(self) -> None:
         self._leaders = ThreadPoolExecutor(LEADERS, thread_name_prefix="pyesdb-write")
         self._committers = ThreadPoolExecutor(COMMITTERS, thread_name_prefix="pyesdb-commit")
+        self.slow_disk = SlowDiskThreads()
         self._mutex = new_lock()
         self._waiting: deque[StoreTurn] = deque()
         self._starting_leaders = 0
@@ -214,12 +216,20 @@ class WritePool:
         with self._mutex:
             if self._sweep is not None:
                 return partial(self._wait_for_sweep, self._sweep)
+            self._pass_on_others(keep=1)
             if not self._waiting:
                 return None
             if len(self._waiting) < SWEEP_MIN or not self._waiting[0].is_small():
                 return self._waiting.popleft().lead
             self._sweep = _CommitSweep(self._committers)
             return partial(self._run_sweep, self._sweep)
+
+    def _pass_on_others(self, keep: int) -> None:
+        """Under the mutex: on a slow disk, pass on the first stores that can join no sweep."""
+        while len(self._waiting) > keep and not self._waiting[0].is_small():
+            if not self.slow_disk.try_run(partial(_run_logged, self._waiting[0].lead)):
+                return
+            self._waiting.popleft()
 
     def _run_sweep(self, sweep: _CommitSweep) -> None:
         try:
@@ -230,6 +240,7 @@ class WritePool:
 
     def _pop_small_turn(self, sweep: _CommitSweep) -> StoreTurn | None:
         with self._mutex:
+            self._pass_on_others(keep=0)
             if self._sweep is sweep and self._waiting and self._waiting[0].is_small():
                 return self._waiting.popleft()
         return None
@@ -253,6 +264,7 @@ class WritePool:
     def shutdown(self) -> None:
         """Wait until the threads have ended."""
         self._leaders.shutdown(wait=True)
+        self.slow_disk.shutdown()
         self._committers.shutdown(wait=True)
 
 

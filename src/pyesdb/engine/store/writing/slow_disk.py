@@ -1,0 +1,52 @@
+"""Extra threads for the stores that join no sweep, used only while the disk syncs slowly.
+
+On a cloud volume, two leaders would sync two closed stores at a time while the open stores wait.
+On a fast disk, more threads would only compete for the interpreter lock.
+"""
+
+from collections.abc import Callable
+
+from pyesdb.platform.resources import descriptor_limit
+from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
+
+THREADS_MAX = 16
+THREAD_DESCRIPTORS = 8
+"""What a thread may need for its store, which the budget of open stores cannot close meanwhile."""
+SLOW_SYNC_S, SLOW_FOR_S = 0.001, 0.05
+"""The disk is slow once consecutive syncs that each took SLOW_SYNC_S add up to SLOW_FOR_S. A sync
+can also seem slow because its thread waits for the interpreter lock, so one fast sync ends that."""
+FIRST_COMMIT_SYNCS = 3
+"""The first COMMIT after an open also syncs the log's header and its directory."""
+
+
+def thread_count() -> int:
+    """The number of threads. Together they use at most an eighth of the descriptor limit."""
+    return max(1, min(THREADS_MAX, descriptor_limit() // 8 // THREAD_DESCRIPTORS))
+
+
+class SlowDiskThreads:
+    """Observes the syncs of a node's stores, and accepts work while they are slow."""
+
+    def __init__(self) -> None:
+        self._threads = ShrinkingPool(thread_count(), "pyesdb-slow-disk")
+        self._slow_s = 0.0
+        """The duration of the latest consecutive slow syncs. A lost update does no harm."""
+
+    def on_synced(self, commit_s: float, *, was_open: bool) -> None:
+        """Record the duration of a synced COMMIT."""
+        sync_s = commit_s if was_open else commit_s / FIRST_COMMIT_SYNCS
+        self._slow_s = self._slow_s + sync_s if sync_s >= SLOW_SYNC_S else 0.0
+
+    def try_run(self, work: Callable[[], None]) -> bool:
+        """Run `work` on a thread. Returns False if the disk is fast, or no thread can start."""
+        if self._slow_s < SLOW_FOR_S:
+            return False
+        try:
+            self._threads.submit(work)
+        except RuntimeError:
+            return False
+        return True
+
+    def shutdown(self) -> None:
+        """Wait until the threads have ended."""
+        self._threads.shutdown()
