@@ -4,6 +4,7 @@ Invariant: a mistake in the registration is reported before any event is read, e
 only old events. `resolve` reports all mistakes at once.
 """
 
+import builtins
 import pickle
 from collections.abc import Callable, Iterable
 from functools import lru_cache, partial
@@ -20,7 +21,6 @@ from pyesdb.types.resolved import ResolvedTypes, Tagger
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
-_Class = type  # `add` has a parameter of that name
 
 
 class EventTypes:
@@ -39,12 +39,12 @@ class EventTypes:
 
     def add(
         self,
-        type: _Class[T],  # noqa: A002
+        type: builtins.type[T],  # noqa: A002
         *,
         name: str | None = None,
         version: int = 1,
         tags: Callable[[T], Iterable[str]] | None = None,
-    ) -> _Class[T]:
+    ) -> builtins.type[T]:
         """Register a class for the event type `name`, by default the name of the class; returns it.
 
         `version` is the version of its current shape. Raise the version when older events need an

@@ -169,7 +169,7 @@ class Declaration:
     def consumer(
         self,
         name: str,
-        select: UnionType | tuple[type[Any], ...],
+        select: type[Any] | UnionType | tuple[type[Any], ...],
         *,
         batch: None = None,
         **options: Unpack[ConsumerOptions],
@@ -194,7 +194,7 @@ class Declaration:
     def consumer(
         self,
         name: str,
-        select: UnionType | tuple[type[Any], ...],
+        select: type[Any] | UnionType | tuple[type[Any], ...],
         *,
         batch: int,
         **options: Unpack[ConsumerOptions],

@@ -17,6 +17,7 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
+from pyesdb.api.requests import widen_subscription
 from pyesdb.model.browsing import Previews
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.monitoring import SumUpStores
@@ -27,6 +28,7 @@ from tests.support.cluster.ports import free_ports
 from tests.support.contract.newer_calls import NEWER_CALLS
 from tests.support.operation_examples import EXAMPLES
 from tests.support.versions.fixtures import LATEST, Process, Raised, Sources, Start, rare, slow
+from tests.support.worker import school
 
 PAIRS = [
     (LATEST, "today"),
@@ -414,6 +416,20 @@ def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_t
     assert client("db.store().stream_info('unused').version") == -1
     assert client("db.store().subscription_info('custom').position") == 0
     assert client("db.store().consume('custom').get(60).stream") == "kept"
+
+
+@pytest.mark.slow
+def test_a_released_server_takes_classes_but_refuses_what_needs_version_5(server: Server) -> None:
+    server.start("c22b414e")
+    with school.open_database(server.url()) as db:
+        store, enrolled = db.store(), pyesdb.select.event_type(school.Enrolled)
+        store.save_subscription("mails", pyesdb.select.event_type(school.Left))
+        assert store.handle(school.places, enrolled, lambda _: school.Enrolled("a", "b")).state == 1
+        with pytest.raises(pyesdb.NewerFormat, match="too old"):
+            db.store(metadata={"user": "ada"}).append("s", pyesdb.NewEvent("E"))
+        with pytest.raises(pyesdb.NewerFormat, match="too old"):
+            store._submit(widen_subscription("mails", pyesdb.select.event_type("Left", "Gone")))
+        assert not store.exists("s")
 
 
 @pytest.mark.slow

@@ -73,6 +73,8 @@ class Paid: ...
 def a(store: Store, event: TypedEvent[Issued]) -> Defer | None:
     print(event.body.total + event.attempt)
     print(event.body.cents)  # rejected
+    print(event.decode(Issued).total)
+    return None
 @Worker().consumer("b", Paid)  # rejected
 def b(store: Store, event: TypedEvent[Issued]) -> None: ...
 @AsyncWorker().consumer("c", (Issued, Paid))

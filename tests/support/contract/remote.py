@@ -54,8 +54,9 @@ class RemoteFace:
 
     def open(self, target: Any = None, **options: Any) -> Any:
         path = Path(os.path.realpath(target))  # on Windows, `resolve` refuses a huge path
-        own = {name: options[name] for name in ("read_only", "timeout") if name in options}
+        own = {name: options[name] for name in ("read_only", "timeout", "types") if name in options}
         options.pop("read_only", None)
+        options.pop("types", None)
         found = self.serving.get(path)
         if found is None:
             found = self.serving[path] = self.serve(target, options)

@@ -14,7 +14,7 @@ from tests.support.server.tools import Serving
 
 real, real_async = pyesdb.open, pyesdb.open_async
 servers: dict[Path, Serving] = {}
-OF_CLIENTS = "read_only", "timeout"
+OF_CLIENTS = "read_only", "timeout", "types"
 
 
 def address(target: Any, options: dict[str, Any]) -> Any:
