@@ -93,7 +93,9 @@ RULES = (
     "^Invalid path|^The reason",
     # These depend on the state of the server.
     "There is no template|is beyond it|applies only to clusters|Idempotency-Key was refused",
-    "^The expiry .* has passed|is more than max_streams",
+    "^The expiry .* has passed|is more than max_streams|^The time .* is in the future",
+    # A pattern cannot tell which dates exist, and the format `date-time` would exclude `end`.
+    "^`after` must be a position, `end`, or a time",
     # JSON Schema counts characters, and takes 1.0 for an integer. The document says so in words.
     "bytes of UTF-8|Expected `integer[^`]*`, got `number`",
     # These relate two parameters or fields. In a schema, they would spoil generated clients.
