@@ -2,7 +2,8 @@
 
 The outbox is a worker's consumer on a server. Its broker takes 10 ms a call, and its backlog has
 200 streams. A sample lasts from the first call until the worker has stopped and stored its acks.
-The rebuild fills one table with a primary key in PostgreSQL, by INSERT or by COPY.
+The rebuild fills one table with a primary key in PostgreSQL, by INSERT or by COPY. Both
+projections have `batch=5000`. The server is on a Unix socket, which favours INSERT.
 """
 
 import time
@@ -32,7 +33,7 @@ _OUTBOXES: dict[str, tuple[dict[str, Any], int]] = {
     BATCH: ({"batch": 500}, 5_000),
 }
 """Each contestant's options, and its events in a quick run."""
-_REBUILT_EVENTS = 5_000
+_REBUILT_EVENTS = 12_500
 _NUMBERS = count()
 
 
@@ -106,7 +107,7 @@ def _rebuild(projection: Projection, store: pyesdb.Store, connection: Any, event
 def _measure_rebuilds(plan: Plan, connection: Any) -> Case:
     connection.execute("CREATE TABLE orders (position bigint PRIMARY KEY, stream text, data text)")
     events = round(_REBUILT_EVENTS * plan.effort)
-    projections = {who: Projection(who) for who in (PLAIN, ON_BATCH)}
+    projections = {who: Projection(who, batch=5_000) for who in (PLAIN, ON_BATCH)}
     projections[PLAIN].on("Placed")(_insert)
     projections[ON_BATCH].on_batch("Placed")(_copy)
     with pyesdb.open(plan.folder / "rebuilt") as db:
