@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from weakref import ref
 
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.catalog import Record
@@ -19,7 +20,9 @@ from pyesdb.engine.node.replicas.files import is_here
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.shipping.history import Point
 from pyesdb.engine.sqlite import cipher
+from pyesdb.engine.sqlite.connection import Connection
 from pyesdb.engine.store.offline.commit import last_state
+from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing import journal
@@ -44,6 +47,10 @@ class LocalStore:
     """The committed state at the last check; None if the store has no local file."""
     key: str = ""
     """See `Span.key`."""
+    connection: ref[Connection] | None = None
+    """The connection through which `state` was read, if the store was open."""
+    key_connection: ref[Connection] | None = None
+    """`connection` when `key` was read."""
     behind: tuple[int, int] | None = None
     """An entry that the bucket lacks, and the time up to which the bucket has all changes."""
     error: str = ""
@@ -78,6 +85,11 @@ class LocalStore:
             return ""
         check = cipher.read_check(self.folder / "store.db")
         return check.salt if check else ""
+
+    def update_key(self) -> None:
+        """Read `key` after `state`. A new key replaces the file, and so needs a new connection."""
+        if self.connection is None or self.connection is not self.key_connection:
+            self.key, self.key_connection = self.read_key(), self.connection
 
     def was_removed_without_journal(self) -> bool:
         """Whether the store is in the trash, and its journal lacks even the sealing entry."""
@@ -133,8 +145,6 @@ class LocalStore:
 
     def trim_journal(self, seq: int) -> None:
         """Delete the closed files of the journal up to an entry that the bucket has."""
-        if seq == self.trimmed_to:
-            return
         with suppress(FileNotFoundError):
             for file in journal.closed_files(self.folder):
                 if file.seq <= seq:
@@ -220,12 +230,12 @@ class LocalStores:
 
     def read_state(self, store: LocalStore) -> Point | None:
         """The committed state of a store, without its time; None if the store has no file here."""
-        node, record = self._node, store.record
+        node, record, store.connection = self._node, store.record, None
         if not record.ready:
             return self._read_trashed_state(store)
         runtime = node.running(record.store_id)
         if runtime is not None and (runtime.applier.open or runtime.problem):
-            return self._peek_state(record)
+            return self._peek_state(store)
         stamp = store.read_stamp()
         if store.closed_state and store.closed_state[0] == stamp:
             return store.closed_state[1]
@@ -235,22 +245,25 @@ class LocalStores:
             if not stamp[0] or not is_here(node, record):
                 return None
         with node.open_stores.visit(record.store_id):
-            state = self._peek_state(record)
+            state = self._peek_state(store)
         has_wal = stamp[2] > 0  # a commit in the WAL may become visible without a new stamp
         store.closed_state = None if has_wal else (stamp, state)
         return state
 
-    def _peek_state(self, record: Record) -> Point:
-        runtime = self._runtime(record)
+    def _peek_state(self, store: LocalStore) -> Point:
+        def read(reader: Reader) -> Point:
+            state, store.connection = progress.state(reader), ref(reader.connection)
+            return Point(state.seq, state.chain, 0)
+
+        runtime = self._runtime(store.record)
         if problem := runtime.problem:
             raise Unavailable(f"The replica does not follow its log: {problem}")
-        state = runtime.peek(progress.state, is_brief=True)
-        return Point(state.seq, state.chain, 0)
+        return runtime.peek(read, is_brief=True)
 
     def catch_up(self, store: LocalStore) -> Point:
         """Apply every committed entry to the replica, and return its state."""
         self._runtime(store.record).catch_up(_LOCK_S)
-        return self._peek_state(store.record)
+        return self._peek_state(store)
 
     def _read_trashed_state(self, store: LocalStore) -> Point | None:
         path, store_id = store.folder / "store.db", store.record.store_id

@@ -143,7 +143,8 @@ class RoundRunner:
         """Read a store's state. Returns whether the bucket lacks any of the store's changes."""
         self.stores.active.add(store)
         with self._isolating_failure(store):
-            store.state, store.key = self.stores.read_state(store), store.read_key()
+            store.state = self.stores.read_state(store)
+            store.update_key()
             if store.state is not None and not self._is_shipped(store):
                 store.behind = store.behind or (store.state.seq, self.checked)
                 return True
@@ -157,7 +158,8 @@ class RoundRunner:
         """The newest span, unless an erasure or a new key has ended the span."""
         incarnation = store.record.incarnation
         span = self._view.newest_span(incarnation)
-        is_erased = self._newest_erasure(incarnation) > self._view.erasure_of(incarnation)
+        requested = self._node.catalog.shipping.erasures.get(incarnation)
+        is_erased = requested is not None and requested > self._view.erasure_of(incarnation)
         return None if span is None or span.key != store.key or is_erased else span
 
     def _newest_erasure(self, incarnation: int) -> int:
@@ -338,8 +340,9 @@ class RoundRunner:
         if self._is_shipped(store):
             store.mark_shipped()
         if span and not span.has_gap and span.end.seq <= state.seq:
-            with self._isolating_failure(store):
-                store.trim_journal(span.end.seq)
+            if store.trimmed_to != span.end.seq:
+                with self._isolating_failure(store):
+                    store.trim_journal(span.end.seq)
             self.order_if_due(store, began)
 
     def order_if_due(self, store: LocalStore, now: int) -> None:
@@ -351,6 +354,7 @@ class RoundRunner:
 
     def _order_base(self, store: LocalStore, span_id: str) -> None:
         key = store.record.incarnation
+        store.key_connection = None  # the base reads the key again, and both must agree
         if key not in self.orders and store.record.ready and monotonic() >= store.retry_at:
             newest = self._view.newest_span(key)
             after = newest.bases[-1].point.time if newest else 0
