@@ -134,7 +134,8 @@ def test_erasing_from_the_trash_reports_an_unreachable_bucket(
     site.bucket.rename(site.bucket.with_name("moved"))
     site.bucket.touch()
     page = operator.act("/trash/erase?id=acme", typed_name="acme")
-    assert "not confirmed" in page.one("#message").text
+    assert "may still have the data" in page.one("#sheet-title").text
+    assert "cannot be checked" in page.one(".sheet").one(".banner").text
 
 
 def test_an_erasure_names_the_former_bucket(site: Site, operator: Browser) -> None:
