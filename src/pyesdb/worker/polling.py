@@ -6,6 +6,7 @@ A poll never waits for events: it says when the next one is due, and the feed re
 
 from collections.abc import Callable, Generator
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Any, TypeVar, cast
 
@@ -25,6 +26,7 @@ from pyesdb.runtime.concurrency.signals import EitherWaiter
 from pyesdb.worker.deploys import ensure_subscription
 from pyesdb.worker.fed_claims import FedClaims, FeedState
 from pyesdb.worker.jobs import ConsumerJob
+from pyesdb.worker.schedule import AWAY_MAX
 from pyesdb.worker.stores import TenantStores
 
 T = TypeVar("T")
@@ -46,6 +48,9 @@ class Poller:
         self._feed = feed
         self._new_waiter = new_waiter
         self._uses_feed = uses_feed
+        self._stranded: dict[tuple[str, int, str], list[ConsumerSteps]] = {}
+        """The consumers that were closed in a frozen or removed store, by the store's id and
+        incarnation and the subscription's name. The feed's mutex guards changes."""
 
     async def poll(self, job: ConsumerJob, *, is_due: bool) -> float:
         """Return 0 if `job.consumer` may have events now, or else the time until the next poll.
@@ -56,6 +61,8 @@ class Poller:
         job.polls_after_events = True  # for the lanes that end during this poll
         store = await self._stores.backend(job.tenant)
         await self.store_settlements(job)
+        if self._stranded:
+            await self._close_stranded(job, store)
         consumer = job.consumer = job.consumer or await self._open_consumer(job, store)
         pause_s = await self._stores.pause_if_lagging(job)
         had_settlements = any(consumer.in_flight.pending_acks())
@@ -151,11 +158,29 @@ class Poller:
     async def close(self, consumer: ConsumerSteps, cause: BaseException | None = None) -> None:
         """Store a consumer's acks and nacks, and return the events that it holds."""
         await self._run(consumer, lambda waiter: consumer.close(waiter, cause))
+        if consumer.is_stranded:
+            consumer.release_undelivered()  # frees their data
+            key = consumer.store.store_id, consumer.store.incarnation, consumer.name
+            with self._feed.mutex:
+                self._stranded.setdefault(key, []).append(consumer)
+                if len(self._stranded) > AWAY_MAX:
+                    del self._stranded[next(iter(self._stranded))]
+
+    async def _close_stranded(self, job: ConsumerJob, store: EitherBackend) -> None:
+        """In a store that has returned: store the last acks, and release the other events."""
+        key = store.store_id, store.incarnation, job.plan.name
+        while consumers := self._stranded.get(key):
+            with suppress(SubscriptionRemoved):
+                await self._run(consumers[0], partial(consumers[0].close_again, store))
+            with self._feed.mutex:
+                del consumers[0]
+                if not consumers:
+                    self._stranded.pop(key, None)
 
     async def _run(self, consumer: ConsumerSteps, start: Callable[[EitherWaiter], Steps[T]]) -> T:
         """Run the steps of a consumer on its sync or async store, and return their result."""
-        store, waiter = cast(EitherBackend, consumer.store), self._new_waiter()
-        steps = start(waiter)
+        steps = start(waiter := self._new_waiter())
+        store = cast(EitherBackend, consumer.store)
         try:
             step = next(steps)
             while True:

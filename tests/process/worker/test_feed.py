@@ -139,17 +139,23 @@ def test_queued_events_wait_for_a_retry_but_not_for_a_deferral(
 @pytest.mark.parametrize(
     ("leave", "come_back"), [("freeze_store", "thaw_store"), ("remove_store", "recover_store")]
 )
+@pytest.mark.parametrize("source", ["feed", "poll"])
 def test_a_store_that_returns_gets_its_acks_and_waits_for_no_lease(
-    rig: Harness, leave: str, come_back: str
+    rig: Harness, leave: str, come_back: str, source: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("pyesdb.api.consuming.background.RETRY_S", 3600)
     store, worker, gate = rig.db.create_store("t-1"), rig.worker(), Gate(rig)
     handler = partial(asyncio.to_thread, gate) if rig.is_async else gate
     worker.consumer("notes", E, ack_timeout=3600)(handler)
+    if source == "poll":
+        write(store, count=3)
     with rig.running(worker):
-        wait_for_feed(rig, worker, "t-1")
-        for _ in range(3):
-            write(store)
-        rig.until(lambda: queued_count(worker) == 2)
+        if source == "feed":
+            wait_for_feed(rig, worker, "t-1")
+            for _ in range(3):
+                write(store)
+            rig.until(lambda: queued_count(worker) == 2)
+        rig.until(gate.entered.is_set)
         getattr(rig.db, leave)("t-1")
         rig.until(lambda: not worker.status().stores)
         gate.opened.set()
