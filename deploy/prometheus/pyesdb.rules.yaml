@@ -72,6 +72,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No consumer claims due events of {{ $labels.subscription }} in {{ $labels.store }}."
+      - alert: ProjectionStuck
+        expr: max by (job, projection) (pyesdb_projection_stores{state="failing"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.projection }} fails in {{ $value }} stores. The console names them."
+      - alert: ProjectionBehind
+        expr: max by (job, projection) (pyesdb_projection_stores{state="behind"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.projection }} is behind in {{ $value }} stores. The console names them."
+      - alert: WorkerGone
+        expr: max by (job, worker) (pyesdb_unserved_stores) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No worker has taken over {{ $value }} stores of the worker {{ $labels.worker }}."
       - alert: AppendsSlow
         expr: >
           histogram_quantile(0.99,

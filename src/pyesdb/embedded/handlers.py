@@ -17,6 +17,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState, ServerState
+from pyesdb.model.worker_reports import NodeWorkers
 from pyesdb.runtime.telemetry.clock import now_us
 
 
@@ -37,6 +38,10 @@ def _describe_server(context: RequestContext, _: object) -> ServerState:
     periods, now = context.node.periods, to_datetime(now_us())
     raft_group = periods.raft_group if periods else ""
     return ServerState(package_version(), now, MACHINE_VERSION, raft_group=raft_group)
+
+
+def _list_workers(context: RequestContext, request: m.ListNodeWorkers) -> NodeWorkers:
+    return context.node.feeds.workers.describe(request.store_ids)
 
 
 def _erase_traces(context: RequestContext, request: a.EraseTraces) -> str:
@@ -67,11 +72,14 @@ def _save_period(context: RequestContext, request: a.SavePeriod) -> None:
 
 
 _MODULES = stores, settings, listing, tokens, summary, backup, copy, restore, shipping
-_SAMPLED: tuple[Any, ...] = m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows, m.MeasureServer
+_SAMPLED: tuple[Any, ...] = (
+    m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows, m.MeasureServer, m.DescribeWorkers,
+)  # fmt: skip
 HANDLERS: tuple[Handler[Any], ...] = (
     *(handler for module in _MODULES for handler in module.HANDLERS),
     *(Handler[Any](kind, _refuse_without_server) for kind in _SAMPLED),
     Handler(a.ListClients, lambda _, __: []),
+    Handler(m.ListNodeWorkers, _list_workers),
     Handler(a.DescribeServer, _describe_server),
     Handler(a.VerifyCatalog, lambda context, _: verify_system(context.node, context.on_progress)),
     Handler(a.ListCopies, lambda context, request: list_copies(context.node, request)),

@@ -5,12 +5,14 @@ stores that the client may read. Curves end at the server's last sample.
 """
 
 from datetime import datetime
-from typing import Literal
+from typing import Annotated, Literal
 
 import msgspec
 
 from pyesdb.model.administration import Request
+from pyesdb.model.browsing import ROWS_MAX
 from pyesdb.model.results import StoreFigures, StoreStatus
+from pyesdb.model.worker_reports import NodeWorkers, ProjectionFailure, WorkerState
 
 Period = Literal["15m", "1h", "24h"]
 
@@ -212,6 +214,99 @@ class ListSubscriptionRows(Request[SubscriptionList], frozen=True):
     after: str = ""
     limit: int = 50
     period: Period | None = None
+
+
+# -- workers
+
+ProjectionState = Literal["failing", "unserved", "behind", "outdated", "current", "starting"]
+"""The most serious state comes first. "unserved": its workers have ended, or are silent."""
+
+
+class WorkerRow(msgspec.Struct, frozen=True):
+    """A worker. Its host, process, token and node are hidden from the clients of other tenants."""
+
+    id: str
+    name: str
+    release: str
+    library: str
+    host: str
+    process: int | None
+    token: str
+    node: str
+    state: WorkerState
+    since: datetime
+    started: datetime
+    consumers: tuple[str, ...]
+    projections: dict[str, int]
+    """The version of each projection."""
+    stores: int
+    failing: int
+    """In how many stores a projection of this running worker fails."""
+    unserved: int
+    """In how many stores no running worker has taken over the work of this one."""
+    is_partial: bool
+    """Whether the server lacked the memory for some of its stores."""
+
+
+class ProjectionRow(msgspec.Struct, frozen=True):
+    """A projection in one store, according to the worker with the most serious report."""
+
+    store_id: str
+    name: str
+    state: ProjectionState
+    version: int
+    built: int | None
+    checkpoint: int | None
+    lag: int | None
+    waiting_since: datetime | None
+    failure: ProjectionFailure | None
+    worker: str
+    worker_id: str
+
+
+class WorkerOverview(msgspec.Struct, frozen=True):
+    """The workers, and one page of their projections. Only `store_ids` limits the other fields."""
+
+    workers: list[WorkerRow]
+    summaries: dict[str, dict[ProjectionState, int]]
+    """For each projection, how many stores are in each state."""
+    projections: list[ProjectionRow]
+    total: int
+    next: str | None
+    troubled: int
+    """How many projections need attention, because they fail or have been behind for long."""
+    troubled_stores: dict[str, ProjectionState]
+    consumers: dict[str, dict[str, int]]
+    """With `store_ids`: for each store and subscription, how many workers consume it."""
+    known_since: datetime
+    """The latest start of a node. A worker that had ended before may be missing."""
+    silent_nodes: list[str]
+    """The nodes that have not answered, so that their workers are missing."""
+
+
+class DescribeWorkers(Request[WorkerOverview], frozen=True):
+    """What the workers of all nodes have reported."""
+
+    CHANGES = False
+    RIGHT = None
+
+    store_ids: Annotated[tuple[str, ...], msgspec.Meta(max_length=ROWS_MAX)] | None = None
+    name: str | None = None
+    search: str = ""
+    """Words that must each occur in the projection's name or the store's id, in any case."""
+    show: Literal["all", "attention", ProjectionState] = "all"
+    sort: Literal["attention", "store"] = "attention"
+    descending: bool = False
+    after: str = ""
+    limit: int = 50
+
+
+class ListNodeWorkers(Request[NodeWorkers], frozen=True):
+    """A request from a peer for the reports of this node's workers."""
+
+    CHANGES = False
+
+    store_ids: tuple[str, ...] | None = None
 
 
 # -- the server

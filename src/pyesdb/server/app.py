@@ -113,7 +113,8 @@ class App:
             await _reply(send, status_of(error), message.encode())
             return
         accept = dict(scope["headers"]).get(b"accept", b"").decode("latin-1")
-        source = self.service.shared.database, self.service.shared.meter
+        shared = self.service.shared
+        source = shared.database, shared.meter, shared.workers
         response = await asyncio.to_thread(metrics.render_metrics, *source, identity, accept)
         await _reply(send, 200, *response)
 

@@ -41,10 +41,14 @@ class AsyncWorker(BaseWorker):
         types: "pyesdb.EventTypes | None" = None,
         concurrency: int = 8,
         record_cause: bool = False,
+        name: str | None = None,
+        release: str | None = None,
     ) -> None:
         if types is None and isinstance(database, pyesdb.AsyncDatabase):
             types = database_types(database)
-        super().__init__(prefix, tags, types, concurrency, record_cause=record_cause)
+        super().__init__(
+            prefix, tags, types, concurrency, record_cause=record_cause, name=name, release=release
+        )
         self._database = self._check_database(database, pyesdb.AsyncDatabase)
 
     def projection(self, projection: AsyncProjection, *, into: Target) -> None:

@@ -21,7 +21,7 @@ from pyesdb.model.durations import seconds, to_us
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.event_classes import members_of
 from pyesdb.model.limits import CLAIM_EVENTS_MAX, SUBSCRIPTION_WINDOW_MAX
-from pyesdb.model.names import check_tags
+from pyesdb.model.names import check_label, check_tags
 from pyesdb.model.subscriptions import Rules, check_int_setting, check_replaces
 from pyesdb.model.typed_event import TypedEvent
 from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
@@ -131,10 +131,14 @@ class Declaration:
         concurrency: int,
         *,
         record_cause: bool = False,
+        name: str | None = None,
+        release: str | None = None,
     ) -> None:
         if not isinstance(prefix, str) or not prefix.isascii():  # pyright: ignore[reportUnnecessaryIsInstance]
             raise RequestError(f"prefix must be the beginning of a store id, not {prefix!r:.60}.")
         resolve_types(types)
+        self.name = None if name is None else check_label(name, "The worker's name")
+        self.release = None if release is None else check_label(release, "The worker's release")
         self.prefix = prefix
         self.tags = tuple(check_tags(tags))
         self.types = types

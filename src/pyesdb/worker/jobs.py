@@ -9,10 +9,12 @@ from pyesdb.api.for_workers import EitherStore
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.queries import Reached, SubscriptionRow
 from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.model.worker_reports import ProjectionFailure
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.batching import BatchHistory
 from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
+from pyesdb.worker.failures import describe_failure
 from pyesdb.worker.fed_claims import FedClaims
 from pyesdb.worker.fed_events import FedEvents
 from pyesdb.worker.status import Failure
@@ -144,6 +146,14 @@ class ProjectionJob(_BaseJob):
 
     plan: ProjectionPlan
     events: FedEvents = field(default_factory=FedEvents)
+    checkpoint: int | None = None
+    """The last checkpoint that a turn has seen."""
+    built: int | None = None
+    """The version that has built the store's rows, as last read."""
+    must_reread: bool = False
+    """Whether the next turn reads the checkpoint, even if the store has no new event."""
+    reported_failure: ProjectionFailure | None = None
+    """What the server gets while `failure` is set."""
 
 
 Job = ConsumerJob | ProjectionJob
@@ -154,5 +164,7 @@ def record_failure(job: Job, error: BaseException) -> Failure:
     previous = job.failure
     since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
     text = f"{type(error).__name__}: {error}"
+    if isinstance(job, ProjectionJob):
+        job.reported_failure = describe_failure(error, since)
     job.failure = failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
     return failure

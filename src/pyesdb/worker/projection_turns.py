@@ -76,6 +76,9 @@ class ProjectionTurns:
     async def _describe_change(self, job: ProjectionJob) -> tuple[StoreChange, float]:
         """Return what is known of a store, and when to ask a lagging replica again."""
         tenant, events, head, pause_s = job.tenant, job.events, 0, inf
+        if job.must_reread:
+            job.must_reread = False
+            self._projecting.forget_checkpoint(job.plan.name, tenant.store_id)
         if job.must_poll:
             job.must_poll = False  # first, so that no later change is missed
             pause_s = await self._stores.pause_if_lagging(job)
@@ -90,6 +93,9 @@ class ProjectionTurns:
 
     def _apply(self, job: ProjectionJob, outcome: TurnResult, pause_s: float) -> JobResult:
         job.model = outcome.model
+        if outcome.position is not None:
+            job.checkpoint = outcome.position
+            job.built = self._projecting.built_version(job.plan.name, job.tenant.store_id)
         if outcome.error is not None and not outcome.blocked:
             return self._fail(job, outcome.error)
         with self._feed.mutex:

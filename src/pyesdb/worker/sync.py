@@ -32,6 +32,9 @@ class Worker(BaseWorker):
     It opens the stores with `types`, by default those of the database. At most `concurrency`
     handlers run at once, each on a thread. With `record_cause`, the store that a consumer gets
     gives each new event a `causation_id` and a `correlation_id`, as `NewEvent.caused_by` does.
+
+    The server's console shows the worker under `name` (None: the program's name), and with
+    `release`, which is the version of your application.
     """
 
     def __init__(
@@ -43,10 +46,14 @@ class Worker(BaseWorker):
         types: "pyesdb.EventTypes | None" = None,
         concurrency: int = 8,
         record_cause: bool = False,
+        name: str | None = None,
+        release: str | None = None,
     ) -> None:
         if types is None and isinstance(database, pyesdb.Database):
             types = database_types(database)
-        super().__init__(prefix, tags, types, concurrency, record_cause=record_cause)
+        super().__init__(
+            prefix, tags, types, concurrency, record_cause=record_cause, name=name, release=release
+        )
         self._database = self._check_database(database, pyesdb.Database)
 
     def projection(self, projection: Projection, *, into: Target) -> None:

@@ -48,6 +48,13 @@ def test_flights_arrive_until_the_demo_is_stopped(sample: Path, tmp_path: Path) 
                 page.read()
             with browser.open(link.partition("/login")[0] + "/", timeout=60) as page:
                 assert "Endeavor Air" in page.read().decode()
+
+            def shows_the_projection() -> bool:
+                address = link.partition("/login")[0] + "/workers?name=routes&show=current"
+                with browser.open(address, timeout=60) as page:
+                    return "2 matching" in page.read().decode()
+
+            until(shows_the_projection)
             with pyesdb.open(data) as db:
                 store = db.store("airline-9e")
                 before = store.stats().events

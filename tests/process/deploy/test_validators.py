@@ -99,6 +99,15 @@ ALERTS = {
         {"pyesdb_subscription_next_deferred_timestamp_seconds": "1700"},
         {"pyesdb_subscription_next_deferred_timestamp_seconds": "1400"},
     ),
+    "ProjectionStuck": (
+        {"pyesdb_projection_stores failing": "0", "pyesdb_projection_stores current": "9"},
+        {"pyesdb_projection_stores failing": "1"},
+    ),
+    "ProjectionBehind": (
+        {"pyesdb_projection_stores behind": "0"},
+        {"pyesdb_projection_stores behind": "1"},
+    ),
+    "WorkerGone": ({"pyesdb_unserved_stores": "0"}, {"pyesdb_unserved_stores": "1"}),
     "AppendsSlow": (
         {"0.5": "0+1000", "1.0": "0+1005", "+Inf": "0+1005"},
         {"0.5": "0+1000", "1.0": "0+1100", "+Inf": "0+1100"},
@@ -107,11 +116,14 @@ ALERTS = {
 """For each alert, series that keep it silent and series that fire it at minute 30.
 
 A value such as "5000+10" changes each minute. A key that is no metric is a bucket of appends.
+A key's second word is its label `state`.
 """
 
 
 def series_of(name: str, values: str) -> dict[str, str]:
     labels = 'job="pyesdb", instance="a:2115"'
+    name, _, state = name.partition(" ")
+    labels += f', state="{state}"' if state else ""
     if not name[0].isalpha():
         name, labels = "pyesdb_call_seconds_bucket", f'{labels}, operation="append", le="{name}"'
     step = "" if {"+", "-"} & set(values[1:]) else "+0"

@@ -100,7 +100,8 @@ def test_the_documented_right_is_enough_and_shows_no_other_tenant(api: Api, acme
                 seen[route.name] = response.content
     assert [name for name, content in seen.items() if b"acme" in content] == []
     for route in acme.routes():
-        if route.right == "any" and route.name != "get_about":
+        # No worker runs here; see `console/test_workers.py` for what a tenant sees of workers.
+        if route.right == "any" and route.name != "get_about" and route.section != "Workers":
             assert b"globex" in seen[route.name]
             assert b"acme" in acme.send(api.client, route).content
 

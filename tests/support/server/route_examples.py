@@ -69,6 +69,8 @@ class Tour:
             "run_sql": {"json": {"sql": "SELECT * FROM events"}},
             "verify_store": {},
             "list_clients": {},
+            "list_workers": {},
+            "list_projections": {},
             "add_token": {"params": name, "json": {"stores": [own], "may": ["read"]}},
             "list_tokens": {},
             **operations,

@@ -103,6 +103,7 @@ def work(
     )
     raise_descriptor_limit()  # before importing the application, which may open a database
     worker, settings = _import_worker(name), current()
+    worker.name = worker.name or name
     target = settings.url or settings.data
     # basicConfig has no effect if the application has configured logging
     logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")

@@ -16,6 +16,7 @@ from pyesdb.cli.commands.console import serve_console
 from pyesdb.cli.demo import flights, source
 from pyesdb.cli.demo.replay import Replay
 from pyesdb.cli.demo.report import Reporter
+from pyesdb.cli.demo.routes import counting_routes
 from pyesdb.cli.demo.shared import claim_directory, demo_directory
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show
@@ -145,6 +146,8 @@ def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
         replay.catch_up()
         with (
             consumers.running(store_ids),
+            demo_directory(None, keep=False) as read_models,
+            counting_routes(db, read_models / "routes.db"),
             run_periodic(
                 partial(replay.advance, TICK_MINUTES), "demo-flights", TICK_S, level=WARNING
             ),

@@ -49,7 +49,7 @@ from pyesdb.model.administration import (
 )
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
-from pyesdb.model.monitoring import ListSamples, StoreSample
+from pyesdb.model.monitoring import ListNodeWorkers, ListSamples, StoreSample
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
     CertificateState,
@@ -61,6 +61,7 @@ from pyesdb.model.results import (
     StoreFigures,
     VerifyResult,
 )
+from pyesdb.model.worker_reports import NodeWorkers
 from pyesdb.runtime.telemetry.clock import now_us
 
 ASK_S = 3.0
@@ -98,6 +99,8 @@ class ClusterAdmin:
         self._database = database
         self._began = now_us()
         self._reports: dict[str, _NodeReport] = {}
+        self._missed: dict[str, int] = {}
+        """When each node last failed to list its workers (us)."""
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
         self.add_members: Callable[[ClusterState], ClusterState] = lambda state: state
@@ -151,6 +154,23 @@ class ClusterAdmin:
         request = ListSamples(first_reads_s)
         answers = gather_answers(self._peers, self._cluster.others, request, COPIES_S)
         return [sample for answer in answers.values() for sample in answer]
+
+    def workers(self, request: ListNodeWorkers) -> dict[str, NodeWorkers | None]:
+        """Return the workers of each node, or None if it does not answer.
+
+        Pages wait for this, so a node that has failed is skipped until it answers a poll again.
+        """
+        others, reports = self._cluster.others, self._reports
+        asked = [
+            peer
+            for peer in others
+            if peer.name not in self._missed
+            or (peer.name in reports and reports[peer.name].answered > self._missed[peer.name])
+        ]
+        answers = gather_answers(self._peers, asked, request, ASK_S)
+        self._missed |= {peer.name: now_us() for peer in asked if peer.name not in answers}
+        own = backend_of(self._database).administer(request)
+        return {self._cluster.node: own} | {peer.name: answers.get(peer.name) for peer in others}
 
     def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
         """Verify the file of a store on a node."""

@@ -16,7 +16,7 @@ from pyesdb.model import administration as a
 from pyesdb.model import limits
 from pyesdb.model.error_text import advice, message_of
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
-from pyesdb.model.monitoring import MeasureServer
+from pyesdb.model.monitoring import ListNodeWorkers, MeasureServer
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.server.access.audit import RefusalRecorder
@@ -30,6 +30,7 @@ from pyesdb.server.health import HealthMonitor
 from pyesdb.server.monitoring.load import measure_server
 from pyesdb.server.monitoring.metrics import CallMeter
 from pyesdb.server.monitoring.sampler import Sampler
+from pyesdb.server.monitoring.workers import WorkerView
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnProgress
@@ -225,6 +226,22 @@ class SharedState:
         """Return statistics from all nodes for the stores that `visible` accepts."""
         local, overview = self.database.statistics(visible), self.options.overview
         return local if overview is None else overview.statistics(local, visible)
+
+    def workers(self, identity: Identity, store_ids: tuple[str, ...] | None = None) -> WorkerView:
+        """Return what the workers of all nodes have reported of these stores, or of all stores."""
+        if store_ids is not None:
+            store_ids = tuple(filter(identity.may_see, dict.fromkeys(store_ids)))
+        request, overview = ListNodeWorkers(store_ids), self.options.overview
+        reports = overview.workers(request) if overview else {"": self.database.administer(request)}
+        has_workers = any(node and node.workers for node in reports.values())
+        catalog = self.database.node.catalog
+        records = (
+            (catalog.records().values() if has_workers else ())
+            if store_ids is None
+            else filter(None, map(catalog.get, store_ids))
+        )
+        incarnations = {record.store_id: record.incarnation for record in records if record.exists}
+        return WorkerView(reports, incarnations, identity)
 
     def close(self) -> None:
         """Stop the threads once their queries finish, and delete the transfers' files."""

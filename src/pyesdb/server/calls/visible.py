@@ -45,7 +45,12 @@ def administer(
         return shared.statistics(identity.may_see)
     if isinstance(request, (m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows)):
         hide_paths = partial(shared.paths.answer, identity=identity)
-        return MonitoringQueries(shared.sampler, identity, hide_paths).answer(request)
+        return MonitoringQueries(
+            shared.sampler, identity, hide_paths, lambda: shared.workers(identity).troubled_stores()
+        ).answer(request)
+    if isinstance(request, m.DescribeWorkers):
+        view = shared.workers(identity, request.store_ids)
+        return view.answer(request, shared.sampler.heads)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
         return shared.administer(request, on_progress, listing.all_visible)
     node = shared.database.node

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from pyesdb.model import administration as a
 from pyesdb.model import monitoring as m
+from pyesdb.model.browsing import ROWS_MAX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.routes import ActionResult, View
@@ -25,6 +26,8 @@ class Frame(NamedTuple):
     troubled: int = 0
     """The number of subscriptions that need attention."""
     trashed: int = 0
+    troubled_work: int = 0
+    """The number of projections and workers that need attention."""
 
 
 def set_flash_message(visit: Visit, done: ActionResult) -> None:
@@ -46,7 +49,23 @@ async def build_frame(visit: Visit, view: View) -> Frame:
         totals = await attempt(visit.handle.administer(m.SumUpStores()))
     if isinstance(totals, PyesdbError):
         return Frame(recent, message)
-    return Frame(recent, message, totals.stores, totals.subscriptions_in_trouble, totals.trashed)
+    counts = totals.stores, totals.subscriptions_in_trouble, totals.trashed
+    return Frame(recent, message, *counts, await _count_troubled_work(visit, view))
+
+
+async def _count_troubled_work(visit: Visit, view: View) -> int:
+    work = view.values.get("work")
+    if not isinstance(work, m.WorkerOverview):
+        work = await attempt(visit.handle.administer(m.DescribeWorkers(show="attention", limit=1)))
+    if isinstance(work, PyesdbError):
+        return 0
+    return work.troubled + len({worker.name for worker in work.workers if worker.unserved})
+
+
+async def load_store_work(visit: Visit) -> m.WorkerOverview | PyesdbError:
+    """Return the workers and the projections of the current store."""
+    query = m.DescribeWorkers((visit.store_id,), limit=ROWS_MAX)
+    return await attempt(visit.handle.administer(query))
 
 
 def remember_store(visit: Visit, *, exists: bool = True) -> None:

@@ -23,6 +23,7 @@ from pyesdb.server.http.routes import (
     streams,
     subscriptions,
     templates,
+    workers,
 )
 from pyesdb.server.http.routing import PREFIX, Route, Routes
 
@@ -51,6 +52,7 @@ ROUTES: list[Route] = [
     *snapshots.routes,
     *subscriptions.routes,
     *consuming.routes,
+    *workers.routes,
     *sql.routes,
     *access.routes,
     *templates.routes,

@@ -8,24 +8,21 @@ from __future__ import annotations
 
 import shutil
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from msgspec.structs import replace
 
 from pyesdb.model import monitoring as m
-from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreStatus
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.history import PERIODS, SeriesWindow
-from pyesdb.server.monitoring.paging import Key, paginate
+from pyesdb.server.monitoring.paging import Key, has_all_words, paginate, search_words
 from pyesdb.server.monitoring.sampled import NEARLY_FULL, SampledStore, SampledSubscription
 from pyesdb.server.monitoring.sampler import STORE_SERIES, Sampler, now
 
 ATTENTION_MAX = 20
 """The maximum number of problems in the totals or in a row."""
-WORDS_MAX = 10
-"""The maximum number of words in a search. Each word is compared with every row."""
 _WORST_FIRST = ("failed", "nodes", "disk", "parked", "limit", "behind")
 _STATUS_ORDER = (StoreStatus.FAILED, StoreStatus.STARTING, StoreStatus.FROZEN, StoreStatus.RUNNING)
 
@@ -60,24 +57,21 @@ def _severity(problem: m.Attention) -> tuple[int, int, str, str]:
     return _WORST_FIRST.index(problem.kind), -problem.value, problem.store_id, problem.subscription
 
 
-def _search_words(search: str) -> list[str]:
-    words = search.casefold().split()
-    check_int(len(words), "The number of words of a search", most=WORDS_MAX)
-    return words
-
-
-def _has_all_words(words: list[str], *texts: str) -> bool:
-    text = " ".join(texts).casefold()
-    return all(word in text for word in words)
-
-
 class MonitoringQueries:
-    """Answers one request of a client. `hide_paths` removes the server's paths from a message."""
+    """Answers one request of a client. `hide_paths` removes the server's paths from a message.
+
+    `troubled()` returns the ids of the stores in which a projection needs attention.
+    """
 
     def __init__(
-        self, sampler: Sampler, identity: Identity, hide_paths: Callable[[str], str]
+        self,
+        sampler: Sampler,
+        identity: Identity,
+        hide_paths: Callable[[str], str],
+        troubled: Callable[[], Collection[str]],
     ) -> None:
         self._sampler, self._identity, self._hide_paths = sampler, identity, hide_paths
+        self._troubled = troubled
 
     def answer(self, request: m.ListStoreRows | m.SumUpStores | m.ListSubscriptionRows) -> object:
         """Answer a request."""
@@ -112,11 +106,12 @@ class MonitoringQueries:
             stores = [store for store in stores if store.record.store_id.startswith(request.prefix)]
         if tags := set(request.tags):
             stores = [store for store in stores if tags.issubset(store.settings.get("tags", ()))]
-        if words := _search_words(request.search):
-            stores = [store for store in stores if _has_all_words(words, *_searchable_texts(store))]
+        if words := search_words(request.search):
+            stores = [store for store in stores if has_all_words(words, *_searchable_texts(store))]
+        troubled = self._troubled() if request.show == "attention" else ()
         is_fresh = sampler.refresh(stores)
         with sampler.mutex:
-            stores = _filter_stores(stores, request)
+            stores = _filter_stores(stores, request, troubled)
             sort_value = _STORE_SORT_VALUES[request.sort]
             keyed = (((sort_value(store), store.record.store_id, ""), store) for store in stores)
             page, next_page = paginate(keyed, request)
@@ -241,7 +236,7 @@ class MonitoringQueries:
     def subscriptions(self, request: m.ListSubscriptionRows) -> m.SubscriptionList:
         """Return a page of subscriptions."""
         sampler, stores = self._sampler, self._visible_stores(request.store_id)
-        words, sort_value = _search_words(request.search), _SUBSCRIPTION_SORT_VALUES[request.sort]
+        words, sort_value = search_words(request.search), _SUBSCRIPTION_SORT_VALUES[request.sort]
         is_fresh = sampler.refresh(stores)
         keyed: list[tuple[Key, tuple[SampledStore, str]]] = []
         with sampler.mutex:
@@ -251,7 +246,7 @@ class MonitoringQueries:
                     if (
                         request.name in (None, name)
                         and (request.show == "all" or subscription.attention)
-                        and (not words or _has_all_words(words, store_id, name))
+                        and (not words or has_all_words(words, store_id, name))
                     ):
                         names = (name, store_id) if request.sort == "name" else (store_id, name)
                         keyed.append(((sort_value(subscription), *names), (store, name)))
@@ -294,11 +289,13 @@ def _searchable_texts(store: SampledStore) -> tuple[str, ...]:
     return store.record.store_id, settings.get("description", ""), *settings.get("tags", ())
 
 
-def _filter_stores(stores: list[SampledStore], request: m.ListStoreRows) -> list[SampledStore]:
+def _filter_stores(
+    stores: list[SampledStore], request: m.ListStoreRows, troubled: Collection[str]
+) -> list[SampledStore]:
     if request.show == "all":
         return stores
     if request.show == "attention":
-        return [store for store in stores if store.attention]
+        return [store for store in stores if store.attention or store.record.store_id in troubled]
     step, steps = PERIODS[request.period or "1h"]
     since, show_active = now() - step * steps, request.show == "active"
     return [

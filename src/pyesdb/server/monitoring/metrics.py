@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import datetime
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, get_args
 
 from pyesdb.engine.node.lifecycle.tokens import list_tokens
 from pyesdb.engine.node.periods.census import RaftGroupCensus, take_census
@@ -25,6 +25,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.monitoring import OperationStatistics
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.model.token_expiry import next_to_expire
+from pyesdb.model.worker_reports import WorkerState
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.monitoring.spans import record, tracer
 from pyesdb.wire.messages import package_version
@@ -35,11 +36,14 @@ if TYPE_CHECKING:
     from pyesdb.embedded.database import EmbeddedDatabase
     from pyesdb.engine.node.upkeep.budget import ResourceBudget
     from pyesdb.server.access.rights import Identity
+    from pyesdb.server.monitoring.workers import WorkerView
 
 STORES_MAX = 1000
 """At most this many stores get their own series: used stores first, then others by id."""
 SUBSCRIPTIONS_MAX = 2000
 """The maximum number of subscriptions with their own series."""
+NAMES_MAX = 200
+"""At most this many workers' names, and as many projections, get series, troubled ones first."""
 _BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """The bucket bounds of the latency histogram, in seconds."""
 
@@ -153,7 +157,11 @@ class CallMeter:
 
 
 def render_metrics(
-    database: EmbeddedDatabase, meter: CallMeter, identity: Identity, accept: str
+    database: EmbeddedDatabase,
+    meter: CallMeter,
+    workers: Callable[[Identity], WorkerView],
+    identity: Identity,
+    accept: str,
 ) -> tuple[bytes, str]:
     """Return the /metrics response for a client, and its content type. May take seconds."""
     from prometheus_client.exposition import choose_encoder
@@ -178,6 +186,7 @@ def render_metrics(
         budget=budget,
         backup=backup,
         token_expiry=token_expiry,
+        workers=workers(identity),
     )
     return encode(metrics), content_type
 
@@ -196,8 +205,10 @@ class MetricsCollector:
         budget: ResourceBudget | None = None,
         backup: BackupStatus | None = None,
         token_expiry: datetime | None = None,
+        workers: WorkerView | None = None,
     ) -> None:
         """If `clients` is None, server metrics are omitted. `census` is None outside a cluster."""
+        self._workers = workers
         self._census = census
         self._budget = budget
         self._backup = backup
@@ -217,6 +228,8 @@ class MetricsCollector:
             yield from _shipping_metrics(self._backup)
         yield from _call_metrics(stores, self._meter)
         yield from _subscription_metrics(stores)
+        if self._workers is not None:
+            yield from _worker_metrics(self._workers)
         if self._clients is not None:
             yield from _server_metrics(self._figures, self._meter, self._base, self._clients)
         if self._budget is not None:
@@ -348,6 +361,31 @@ def _subscription_metrics(stores: list[StoreFigures]) -> Iterator[Metric]:
         if subscription.next_deferred is not None:
             gauge.add_metric([store_id, subscription.name], subscription.next_deferred.timestamp())
     yield gauge
+
+
+def _worker_metrics(view: WorkerView) -> Iterator[Metric]:
+    from prometheus_client.core import GaugeMetricFamily
+
+    rows = view.workers()
+    counts, unserved = Counter([(row.name, row.state) for row in rows]), Counter[str]()
+    for row in rows:
+        unserved[row.name] = max(unserved[row.name], row.unserved)
+    help_text = "Workers of all nodes by state. An ended worker counts for an hour."
+    workers = GaugeMetricFamily("pyesdb_workers", help_text, labels=["worker", "state"])
+    help_text = "Stores whose worker has ended or is silent, and which no other has taken over."
+    stores = GaugeMetricFamily("pyesdb_unserved_stores", help_text, labels=["worker"])
+    for name, count in unserved.most_common(NAMES_MAX):
+        stores.add_metric([name], count)
+        for state in get_args(WorkerState):
+            workers.add_metric([name, state], counts[name, state])
+    help_text = "Stores by the state of a projection, as the workers of all nodes report it."
+    labels = ["projection", "state"]
+    projections = GaugeMetricFamily("pyesdb_projection_stores", help_text, labels=labels)
+    summaries = sorted(view.summaries().items(), key=lambda pair: -pair[1]["failing"])
+    for name, states in summaries[:NAMES_MAX]:
+        for state, count in states.items():
+            projections.add_metric([name, state], count)
+    yield from (workers, stores, projections)
 
 
 def _open_store_metrics(budget: ResourceBudget) -> Iterator[Metric]:

@@ -1,4 +1,4 @@
-"""Sorts a list in memory, and returns the page after a key."""
+"""Searches and sorts a list in memory, and returns the page after a key."""
 
 from __future__ import annotations
 
@@ -13,19 +13,33 @@ import msgspec
 from pyesdb.model.browsing import ROWS_MAX
 from pyesdb.model.checks import check_int
 from pyesdb.model.errors import RequestError
-from pyesdb.model.monitoring import ListStoreRows, ListSubscriptionRows
+from pyesdb.model.monitoring import DescribeWorkers, ListStoreRows, ListSubscriptionRows
 
 T = TypeVar("T")
 Key = tuple[float, str, str]
 """The value to sort by (0 to sort by name), and two names that make the key unique."""
+ListRequest = ListStoreRows | ListSubscriptionRows | DescribeWorkers
 
+WORDS_MAX = 10
+"""The maximum number of words in a search. Each word is compared with every row."""
 _BY_NAME = ("id", "store", "name")
 _cursor_decoder = msgspec.json.Decoder(tuple[str, bool, Key])
 
 
-def paginate(
-    keyed: Iterable[tuple[Key, T]], request: ListStoreRows | ListSubscriptionRows
-) -> tuple[list[T], str | None]:
+def search_words(search: str) -> list[str]:
+    """Split a search into words. Raises RequestError if it has too many."""
+    words = search.casefold().split()
+    check_int(len(words), "The number of words of a search", most=WORDS_MAX)
+    return words
+
+
+def has_all_words(words: list[str], *texts: str) -> bool:
+    """Whether each word occurs in one of the texts, in any case."""
+    text = " ".join(texts).casefold()
+    return all(word in text for word in words)
+
+
+def paginate(keyed: Iterable[tuple[Key, T]], request: ListRequest) -> tuple[list[T], str | None]:
     """Return one page of items, and the `after` cursor for the next page.
 
     Items with equal values are in the order of their names, in both directions. Only one page of
@@ -47,7 +61,7 @@ def paginate(
     return [item for _, item in page], next_page
 
 
-def _decode_cursor(request: ListStoreRows | ListSubscriptionRows) -> Key:
+def _decode_cursor(request: ListRequest) -> Key:
     try:
         sort, descending, key = _cursor_decoder.decode(urlsafe_b64decode(request.after + "=="))
     except (msgspec.MsgspecError, ValueError):

@@ -119,6 +119,14 @@ class Sampler:
                     store.update(sample, now())
         return True
 
+    def heads(self, store_ids: set[str]) -> dict[str, int]:
+        """Return the last position of each of these stores that has a sample."""
+        stores = self.stores(store_ids.__contains__)
+        self.refresh(stores)
+        with self.mutex:
+            read = [store for store in stores if store.sample.is_read]
+            return {store.record.store_id: store.sample.figures.position for store in read}
+
     @property
     def known_since(self) -> float:
         """The time at which the history begins; infinite before the first sample."""

@@ -17,7 +17,7 @@ from pyesdb.model.wording import plural
 from pyesdb.server.console import charts, filter_line, formats, lookup, panel, snippets
 from pyesdb.server.console.charts import Column
 from pyesdb.server.console.filter_hints import find_hints
-from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.frame import load_store_work, store_view
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
 
@@ -56,12 +56,13 @@ class Histogram(NamedTuple):
 @page("/stores/{store}")
 async def show_events(visit: Visit) -> View:
     """Show the newest events that match the filter."""
-    previews, histogram, types, subscriptions, curves = await asyncio.gather(
+    previews, histogram, types, subscriptions, curves, store_work = await asyncio.gather(
         attempt(_read_page(visit)),
         attempt(_load_histogram(visit)),
         attempt(visit.ask(b.EventTypes(limit=b.ROWS_MAX))),
         attempt(visit.ask(b.SubscriptionStates(limit=100))),
         attempt(_subscription_curves(visit)),
+        load_store_work(visit),
     )
     positions = [] if isinstance(previews, PyesdbError) else [e.position for e in previews.events]
     sample_rows, steps = ([], 0) if isinstance(curves, PyesdbError) else curves
@@ -81,6 +82,7 @@ async def show_events(visit: Visit) -> View:
         subscriptions_shown=SUBSCRIPTIONS_SHOWN,
         sampled={row.name: row for row in sample_rows},
         steps=steps,
+        store_work=store_work,
         parked=await panel.find_parked(visit, positions),
         panel=await panel.load_open_event(visit, positions),
         first_steps=snippets.for_appending(visit),

@@ -43,9 +43,10 @@ async def list_stores(visit: Visit) -> View:
     listing = await attempt(visit.handle.administer(query))
     rows = [] if isinstance(listing, PyesdbError) else listing.stores
     rates = [value or 0 for row in rows if row.rates for value in row.rates.values]
-
+    problems = m.DescribeWorkers(show="attention", limit=20 if show == "attention" else 4)
     return View(
         "stores.html",
+        work=await attempt(visit.handle.administer(problems)),
         totals=totals,
         backup=await backup_status(visit),
         listed=listing,

@@ -18,7 +18,7 @@ from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
 from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log, filter_line, formats, panel
-from pyesdb.server.console.frame import store_view
+from pyesdb.server.console.frame import load_store_work, store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.setting_fields import format_duration_input
 from pyesdb.server.console.visit import PAGE_ROWS, Visit, attempt
@@ -57,7 +57,22 @@ async def list_all_subscriptions(visit: Visit) -> View:
         period=visit.period,
     )
     listing = await attempt(visit.handle.administer(query))
+    if not isinstance(listing, PyesdbError) and listing.subscriptions:
+        store_ids = tuple({row.store_id for row in listing.subscriptions})
+        work = await attempt(visit.handle.administer(m.DescribeWorkers(store_ids, limit=1)))
+        listing = replace(listing, subscriptions=_count_workers(listing.subscriptions, work))
     return View("subscriptions.html", listed=listing, wanted=query, sampled_max=_SAMPLED_MAX)
+
+
+def _count_workers(
+    rows: list[m.SubscriptionListRow], work: m.WorkerOverview | PyesdbError
+) -> list[m.SubscriptionListRow]:
+    """A store counts only the consumers that hold events, so it misses an idle worker."""
+    counts = {} if isinstance(work, PyesdbError) else work.consumers
+    return [
+        replace(row, consumers=max(row.consumers, counts.get(row.store_id, {}).get(row.name, 0)))
+        for row in rows
+    ]
 
 
 async def _rows(visit: Visit, states: list[b.SubscriptionState]) -> list[m.SubscriptionListRow]:
@@ -96,7 +111,11 @@ async def list_subscriptions(visit: Visit) -> View:
     """Show one page of a store's subscriptions, by name."""
     states = await attempt(visit.ask(b.SubscriptionStates(None, visit.text("after"), PAGE_ROWS)))
     rows = [] if isinstance(states, PyesdbError) else await _rows(visit, states.subscriptions)
-    return await store_view(visit, "store-subscriptions.html", found=states, rows=rows)
+    work = await load_store_work(visit)
+    rows = _count_workers(rows, work)
+    return await store_view(
+        visit, "store-subscriptions.html", found=states, rows=rows, store_work=work
+    )
 
 
 @page("/stores/{store}/subscription")
@@ -114,7 +133,7 @@ async def show_subscription(visit: Visit) -> View:
         "subscription.html",
         sub=state.info,
         custom=encode(state.info.custom, "custom"),
-        row=rows[0],
+        row=_count_workers(rows, await load_store_work(visit))[0],
         summary=summary,
         parked=parked,
         panel=await panel.load_open_event(visit, positions),

@@ -1,0 +1,113 @@
+"""What a worker reports about itself with `Pull`, and what its node keeps of that.
+
+The limits in the annotations are checked when a server decodes the request. A report may come from
+any token that can read a store, so its texts are untrusted.
+"""
+
+from datetime import datetime
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from pyesdb.model import limits
+
+LABEL_MAX, ERROR_MAX = 255, 500
+"""A report has at most this many characters of a name, and of an error's text."""
+PLANS_MAX = 1000
+"""A worker reports at most this many consumers, and as many projections."""
+STORES_PER_REPORT = 2000
+
+_Label = Annotated[str, Meta(max_length=LABEL_MAX)]
+_Number = Annotated[int, Meta(ge=0, le=limits.POSITION_MAX)]
+_Version = Annotated[int, Meta(ge=0)]
+_Time = Annotated[datetime, Meta(tz=True)]
+_PER_PLAN = Meta(max_length=PLANS_MAX)
+
+WorkerState = Literal["gone", "silent", "running", "stopped"]
+"""A gone worker has lost its connection without a notice. A silent one does not fetch its news."""
+
+
+class WorkerIdentity(msgspec.Struct, frozen=True):
+    """One run of a worker, and what it declares."""
+
+    name: _Label
+    release: _Label
+    host: _Label
+    process: _Number
+    library: _Label
+    """The version of PyESDB."""
+    started: _Time
+    consumers: Annotated[tuple[_Label, ...], _PER_PLAN]
+    projections: Annotated[tuple[tuple[_Label, _Version], ...], _PER_PLAN]
+    """The name and the version of each projection."""
+
+
+class FailedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The event at which a projection fails."""
+
+    position: _Number
+    type: _Label
+    stream: _Label
+
+
+class ProjectionFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The last error of a projection that has been failing since a time."""
+
+    error: Annotated[str, Meta(max_length=ERROR_MAX)]
+    since: _Time
+    event: FailedEvent | None = None
+    is_superseded: bool = False
+    """Whether a later release owns the read model. That is a fault only if no worker runs it."""
+
+
+class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One projection in one store."""
+
+    checkpoint: _Number | None = None
+    """None until the worker has read the checkpoint."""
+    waiting_since: _Time | None = None
+    """When the oldest unprocessed change arrived, if that is more than a few seconds ago."""
+    failure: ProjectionFailure | None = None
+    built: _Version | None = None
+    """The version that has built the rows; None if that is not known."""
+
+
+class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A worker's work in one store. The order of the plans is that of its `WorkerIdentity`."""
+
+    store_id: _Label
+    incarnation: int
+    projections: Annotated[tuple[ProjectionProgress, ...], _PER_PLAN]
+    paused: Annotated[tuple[_Number, ...], _PER_PLAN] = ()
+    """The indexes of the consumers that cannot use their subscription."""
+
+
+class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
+    """What has changed since the feed's previous report. The first report has `identity`."""
+
+    identity: WorkerIdentity | None = None
+    stores: Annotated[list[ServedStore], Meta(max_length=STORES_PER_REPORT)] = []
+    left: Annotated[list[_Label], Meta(max_length=STORES_PER_REPORT)] = []
+    """The stores that the worker no longer serves."""
+
+
+class WorkerRecord(msgspec.Struct, frozen=True):
+    """What one node knows of a worker."""
+
+    id: bytes
+    token: str
+    identity: WorkerIdentity
+    state: WorkerState
+    since: datetime
+    """When the worker entered this state."""
+    is_partial: bool
+    """Whether the node lacked the memory for some stores."""
+    stores: list[ServedStore]
+
+
+class NodeWorkers(msgspec.Struct, frozen=True):
+    """The workers that have connected to a node since `known_since`."""
+
+    known_since: datetime
+    workers: list[WorkerRecord]

@@ -1,0 +1,23 @@
+"""The workers, and their projections in all stores."""
+
+from __future__ import annotations
+
+from typing import Any, get_args
+
+from pyesdb.model import monitoring as m
+from pyesdb.server.console.routes import View, page
+from pyesdb.server.console.visit import PAGE_ROWS, Visit
+
+
+@page("/workers")
+async def list_workers(visit: Visit) -> View:
+    """Show the workers, the totals of each projection, and one page of its stores."""
+    show: Any = visit.choice("show", "all", "attention", *get_args(m.ProjectionState))
+    query = m.DescribeWorkers(
+        name=visit.text("name") or None,
+        search=visit.text("q"),
+        show=show,
+        after=visit.text("after"),
+        limit=PAGE_ROWS,
+    )
+    return View("workers.html", work=await visit.handle.administer(query), wanted=query)

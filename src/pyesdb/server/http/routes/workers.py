@@ -1,0 +1,185 @@
+"""The routes that show the workers, and their projections in each store."""
+
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from pyesdb.model import monitoring as m
+from pyesdb.model.worker_reports import LABEL_MAX, WorkerState
+from pyesdb.server.http import paging
+from pyesdb.server.http.events import Time
+from pyesdb.server.http.fields import StoreId, doc
+from pyesdb.server.http.request import Request
+from pyesdb.server.http.routing import Routes
+
+routes = Routes("Workers")
+
+_KnownSince = Annotated[
+    Time, doc("The latest start of a node. Workers that had ended before may be missing.")
+]
+_SilentNodes = Annotated[
+    list[str], doc("The nodes that did not answer. Their workers are missing.")
+]
+_HIDDEN = "Null for another token's worker, unless you may read all stores."
+
+
+class WorkersQuery(paging.Listing):
+    """The query for a list of workers."""
+
+    store: Annotated[StoreId | None, doc("Only this store counts.")] = None
+
+
+class Worker(msgspec.Struct):
+    """One run of a worker."""
+
+    id: str
+    name: str
+    release: str | None
+    library: Annotated[str, doc("Its version of PyESDB.")]
+    host: Annotated[str | None, doc(_HIDDEN)]
+    process: Annotated[int | None, doc(_HIDDEN)]
+    token: Annotated[str | None, doc(_HIDDEN)]
+    node: Annotated[str | None, doc(f"In a cluster, the node of its connection. {_HIDDEN}")]
+    state: Annotated[
+        WorkerState,
+        doc("`gone`: it lost its connection. `silent`: it is connected, but does not respond."),
+    ]
+    since: Annotated[Time, doc("When it entered this state.")]
+    started: Time
+    consumers: list[str]
+    projections: Annotated[dict[str, int], doc("The version of each projection.")]
+    stores: int
+    failing: Annotated[int, doc("The stores in which one of its projections fails, while it runs.")]
+    unserved: Annotated[int, doc("Its stores that no running worker has taken over.")]
+    partial: Annotated[bool, doc("True if the server lacked the memory for some of its stores.")]
+
+
+class WorkerList(msgspec.Struct):
+    """A page of workers, by name."""
+
+    workers: list[Worker]
+    known_since: _KnownSince
+    silent_nodes: _SilentNodes
+    next: paging.Next
+
+
+def _to_api_worker(row: m.WorkerRow) -> Worker:
+    return Worker(
+        id=row.id,
+        name=row.name,
+        release=row.release or None,
+        library=row.library,
+        host=row.host or None,
+        process=row.process,
+        token=row.token or None,
+        node=row.node or None,
+        state=row.state,
+        since=row.since,
+        started=row.started,
+        consumers=list(row.consumers),
+        projections=row.projections,
+        stores=row.stores,
+        failing=row.failing,
+        unserved=row.unserved,
+        partial=row.is_partial,
+    )
+
+
+@routes.add("GET", "/workers", right="any")
+async def list_workers(request: Request, query: WorkersQuery) -> WorkerList:
+    """List the workers of all nodes that serve your stores, or use your token.
+
+    A worker that has ended stays listed for an hour, or until its node restarts.
+    """
+    store_ids = None if query.store is None else (query.store,)
+    overview = await request.handle.administer(m.DescribeWorkers(store_ids, limit=1))
+    by_key = {f"{row.name[:64]} {row.id}": _to_api_worker(row) for row in overview.workers}
+    workers, next_page = paging.CursorCodec("workers", query.store).cut(by_key, query)
+    return WorkerList(workers, overview.known_since, overview.silent_nodes, next_page)
+
+
+class ProjectionsQuery(paging.Listing):
+    """The query for a list of projections."""
+
+    store: Annotated[StoreId | None, doc("Only the projections of this store.")] = None
+    name: Annotated[
+        Annotated[str, Meta(min_length=1, max_length=LABEL_MAX)] | None,
+        doc("Only the projection with this name."),
+    ] = None
+    state: Annotated[m.ProjectionState | None, doc("Only projections in this state.")] = None
+
+
+class ProjectionFailure(msgspec.Struct):
+    """The last error of a projection. The event's fields are null unless a handler has failed."""
+
+    error: Annotated[str, doc("The error's type and the beginning of its text.")]
+    since: Time
+    position: int | None
+    type: str | None
+    stream: str | None
+
+
+class Projection(msgspec.Struct):
+    """A projection in one store. Of several workers, the one with the worst report counts."""
+
+    store: str
+    name: str
+    state: Annotated[
+        m.ProjectionState,
+        doc("`unserved`: no worker runs it. `behind`: a change has waited for 5 s or longer."),
+    ]
+    version: Annotated[int, doc("The version that the worker runs.")]
+    built: Annotated[int | None, doc("The version that built the rows. A lower one is `outdated`.")]
+    checkpoint: Annotated[int | None, doc("Null until the worker has read it.")]
+    lag: Annotated[int | None, doc("The events past the checkpoint; null if that is not known.")]
+    waiting_since: Annotated[Time | None, doc("When the oldest unprocessed change arrived.")]
+    failure: ProjectionFailure | None
+    worker: Annotated[str, doc("The worker's id.")]
+
+
+class ProjectionList(msgspec.Struct):
+    """A page of projections, by store and name."""
+
+    projections: list[Projection]
+    known_since: _KnownSince
+    silent_nodes: _SilentNodes
+    next: paging.Next
+
+
+def _to_api_projection(row: m.ProjectionRow) -> Projection:
+    failure = None
+    if row.failure is not None:
+        event = row.failure.event
+        fields = (event.position, event.type, event.stream) if event else (None, None, None)
+        failure = ProjectionFailure(row.failure.error, row.failure.since, *fields)
+    return Projection(
+        store=row.store_id,
+        name=row.name,
+        state=row.state,
+        version=row.version,
+        built=row.built,
+        checkpoint=row.checkpoint,
+        lag=row.lag,
+        waiting_since=row.waiting_since,
+        failure=failure,
+        worker=row.worker_id,
+    )
+
+
+@routes.add("GET", "/projections", right="any")
+async def list_projections(request: Request, query: ProjectionsQuery) -> ProjectionList:
+    """List the projections that workers run in your stores. Workers report about once a second."""
+    pages = paging.CursorCodec("projections", query.store, query.name, query.state)
+    wanted = m.DescribeWorkers(
+        store_ids=None if query.store is None else (query.store,),
+        name=query.name,
+        show=query.state or "all",
+        sort="store",
+        after=pages.after(query.page, str) or "",
+        limit=query.limit,
+    )
+    overview = await request.handle.administer(wanted)
+    projections = [_to_api_projection(row) for row in overview.projections]
+    coverage = overview.known_since, overview.silent_nodes
+    return ProjectionList(projections, *coverage, pages.next(overview.next))

@@ -1,0 +1,255 @@
+"""Combines the workers' reports from all nodes into the state of each projection in each store.
+
+Hidden stores, and stores that no longer exist, are removed first.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime, timedelta
+from typing import NamedTuple, get_args
+
+from pyesdb.model import monitoring as m
+from pyesdb.model.durations import to_datetime
+from pyesdb.model.worker_reports import (
+    NodeWorkers,
+    ProjectionProgress,
+    ServedStore,
+    WorkerRecord,
+)
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.monitoring.paging import Key, has_all_words, paginate, search_words
+from pyesdb.server.monitoring.sampled import BEHIND_S
+
+Reports = Mapping[str, NodeWorkers | None]
+"""The workers of each node, by the node's name. None if the node has not answered."""
+Heads = Callable[[set[str]], Mapping[str, int]]
+"""Returns the last position of each of these stores, if it is known."""
+
+_RANKS: dict[m.ProjectionState, int] = {
+    state: rank for rank, state in enumerate(get_args(m.ProjectionState))
+}
+
+
+class _Worker:
+    """A worker, and counts of the stores that the client may see."""
+
+    __slots__ = ("failing", "key", "node", "record", "stores", "unserved")
+
+    def __init__(self, record: WorkerRecord, node: str) -> None:
+        self.record, self.node = record, node
+        self.key = record.token, record.identity.name
+        self.stores = self.failing = self.unserved = 0
+
+
+class _Projection(NamedTuple):
+    """One projection in one store, as one worker has reported it."""
+
+    state: m.ProjectionState
+    store_id: str
+    name: str
+    version: int
+    progress: ProjectionProgress
+    worker: _Worker
+
+
+class WorkerView:
+    """What one client may know about the workers. `incarnations` has the existing stores."""
+
+    def __init__(
+        self, reports: Reports, incarnations: Mapping[str, int], identity: Identity
+    ) -> None:
+        self._reports, self._identity = reports, identity
+        self._workers = _latest_records(reports)
+        self._behind_before = to_datetime(now_us()) - timedelta(seconds=BEHIND_S)
+        self._served: dict[str, list[tuple[_Worker, ServedStore]]] = defaultdict(list)
+        sees_all = identity.may_see_all
+        for worker in self._workers:
+            for store in worker.record.stores:
+                store_id = store.store_id
+                exists = incarnations.get(store_id) == store.incarnation
+                if exists and (sees_all or identity.may_see(store_id)):
+                    self._served[store_id].append((worker, store))
+                    worker.stores += 1
+        self._projections = [
+            projection for served in self._served.values() for projection in _combine(served)
+        ]
+
+    def _needs_attention(self, projection: _Projection) -> bool:
+        """Unserved projections do not count: their worker is one problem, for all its stores."""
+        since = projection.progress.waiting_since
+        is_late = projection.state == "behind" and since and since <= self._behind_before
+        return projection.state == "failing" or bool(is_late)
+
+    def troubled_stores(self) -> dict[str, m.ProjectionState]:
+        """Return the stores in which a projection needs attention, with the worst state."""
+        troubled = filter(self._needs_attention, self._projections)
+        worst_last = sorted(troubled, key=lambda one: _RANKS[one.state], reverse=True)
+        return {projection.store_id: projection.state for projection in worst_last}
+
+    def summaries(self) -> dict[str, dict[m.ProjectionState, int]]:
+        """Count each projection's stores by state."""
+        counts = Counter([(one.name, one.state) for one in self._projections])
+        names = sorted({name for name, _ in counts})
+        return {name: {state: counts[name, state] for state in _RANKS} for name in names}
+
+    def workers(self, *, only_serving: bool = False) -> list[m.WorkerRow]:
+        """List the workers that serve a visible store, and the client's own."""
+        rows = [
+            self._to_worker_row(worker)
+            for worker in self._workers
+            if worker.stores or (self._is_own(worker) and not only_serving)
+        ]
+        return sorted(
+            rows, key=lambda row: (not row.unserved, row.state != "running", row.name, row.id)
+        )
+
+    def _is_own(self, worker: _Worker) -> bool:
+        return self._identity.may_see_all or worker.record.token == self._identity.name
+
+    def _to_worker_row(self, worker: _Worker) -> m.WorkerRow:
+        record, identity, is_own = worker.record, worker.record.identity, self._is_own(worker)
+        return m.WorkerRow(
+            id=record.id.hex(),
+            name=identity.name,
+            release=identity.release,
+            library=identity.library,
+            host=identity.host if is_own else "",
+            process=identity.process if is_own else None,
+            token=record.token if is_own else "",
+            node=worker.node if is_own else "",
+            state=record.state,
+            since=record.since,
+            started=identity.started,
+            consumers=identity.consumers,
+            projections=dict(identity.projections),
+            stores=worker.stores,
+            failing=worker.failing,
+            unserved=worker.unserved,
+            is_partial=record.is_partial,
+        )
+
+    def _count_consumers(self) -> dict[str, dict[str, int]]:
+        return {store_id: _running_consumers(served) for store_id, served in self._served.items()}
+
+    def answer(self, request: m.DescribeWorkers, heads: Heads) -> m.WorkerOverview:
+        """Answer a request."""
+        words, matches = search_words(request.search), self._projections
+        troubled = list(filter(self._needs_attention, matches))
+        if request.show == "attention":
+            matches = troubled
+        elif request.show != "all":
+            matches = [one for one in matches if one.state == request.show]
+        if request.name is not None:
+            matches = [one for one in matches if one.name == request.name]
+        if words:
+            matches = [one for one in matches if has_all_words(words, one.store_id, one.name)]
+        page, next_page = paginate(_with_keys(matches, request), request)
+        positions = heads({one.store_id for one in page}) if page else dict[str, int]()
+        answered = [node for node in self._reports.values() if node is not None]
+        return m.WorkerOverview(
+            workers=self.workers(only_serving=request.store_ids is not None),
+            summaries=self.summaries(),
+            projections=[_to_row(one, positions.get(one.store_id)) for one in page],
+            total=len(matches),
+            next=next_page,
+            troubled=len(troubled),
+            troubled_stores=self.troubled_stores(),
+            consumers={} if request.store_ids is None else self._count_consumers(),
+            known_since=max(node.known_since for node in answered),
+            silent_nodes=sorted(name for name, node in self._reports.items() if node is None),
+        )
+
+
+def _latest_records(reports: Reports) -> list[_Worker]:
+    """Return each worker once, the latest end first. A worker that has moved is on two nodes."""
+
+    def recency(worker: _Worker) -> tuple[bool, datetime]:
+        return worker.record.state == "running", worker.record.since
+
+    workers = [
+        _Worker(record, name) for name, node in reports.items() if node for record in node.workers
+    ]
+    latest = {(one.record.token, one.record.id): one for one in sorted(workers, key=recency)}
+    return sorted(latest.values(), key=recency, reverse=True)
+
+
+def _running_consumers(served: list[tuple[_Worker, ServedStore]]) -> Counter[str]:
+    return Counter(
+        name
+        for worker, store in served
+        if worker.record.state == "running"
+        for index, name in enumerate(worker.record.identity.consumers)
+        if index not in store.paused
+    )
+
+
+def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
+    """Return the projections of one store, and count it for its workers. Running workers are first.
+
+    Of several running workers the worst report counts, because each may have its own read model.
+    An ended worker's report counts until another worker runs the projection, or has its name.
+    """
+    combined: dict[str, _Projection] = {}
+    ranks: dict[str, int] = {}
+    names: set[tuple[str, str]] = set()
+    for worker, store in served:
+        identity, is_running = worker.record.identity, worker.record.state == "running"
+        if not is_running and worker.key in names:
+            continue
+        names.add(worker.key)
+        is_failing = is_needed = False
+        for (name, version), progress in zip(identity.projections, store.projections, strict=True):
+            state = _state_of(progress, version, is_running=is_running)
+            is_superseded = bool(progress.failure and progress.failure.is_superseded)
+            rank = len(_RANKS) if is_superseded else _RANKS[state]
+            if name not in combined or (is_running and rank < ranks[name]):
+                combined[name] = _Projection(state, store.store_id, name, version, progress, worker)
+                ranks[name], is_needed = rank, True
+            is_failing = is_failing or (state == "failing" and not is_superseded)
+        if is_running:
+            worker.failing += is_failing
+        elif is_needed or not _running_consumers(served).keys() >= set(identity.consumers):
+            worker.unserved += 1
+    return list(combined.values())
+
+
+def _state_of(progress: ProjectionProgress, version: int, *, is_running: bool) -> m.ProjectionState:
+    if progress.failure:
+        return "failing"
+    if not is_running:
+        return "unserved"
+    if progress.waiting_since:
+        return "behind"
+    if progress.built is not None and progress.built < version:
+        return "outdated"
+    return "starting" if progress.checkpoint is None else "current"
+
+
+def _with_keys(
+    projections: list[_Projection], request: m.DescribeWorkers
+) -> Iterator[tuple[Key, _Projection]]:
+    by_state = request.sort == "attention"
+    return (
+        ((_RANKS[one.state] if by_state else 0, one.store_id, one.name), one) for one in projections
+    )
+
+
+def _to_row(projection: _Projection, head: int | None) -> m.ProjectionRow:
+    progress, worker = projection.progress, projection.worker.record
+    checkpoint = progress.checkpoint
+    return m.ProjectionRow(
+        store_id=projection.store_id,
+        name=projection.name,
+        state=projection.state,
+        version=projection.version,
+        built=progress.built,
+        checkpoint=checkpoint,
+        lag=None if head is None or checkpoint is None else max(0, head - checkpoint),
+        waiting_since=progress.waiting_since,
+        failure=progress.failure,
+        worker=worker.identity.name,
+        worker_id=worker.id.hex(),
+    )

@@ -1,0 +1,172 @@
+"""Builds the reports that a worker sends with `Pull`, so that the server can show its work.
+
+A turn only marks its store. About once a second, the feed's loop compares the marked stores with
+their last report, and sends the differences. A new feed gets everything again.
+"""
+
+import os
+import socket
+import sys
+import time
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from itertools import islice
+from math import inf
+from pathlib import PurePath
+
+from pyesdb.model import worker_reports as w
+from pyesdb.model.durations import to_datetime
+from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.wire.messages import package_version
+from pyesdb.worker.declaration import ConsumerPlan, Declaration, ProjectionPlan
+from pyesdb.worker.failures import to_reportable
+from pyesdb.worker.jobs import Job, ProjectionJob, Tenant
+from pyesdb.worker.schedule import Schedule
+
+REPORT_S, FAILURE_S = 1.0, 0.05
+"""The time between two reports: normally, and if a projection has begun to fail."""
+WAITING_S = 5.0
+"""A projection is reported as behind if a change has waited this long. A handler that hangs ends no
+turn, so all stores are checked at this interval."""
+REREADS_MAX = 100
+"""Each check also rereads this many outdated checkpoints, because a rebuild changes no store."""
+_EARLY_S = 0.01
+"""A timer may end this early. The loop would take the rest for a report that is due."""
+
+
+class Reporter:
+    """Turns call `on_turn_end`; the feed's loop calls the rest. `wake()` wakes that loop."""
+
+    def __init__(
+        self, declaration: Declaration, schedule: Schedule, wake: Callable[[], None]
+    ) -> None:
+        self._identity = _describe_worker(declaration)
+        self._schedule = schedule
+        self._wake = wake
+        self._is_active = False
+        self._marked: dict[str, None] = {}
+        """The stores that have had a turn since their last comparison."""
+        self._has_new_failure = self._needs_wake = False
+        self._reported: dict[str, w.ServedStore] = {}
+        self._unsent: dict[str, w.ServedStore | None] = {}
+        """None: the worker no longer serves the store."""
+        self._compared_at = -inf
+        self._next_check = inf
+        self._rereads = 0
+        self._has_rereads = False
+        """Whether turns were queued. Only the answer to a `Pull` starts them."""
+
+    def on_turn_end(self, job: Job) -> None:
+        """Mark a job's store. Thread-safe."""
+        if not self._is_active:
+            return
+        self._marked[job.tenant.store_id] = None
+        if job.failure and job.failure.count == 1 and isinstance(job, ProjectionJob):
+            self._has_new_failure = self._needs_wake = True
+        if self._needs_wake:
+            self._needs_wake = False
+            self._wake()
+
+    def first_report(self) -> w.WorkerReport:
+        """Return the report that opens a feed."""
+        return w.WorkerReport(self._identity)
+
+    def on_feed_opened(self, now: float) -> None:
+        """Start again, because the node knows none of the stores."""
+        self._is_active, self._reported, self._unsent = True, {}, {}
+        self._marked.update(dict.fromkeys([one.store_id for one in self._schedule.tenants()]))
+        self._compared_at, self._needs_wake = -inf, True
+        self._next_check = now + WAITING_S if self._identity.projections else inf
+
+    def next_time(self, now: float) -> float:
+        """Return when to ask again, or `now` if a report waits for a `Pull`."""
+        if now + _EARLY_S >= self._next_check:
+            self._next_check = now + WAITING_S
+            self._check_projections(now)
+        if now + _EARLY_S >= self._next_comparison():
+            self._compare(now)
+        is_due = self._unsent or self._has_rereads
+        return now if is_due else min(self._next_check, self._next_comparison())
+
+    def _next_comparison(self) -> float:
+        pause_s = FAILURE_S if self._has_new_failure else REPORT_S
+        return self._compared_at + pause_s if self._marked else inf
+
+    def take(self, now: float, *, is_last: bool = False) -> w.WorkerReport | None:
+        """Return what the next `Pull` carries."""
+        if is_last:
+            self._compare(now)
+        elif self.next_time(now) > now:
+            return None
+        self._has_rereads = False
+        count = max(1, w.STORES_PER_REPORT // max(1, len(self._identity.projections)))
+        changes = {id_: self._unsent.pop(id_) for id_ in list(islice(self._unsent, count))}
+        left = [store_id for store_id, store in changes.items() if store is None]
+        return w.WorkerReport(None, list(filter(None, changes.values())), left) if changes else None
+
+    def _check_projections(self, now: float) -> None:
+        outdated: list[ProjectionJob] = []
+        for tenant in self._schedule.tenants():
+            for job in tenant.projections:
+                if job.lags_since <= now - WAITING_S:
+                    self._marked[tenant.store_id] = None
+                elif job.built is not None and job.built < job.plan.projection.version:
+                    outdated.append(job)
+        start = self._rereads if self._rereads < len(outdated) else 0
+        jobs, self._rereads = outdated[start : start + REREADS_MAX], start + REREADS_MAX
+        for job in jobs:
+            job.must_reread = self._has_rereads = True
+        self._schedule.set_due(jobs, now)
+
+    def _compare(self, now: float) -> None:
+        self._compared_at, self._has_new_failure = now, False
+        self._needs_wake = True  # the loop may wait without a timer after this
+        for store_id in list(self._marked):
+            del self._marked[store_id]  # first, so that no later turn is missed
+            tenant, previous = self._schedule.find(store_id), self._reported.get(store_id)
+            if tenant is None:
+                if self._reported.pop(store_id, None):
+                    self._unsent[store_id] = None
+            elif (store := _describe_store(tenant, previous, now)) != previous:
+                self._reported[store_id] = self._unsent[store_id] = store
+
+
+def _describe_store(tenant: Tenant, previous: w.ServedStore | None, now: float) -> w.ServedStore:
+    projections: list[w.ProjectionProgress] = []
+    for index, job in enumerate(tenant.projections[: w.PLANS_MAX]):
+        waiting_since = None
+        if job.lags_since <= now - WAITING_S:
+            waiting_since = _to_time(job.lags_since)
+            reported = previous.projections[index].waiting_since if previous else None
+            if reported and abs(reported - waiting_since) < timedelta(seconds=1):
+                waiting_since = reported  # the conversion jitters, which is no change
+        failure = job.reported_failure if job.failure else None
+        projections.append(w.ProjectionProgress(job.checkpoint, waiting_since, failure, job.built))
+    paused = [job.index for job in tenant.consumers[: w.PLANS_MAX] if job.paused]
+    return w.ServedStore(tenant.store_id, tenant.incarnation, tuple(projections), tuple(paused))
+
+
+def _to_time(monotonic: float) -> datetime:
+    return to_datetime(now_us()) - timedelta(seconds=time.monotonic() - monotonic)
+
+
+def _describe_worker(declaration: Declaration) -> w.WorkerIdentity:
+    plans = declaration.plans.values()
+    consumers = [to_reportable(plan.name) for plan in plans if isinstance(plan, ConsumerPlan)]
+    projections = [
+        (to_reportable(plan.name), plan.projection.version)
+        for plan in plans
+        if isinstance(plan, ProjectionPlan)
+    ]
+    script = PurePath(sys.argv[0] if sys.argv else "")
+    program = script.parent.name if script.stem == "__main__" else script.stem
+    return w.WorkerIdentity(
+        name=to_reportable(declaration.name or program or "worker"),
+        release=to_reportable(declaration.release or ""),
+        host=to_reportable(socket.gethostname()),
+        process=os.getpid(),
+        library=to_reportable(package_version()),
+        started=to_datetime(now_us()),
+        consumers=tuple(consumers[: w.PLANS_MAX]),
+        projections=tuple(projections[: w.PLANS_MAX]),
+    )

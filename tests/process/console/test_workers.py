@@ -1,0 +1,258 @@
+"""What the console, the HTTP API and the metrics show of workers and their projections."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, operations, select
+from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.watching import workers as registry
+from pyesdb.server.monitoring import workers as views
+from pyesdb.worker import reporting
+from tests.support.server.console import browser
+from tests.support.server.http import http_client
+from tests.support.server.monitoring import samples
+from tests.support.server.tools import Serving, serving
+from tests.support.waiting import until
+from tests.support.worker.harness import Harness
+
+pytestmark = pytest.mark.slow
+
+HOSTILE = "<blink>\x00\u202e\ud800" + "x" * 1_000_000
+
+
+class Site(Harness):
+    """A server with the stores t-1 and t-2, and an administrator's browser and HTTP client."""
+
+    def __init__(self, stack: ExitStack, db: pyesdb.Database, folder: Path) -> None:
+        self.token = operations.add_token(db, "admin", stores=["*"], may=["admin"])
+        self.server: Serving = stack.enter_context(serving(db))
+        super().__init__(db, self.server.url(self.token), folder, is_async=False)
+        self.user = stack.enter_context(browser(self.server.port, self.token))
+        self.api = stack.enter_context(http_client(self.server.port, self.token))
+        self.error: str | None = "broken"
+        self.released = threading.Event()
+
+    def billing(self, version: int = 0, name: str = "billing", **options: Any) -> Any:
+        """Its projection raises `error` at the type Bad, and waits at the type Hold."""
+        worker, counts = self.worker(name=name, **options), self.projection(version)
+
+        @counts.on("Bad")
+        def fail(_tx: Any, _event: Any) -> None:
+            if self.error is not None:
+                raise ValueError(self.error)
+
+        @counts.on("Hold")
+        def hold(_tx: Any, _event: Any) -> None:
+            self.released.wait()
+
+        worker.projection(counts, into=self.into)
+        worker.consumer("notes", select.event_type("E"))(self.note)
+        return worker
+
+    def projections(self, **query: Any) -> list[Any]:
+        return self.api.get("/projections", params=query).json()["projections"]
+
+    def wait_for(self, *states: str) -> None:
+        until(lambda: [row["state"] for row in self.projections()] == list(states))
+
+    def problems(self) -> list[str]:
+        return [item.text for one in self.user.get("/").all(".attention") for item in one.all("li")]
+
+    def metrics(self, token: str = "") -> dict[tuple[str, ...], float]:
+        with http_client(self.server.port, token or self.token, path="") as client:
+            series = samples(client.get("/metrics").text)
+        names = "pyesdb_workers", "pyesdb_unserved_stores", "pyesdb_projection_stores"
+        return {key: value for key, value in series.items() if key[0] in names and value}
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    monkeypatch.setattr(reporting, "REPORT_S", 0.05)
+    monkeypatch.setattr(reporting, "WAITING_S", 3600)
+    with pyesdb.open(tmp_path / "data", durability="os") as db, ExitStack() as stack:
+        for store_id in ("t-1", "t-2"):
+            db.create_store(store_id).append("s", NewEvent("E"))
+        yield Site(stack, db, tmp_path)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_failure_shows_everywhere_until_it_ends(site: Site, *, is_async: bool) -> None:
+    site.is_async, site.error = is_async, HOSTILE
+    with site.running(site.billing(version=2, release="1.4")):
+        site.wait_for("current", "current")
+        assert site.problems() == []
+        assert "Up to date" in site.user.get("/stores/t-2/subscriptions").one("#projections").text
+        assert "Running 1.4" in site.user.get("/workers").one(".workers").text
+
+        site.db.store("t-2").append("order-7", NewEvent("Bad"))
+        site.wait_for("current", "failing")
+        (row,) = site.projections(state="failing")
+        failure = row["failure"]
+        assert (row["store"], row["version"], row["checkpoint"], row["lag"]) == ("t-2", 2, 1, 1)
+        assert (failure["position"], failure["type"], failure["stream"]) == (2, "Bad", "order-7")
+        assert failure["error"] == "ValueError: <blink>\x00\u202e\\ud800".ljust(499, "x") + "…"
+        assert "counts in t-2 fails at event 2 (Bad in order-7)" in site.problems()[0]
+        for path in ("/", "/workers", "/stores/t-2", "/stores/t-2/subscriptions"):
+            page = site.user.get(path)
+            assert r"ValueError: <blink>\u0000\u202e\ud800xxx" in page.text, path
+            assert not page.all("blink")
+            assert "Workers1 need attention" in page.text
+        assert "1 failing" in site.user.get("/workers").one(".workers").text
+        (listed,) = site.user.get("/", show="attention").all("[data-row]")
+        assert (listed["id"], listed.one(".c-subs").text) == ("store-t-2", "Projection fails")
+        assert site.metrics() == {
+            ("pyesdb_workers", "running", "billing"): 1,
+            ("pyesdb_projection_stores", "counts", "current"): 1,
+            ("pyesdb_projection_stores", "counts", "failing"): 1,
+        }
+
+        site.error = None
+        site.wait_for("current", "current")
+        assert site.problems() == []
+        site.db.remove_store("t-2")
+        assert [row["store"] for row in site.projections()] == ["t-1"]
+        site.db.freeze_store("t-1")
+        site.wait_for()
+
+
+def test_a_projection_whose_handler_hangs_is_behind(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reporting, "WAITING_S", 0.2)
+    monkeypatch.setattr(views, "BEHIND_S", 0.2)
+    with site.running(site.billing()):
+        site.wait_for("current", "current")
+        site.db.store("t-1").append("s", NewEvent("Hold"))
+        try:
+            site.wait_for("behind", "current")
+            assert "The projection counts in t-1 is" in site.problems()[0]
+        finally:
+            site.released.set()
+        site.wait_for("current", "current")
+
+
+def test_a_worker_counts_as_a_consumer_until_it_ends(site: Site) -> None:
+    def consumers() -> list[str]:
+        pages = [site.user.get(path) for path in ("/subscriptions", "/stores/t-1/subscriptions")]
+        counts = [page.one("[data-row]").all("td")[-1].text for page in pages]
+        facts = site.user.get("/stores/t-1/subscription", name="notes").one(".facts")
+        return [*counts, facts.all("span")[1].one("b").text]
+
+    site.db.store("t-2").save_subscription("notes", select.event_type("Other"))
+    with site.running(site.billing()):
+        site.wait_for("current", "current")
+        until(
+            lambda: site.handled and not site.db.store("t-1").subscription_info("notes").in_flight
+        )
+        assert consumers() == ["1", "1", "1"]
+        refused = "/stores/t-2/subscriptions"  # the subscription has another selector
+        until(lambda: site.user.get(refused).one("[data-row]").all("td")[-1].text == "0")
+    assert consumers() == ["0", "0", "0"]
+
+
+def test_a_stopped_worker_is_a_problem_until_another_takes_over(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with site.running(site.billing()):
+        site.wait_for("current", "current")
+    assert [row["state"] for row in site.projections()] == ["unserved", "unserved"]
+    assert "billing has stopped.No other worker has served its 2 stores" in site.problems()[0]
+    assert "No worker" in site.user.get("/stores/t-1").one("#projections").text
+    assert site.metrics()["pyesdb_unserved_stores", "billing"] == 2
+    with site.running(site.billing(name="renamed")):
+        site.wait_for("current", "current")
+        assert site.problems() == []
+        workers = site.api.get("/workers").json()["workers"]
+        assert [(one["name"], one["state"]) for one in workers] == [
+            ("billing", "stopped"),
+            ("renamed", "running"),
+        ]
+    monkeypatch.setattr(registry, "ENDED_S", 0)
+    page = site.user.get("/workers")
+    assert "No worker has connected" in page.text
+    assert "knows only the workers that have connected since" in page.text
+
+
+def test_a_node_that_has_forgotten_a_worker_gets_all_its_reports_again(site: Site) -> None:
+    site.db.store("t-2").append("s", NewEvent("Bad"))
+    with site.running(site.billing()):
+        site.wait_for("current", "failing")
+        hub = node_of(site.db).feeds
+        with hub.mutex:  # as after a restart
+            hub.workers = registry.WorkerRegistry()
+            hub.end(hub.feeds[0], 0)
+        site.db.store("t-2").append("s", NewEvent("E"))
+        site.wait_for("current", "failing")
+
+
+def test_a_superseded_release_fails_only_without_its_successor(site: Site) -> None:
+    old = site.billing(version=1, name="old")
+    with site.running(old):
+        site.wait_for("current", "current")
+        with site.running(site.billing(version=2, name="new")):
+            for store_id in ("t-1", "t-2"):
+                until(lambda: site.db.store(store_id).append("s", NewEvent("E")) and any(  # noqa: B023
+                    failure.store_id == store_id for failure in old.status().failures  # noqa: B023
+                ))  # fmt: skip
+            until(lambda: [row["version"] for row in site.projections()] == [2, 2])
+            assert site.problems() == []
+        site.wait_for("failing", "failing")
+        assert "ProjectionSuperseded" in site.problems()[0]
+
+
+def test_rows_of_an_earlier_version_are_outdated_until_their_rebuild(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reporting, "WAITING_S", 0.2)
+    site.billing(version=1).run_until_idle()
+    with site.running(site.billing(version=2)):
+        site.wait_for("outdated", "outdated")
+        assert {(row["version"], row["built"]) for row in site.projections()} == {(2, 1)}
+        assert "--outdated" in site.user.get("/workers").one("#outdated").text
+        site.billing(version=2).rebuild("counts", store_id="t-2")
+        site.wait_for("outdated", "current")
+
+
+def test_a_token_sees_only_its_own_stores(site: Site) -> None:
+    site.db.store("t-2").append("s", NewEvent("Bad"))
+    tenant = operations.add_token(site.db, "tenant", stores=["t-1"], may=["read"])
+    stranger = operations.add_token(site.db, "stranger", stores=["other"], may=["read"])
+    with site.running(site.billing()), http_client(site.server.port, tenant) as api:
+        site.wait_for("current", "failing")
+        assert [row["store"] for row in api.get("/projections").json()["projections"]] == ["t-1"]
+        assert api.get("/projections", params={"store": "t-2"}).json()["projections"] == []
+        (worker,) = api.get("/workers").json()["workers"]
+        assert (worker["stores"], worker["failing"]) == (1, 0)
+        assert [worker[name] for name in ("host", "process", "token")] == [None] * 3
+        assert site.api.get("/workers").json()["workers"][0]["token"] == "admin"
+        with browser(site.server.port, tenant) as user:
+            for path in ("/", "/workers", "/workers?show=attention"):
+                page = user.get(path)
+                assert (page.status, "t-2" in page.text, "broken" in page.text) == (
+                    200,
+                    False,
+                    False,
+                )
+        assert ("pyesdb_projection_stores", "counts", "failing") not in site.metrics(tenant)
+        assert site.metrics(stranger) == {}
+
+
+def test_the_list_of_projections_has_pages_and_filters(site: Site) -> None:
+    with site.running(site.billing()):
+        site.wait_for("current", "current")
+        first = site.api.get("/projections", params={"limit": 1}).json()
+        rows = first["projections"] + site.projections(limit=1, page=first["next"])
+        assert [row["store"] for row in rows] == ["t-1", "t-2"]
+        assert site.projections(name="other") == []
+        assert site.api.get("/projections", params={"state": "red"}).status_code == 400
+        assert site.api.get("/workers", params={"store": "default"}).json()["workers"] == []
+        listed = site.user.get("/workers", q="COUNTS t-2").one("#list")
+        assert [link.text for link in listed.all("a")] == ["t-2"]
