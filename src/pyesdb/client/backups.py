@@ -171,7 +171,8 @@ def restore(
             parts = (files.SendPart(transfer, part, size) for part in _read_parts(file, source))
             for done in _pipeline(begin, parts):
                 report(manifest.bytes * done // max(size, done))
-        request = files.RestoreSent(transfer, operation.as_, str(source))
+        kind = files.RestoreSentFrozen if operation.frozen else files.RestoreSent
+        request = kind(transfer, operation.as_, str(source))
         return ask(request, lambda done, _: report(manifest.bytes + done // 2))
     finally:
         _end_transfer(ask, transfer)

@@ -6,6 +6,7 @@ steps declare no right. The server checks the right on a restored store once it 
 """
 
 from hashlib import sha256
+from typing import ClassVar
 
 import msgspec
 
@@ -91,10 +92,17 @@ class RestoreSent(Request[str], frozen=True):
     LONG = True
     RIGHT = None
     ROUTE = "this node"
+    FROZEN: ClassVar[bool] = False
 
     transfer: bytes
     as_: str | None
     name: str
+
+
+class RestoreSentFrozen(RestoreSent, Request[str], frozen=True):
+    """The new store begins frozen. As a field, an older server would ignore that."""
+
+    FROZEN = True
 
 
 class EndTransfer(Request[None], frozen=True):

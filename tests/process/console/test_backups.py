@@ -7,9 +7,10 @@ import httpx
 import pytest
 
 import pyesdb
-from pyesdb import operations
+from pyesdb import operations, select
 from pyesdb.engine.store.writing import journal
 from pyesdb.server.calls.shared import ServiceOptions
+from pyesdb.worker import Worker
 from tests.support import spelled_times
 from tests.support.server.console import Browser, browser
 from tests.support.server.tools import Serving
@@ -48,6 +49,23 @@ def test_the_first_time_shown_restores_a_deleted_stream(site: Site, operator: Br
     assert page.link("Open the store") == "/stores/acme-before"
     assert texts_in(site.db.store("acme-before")) == ["first"]
     assert texts_in(site.db.store("acme")) == ["second"]
+
+
+def test_workers_do_not_repeat_the_deadlines_of_a_restored_store(
+    site: Site, operator: Browser
+) -> None:
+    charged: list[str] = []
+    worker = Worker(site.db, prefix="acme")
+    worker.consumer("charges", select.everything, delay=3600)(lambda s, _: charged.append(s.id))
+    worker.run_until_idle()
+    site.shipper.ship()
+    assert "It is frozen" in operator.act(f"{TAB}/restore").text
+    operator.act("/stores/acme/copy", id="acme-copy")
+    assert "It is frozen" not in operator.act(f"{TAB}/restore", id="acme-live", frozen="").text
+    site.clock.move(hours=2)
+    worker.run_until_idle()
+    assert sorted(charged) == ["acme", "acme-live"]
+    assert {"acme-before", "acme-copy"} < set(site.db.list_stores())
 
 
 def test_wrong_values_restore_nothing(site: Site, operator: Browser) -> None:

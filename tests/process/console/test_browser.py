@@ -432,6 +432,7 @@ def test_a_downloaded_backup_is_restored(user: Tab, store: pyesdb.Store) -> None
     user.press("Restore")
     user.see(".flash", f"{store.id}-restored")
     user.see("#event-1", "Placed")
+    user.see("main", "Frozen")
 
 
 def test_a_deleted_stream_is_recovered_from_its_page(user: Tab, store: pyesdb.Store) -> None:

@@ -99,6 +99,8 @@ def test_a_backup_is_downloaded_and_uploaded(
     assert api.client.put("/stores/restored/backup", content=parts).status_code == 201
     assert [event.data for event in api.db.store("restored").read("s")] == data
     problem(api.client.put("/stores/restored/backup", content=file), 409, "store_already_exists")
+    assert ok(api.client.put("/stores/cold/backup?frozen=true", content=file))["status"] == "frozen"
+    assert ok(shop.send("POST", "/copy", {"to": "colder", "frozen": True}))["status"] == "frozen"
 
     folder: Path = tmp_path_factory.getbasetemp()
     damaged = file[:2_000_000] + bytes(8) + file[2_000_008:]

@@ -399,6 +399,8 @@ def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_t
             lambda store: next(store.follow(hidden=False)),
             lambda store: store.consume("sub", hidden=False).get(60),
             lambda store: store.redact(1, data={"name": ""}, dry_run=True),
+            lambda store: store.recover_stream("kept"),
+            lambda store: db.copy_store(store.id, "copy", frozen=True),
         ]
         store.save_subscription("sub", pyesdb.select.everything)
         counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)

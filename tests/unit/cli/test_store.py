@@ -145,3 +145,29 @@ def test_scavenge_says_what_is_left_and_what_to_do(
     assert "run it again with --rewrite" in traces
     assert "traces" not in shell("store", "scavenge", "default", "--rewrite").out
     assert shell("store", "scavenge", "default", "--json").documents[0]["erased"] is True
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["file", "bucket", "url", "copy"])
+def test_a_second_store_with_subscriptions_is_frozen_or_warns(shell: Shell, way: str) -> None:
+    file, url = str(shell.data.parent / "acme.backup"), (shell.data.parent / "bucket").as_uri()
+    command = {
+        "file": ("restore", file, "--as"),
+        "bucket": ("restore", "--store", "acme", "--as"),
+        "url": ("restore", "--from", url, "--store", "acme", "--as"),
+        "copy": ("copy", "acme"),
+    }[way]
+    shell("store", "create", "acme")
+    shell("store", "copy", "acme", "plain")
+    assert shell("store", "copy", "plain", "plain-2").err == ""
+    shell("sub", "create", "charges", "--store", "acme")
+    shell("store", "backup", "acme", file)
+    shell("backup", "ship", url, "--once")
+    assert "`pyesdb store freeze live`" in shell("store", *command, "live").err
+    assert "workers" not in shell("store", *command, "before", "--frozen").err
+    states = {row["store"]: row["status"] for row in shell("store", "list", "--json").documents}
+    assert (states["live"], states["before"]) == ("running", "frozen")
+    if way != "copy":
+        shell("store", "remove", "acme")
+        assert "workers" not in shell("store", *command, "acme").err
+    assert "needs PATH" in shell("store", "restore", "--from", url, "--frozen", code=2).err

@@ -16,6 +16,16 @@ def filled(shell: Shell) -> Shell:
     return shell
 
 
+def test_a_recovery_says_what_has_not_come_back(filled: Shell) -> None:
+    filled("stream", "delete", "order-0")
+    filled("stream", "metadata", "order-0", "--max-count", "1", "--missing-ok")
+    assert filled("stream", "recover", "order-0").out == (
+        "Recovered 1 event. The stream begins at version 1. The stream's retention hides 1 older "
+        "event.\n"
+    )
+    assert "no deletion or truncation" in filled("stream", "recover", "order-0", code=4).err
+
+
 def test_a_stream_from_truncation_to_tombstone(filled: Shell) -> None:
     (info,) = filled("stream", "truncate", "order-0", "--before", "1", "--json").documents
     assert (info["first_version"], info["count"]) == (1, 1)

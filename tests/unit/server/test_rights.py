@@ -21,7 +21,7 @@ SHOWN_IN_PART = {
     "Pull",
 }  # fmt: skip
 """Their answers have only what the client may see (tests/unit/server/test_tenants.py)."""
-OF_A_TRANSFER = {"FetchPart", "EndTransfer", "SendPart", "RestoreSent"}
+OF_A_TRANSFER = {"FetchPart", "EndTransfer", "SendPart", "RestoreSent", "RestoreSentFrozen"}
 """They concern a file that the same token has begun, or name the store in it."""
 NOBODY = Identity("nobody", (), frozenset())
 
@@ -52,7 +52,8 @@ ON_ITS_STORE = {
         "CreateStore", "UpdateStore", "RemoveStore", "RecoverStore", "EraseFromTrash", "SetFrozen",
         "FinishErasure", "BackUpStore", "CompareBackup", "WriteBackup", "CopyStore", "Scavenge",
         "Redaction", "RecoverStream",
-        "ListBackupWindows", "RestoreToTime", "PlanRestoreToTime",
+        "ListBackupWindows", "RestoreToTime", "RestoreToTimeFrozen", "PlanRestoreToTime",
+        "CopyStoreFrozen",
         "EraseBackups", "FinishBackupErasure",
     },
 }  # fmt: skip

@@ -37,6 +37,11 @@ def actions(db: pyesdb.Database, store_id: str, random: Random) -> list[Callable
                 if event := consumer.get(timeout=0):
                     consumer.ack(event) if random.random() < 0.6 else consumer.nack(event, "park")
 
+    def delete_and_recover() -> None:
+        store.append(stream, events)
+        store.delete_stream(stream)
+        store.recover_stream(stream)
+
     return [
         *[lambda: store.append(stream, events)] * 5,
         lambda: store.append(stream, events, expected=999),
@@ -45,6 +50,8 @@ def actions(db: pyesdb.Database, store_id: str, random: Random) -> list[Callable
         lambda: store.delete_stream(stream),
         lambda: store.tombstone_stream("s-0"),
         lambda: store.truncate_stream(stream, before_version=1),
+        lambda: store.recover_stream(stream),
+        delete_and_recover,
         lambda: store.set_stream_metadata(stream, max_count=number, max_age=100),
         store.scavenge,
         lambda: store.redact(select.stream(stream), data={"n": None}, reason="test"),
@@ -93,6 +100,7 @@ def test_a_restore_has_every_row_of_its_time(
             random.choice([*[site.shipper.ship] * 3, site.shipper.fold, site.restart_shipper])()
     site.shipper.ship()
 
+    assert any(event.type == "StreamRecovered" for event in site.db.audit())
     assert len(site.objects("*.base.*", "acme")) > 1
     assert [site.window(store_id).gaps for store_id in ids] == [(), ()]
     for store_id, time, rows in [*random.sample(states, 25), states[-1]]:

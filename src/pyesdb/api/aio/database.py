@@ -147,13 +147,15 @@ class AsyncDatabase:
         path: str | PathLike[str],
         *,
         as_: str | None = None,
+        frozen: bool = False,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> AsyncStore:
         """See `Database.restore_backup`; `on_progress` is called on another thread.
 
         Cancelling aborts the restore. If cancelled too late, the store is still created.
         """
-        return self.store(await self._administer(a.RestoreBackup(path, as_), on_progress))
+        request = a.RestoreBackup(path, as_, check_bool(frozen, "frozen"))
+        return self.store(await self._administer(request, on_progress))
 
     async def copy_store(
         self,
@@ -162,10 +164,12 @@ class AsyncDatabase:
         *,
         select: Selector | None = None,
         as_of: int | datetime | None = None,
+        frozen: bool = False,
     ) -> AsyncStore:
         """See `Database.copy_store`."""
         select = resolve_selector(select, resolve_types(self._types))
-        await self._administer(a.CopyStore(source, target, select, as_of))
+        kind = a.CopyStoreFrozen if check_bool(frozen, "frozen") else a.CopyStore
+        await self._administer(kind(source, target, select, as_of))
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> AsyncIterator[RecordedEvent]:

@@ -194,6 +194,7 @@ class Database:
         path: str | PathLike[str],
         *,
         as_: str | None = None,
+        frozen: bool = False,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> Store:
         """Create a store from a backup, with its original settings. `as_` sets another id.
@@ -204,9 +205,13 @@ class Database:
         `on_progress` is called with (bytes done, bytes total); if the callback raises, the restore
         is aborted and leaves nothing behind.
 
+        With `frozen`, the store begins frozen. Use that under another id, because workers would
+        otherwise handle its deadlines and unacknowledged events a second time.
+
         Raises RequestError, Corrupt, NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
         """
-        return self.store(self._administer(a.RestoreBackup(path, as_), on_progress))
+        request = a.RestoreBackup(path, as_, check_bool(frozen, "frozen"))
+        return self.store(self._administer(request, on_progress))
 
     def copy_store(
         self,
@@ -215,16 +220,19 @@ class Database:
         *,
         select: Selector | None = None,
         as_of: int | datetime | None = None,
+        frozen: bool = False,
     ) -> Store:
         """Copy the store `source` and its settings to a new store `target`, while writes continue.
 
         `as_of` copies the history up to a position or a time (`created`), and preserves versions,
         positions and ids. `select` copies the visible events that match; they keep their ids,
         order, `created` and `time`, but get new versions and positions. You can combine both.
+        With `frozen`, the copy begins frozen, so that no worker repeats the source's deadlines.
         Raises StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
         """
         select = resolve_selector(select, resolve_types(self._types))
-        self._administer(a.CopyStore(source, target, select, as_of))
+        kind = a.CopyStoreFrozen if check_bool(frozen, "frozen") else a.CopyStore
+        self._administer(kind(source, target, select, as_of))
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> Iterator[RecordedEvent]:

@@ -10,7 +10,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.runtime.telemetry.clock import now_us
 
 TITLE = "Delete a stream by mistake, and get it back from the continuous backup"
-CALL = 'operations.restore_store(db, store.id, at=before_the_mistake, as_="before")'
+CALL = 'operations.restore_store(db, store.id, at=before_the_mistake, as_="before", frozen=True)'
 
 
 def undo_a_deletion(run: DemoRun) -> Step:
@@ -37,7 +37,7 @@ def undo_a_deletion(run: DemoRun) -> Step:
         erased = store.scavenge().events
 
         watch = Stopwatch()
-        operations.restore_store(db, store.id, at=before_the_mistake, as_="before")
+        operations.restore_store(db, store.id, at=before_the_mistake, as_="before", frozen=True)
         store.append(stream, [_to_new_event(event) for event in db.store("before").read(stream)])
         seconds, recovered = watch.seconds, _read_contents(store, stream)
 

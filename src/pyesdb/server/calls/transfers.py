@@ -254,7 +254,7 @@ class Transfers:
                 self.space.check()
                 on_step(done, total)
 
-            restore_request = a.RestoreBackup(str(transfer.path), request.as_)
+            restore_request = a.RestoreBackup(str(transfer.path), request.as_, request.FROZEN)
             restored_id = self._database.administer(restore_request, step)
         self._end((client.identity.name, request.transfer))
         return restored_id

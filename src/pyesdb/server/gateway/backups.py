@@ -52,6 +52,7 @@ async def upload(
     content: AsyncIterator[bytes] | None = None,
     *,
     key: bytes | None = None,
+    frozen: bool = False,
 ) -> None:
     """Restore a backup as a new store. By default, its `content` is the body of the request.
 
@@ -75,7 +76,10 @@ async def upload(
             offset = await send()
     if pending or not offset:
         await send()
-    restore = files.RestoreSent(transfer, store_id, "the uploaded file")
+    kind = files.RestoreSentFrozen if frozen else files.RestoreSent
+    restore = kind(transfer, store_id, "the uploaded file")
+    if frozen:
+        digest.update(b"frozen")
     if key is None:
         await handle.administer(restore)
     else:

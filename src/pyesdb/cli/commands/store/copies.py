@@ -4,6 +4,7 @@ import time
 from collections.abc import Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +41,11 @@ if TYPE_CHECKING:
 
 KEEP = 7
 _PATH = click.Path(dir_okay=False)
+_frozen_option = click.option(
+    "--frozen",
+    is_flag=True,
+    help="Create the store frozen, so that workers do not repeat its deadlines and effects.",
+)
 
 
 @click.command(cls=show.JsonCommand, prints=Backup)
@@ -177,6 +183,7 @@ class _BackupSource(click.Path):
 @click.command(cls=show.JsonCommand, prints=Restored)
 @click.argument("path", required=False, type=click.Path(exists=True, dir_okay=False))
 @click.option("--as", "as_", metavar="ID", help="Restore under this id. Default: the original id.")
+@_frozen_option
 @click.option(
     "--from",
     "directory",
@@ -196,6 +203,7 @@ class _BackupSource(click.Path):
 def restore(
     path: str | None,
     as_: str | None,
+    frozen: bool,
     directory: str | None,
     store_id: str | None,
     at: datetime | None,
@@ -210,13 +218,16 @@ def restore(
     --from URL restores them from a continuous backup, or only the store that --store names.
     --store without --from uses the database's own bucket.
     """
+    from pyesdb.engine.sqlite.archive import read_manifest
     from pyesdb.operations.backups import check_backup
 
+    if frozen and path is None and store_id is None:
+        raise click.UsageError("--frozen needs PATH or --store.")
     is_bucket = store_id is not None if directory is None else is_bucket_url(directory)
     if is_bucket and path is None:
         if store_id is None and as_ is not None:
             raise click.UsageError("--as needs --store.")
-        run = _plan_from_bucket if dry_run else _restore_from_bucket
+        run = _plan_from_bucket if dry_run else partial(_restore_from_bucket, frozen=frozen)
         return run(directory, store_id, as_, at, database_id)
     if (store_id, at, database_id) != (None, None, None):
         raise click.UsageError(
@@ -233,14 +244,21 @@ def restore(
         check_backup(path or "", as_)
         with database(create=True) as db:
             with progress("restoring") as bar:
-                store = db.restore_backup(path or "", as_=as_, on_progress=bar.at)
+                store = db.restore_backup(path or "", as_=as_, frozen=frozen, on_progress=bar.at)
             _print_restored(store)
+            _warn_of_workers(store, read_manifest(Path(path or "")).store_id)
         return exits.OK
     return _restore_everything(Path(directory))
 
 
 def _restore_from_bucket(
-    url: str | None, store_id: str | None, as_: str | None, at: datetime | None, source: str | None
+    url: str | None,
+    store_id: str | None,
+    as_: str | None,
+    at: datetime | None,
+    source: str | None,
+    *,
+    frozen: bool,
 ) -> int:
     from pyesdb import operations
     from pyesdb.engine.shipping.databases import choose_database
@@ -265,12 +283,35 @@ def _restore_from_bucket(
     with database(create=url is not None) as db:
         with progress("restoring") as bar:
             restored = operations.restore_store(
-                db, store_id, at=at, as_=as_, url=url, database=source, on_progress=bar.at
+                db,
+                store_id,
+                at=at,
+                as_=as_,
+                frozen=frozen,
+                url=url,
+                database=source,
+                on_progress=bar.at,
             )
         _print_restored(db.store(restored.store_id), restored)
+        _warn_of_workers(db.store(restored.store_id), store_id)
     for warning in restored.warnings:
         report_warning(warning, RuntimeWarning, as_json=current().json)
     return exits.OK
+
+
+def _warn_of_workers(store: pyesdb.Store, original: str) -> None:
+    """Warn if a second store has the original's subscriptions, and workers may serve it."""
+    if (
+        store.id != original
+        and store.info().status is not pyesdb.StoreStatus.FROZEN
+        and store.stats().subscriptions
+    ):
+        warning = (
+            f"Store {store.id} has the subscriptions of {original}, so workers that serve it "
+            f"repeat their deadlines and effects. Run `pyesdb store freeze {store.id}` now, and "
+            "use --frozen next time."
+        )
+        report_warning(warning, RuntimeWarning, as_json=current().json)
 
 
 def _check_has_backups(directory: Path) -> None:
@@ -432,9 +473,10 @@ def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -
 @click.option(
     "--as-of", type=AsOf(), metavar="WHEN", help="Copy the store as it was at a position or a time."
 )
+@_frozen_option
 @selection_options
 @database_options
-def copy(source: str, target: str, as_of: int | datetime | None) -> None:
+def copy(source: str, target: str, as_of: int | datetime | None, frozen: bool) -> None:
     """Create the new store TARGET from SOURCE, or from a part of it.
 
     TARGET is a clone, an earlier state (--as-of), or a selection. A partial copy (--stream,
@@ -444,9 +486,10 @@ def copy(source: str, target: str, as_of: int | datetime | None) -> None:
     with database() as db:
         if isinstance(as_of, int):
             warn_of_position(as_of, db.store_stats(source).position)
-        store = db.copy_store(source, target, select=selector, as_of=as_of)
+        store = db.copy_store(source, target, select=selector, as_of=as_of, frozen=frozen)
         stats = store.stats()
         warn_of_near_misses(db.store(source), selector, as_of=as_of)
+        _warn_of_workers(store, source)
     show.print_result(
         f"{target} has {formats.plural(stats.events, 'event')} of {source}",
         Copied.of(stats, store=target, source=source),

@@ -29,7 +29,7 @@ from pyesdb.engine.store.offline import extract, fork
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.reading.read import OneConnection
-from pyesdb.model.administration import CopyStore
+from pyesdb.model.administration import CopyStore, CopyStoreFrozen
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_us
 from pyesdb.model.events import Origin
@@ -66,6 +66,8 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
         draft.sync()
         reconcile.hook("draft filled")
         data = _creation_data(node, source, draft) | encrypted
+        if request.FROZEN:
+            data["frozen"] = True
         create_from_draft(context, target, data)
 
 
@@ -125,4 +127,4 @@ def _copy_selected(
     return key
 
 
-HANDLERS = (Handler(CopyStore, copy_store),)
+HANDLERS = (Handler(CopyStore, copy_store), Handler(CopyStoreFrozen, copy_store))

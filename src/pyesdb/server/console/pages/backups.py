@@ -12,6 +12,14 @@ from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
 
+FROZEN_FIELD = Field(
+    "frozen",
+    "Freeze the new store",
+    value=True,
+    hint="Otherwise workers may repeat its deadlines and effects. You can thaw it in its settings.",
+    kind="checkbox",
+)
+
 
 async def backup_status(visit: Visit) -> BackupStatus | None:
     """Return the state of shipping, or None if the user may not see that state."""
@@ -54,18 +62,20 @@ async def restore_to_time(visit: Visit) -> ActionForm:
 
     async def submit(form: Form) -> View:
         target = check_store_id(form.trimmed("id"))
-        request = a.RestoreToTime(visit.store_id, form.time("at"), target)
+        kind = a.RestoreToTimeFrozen if form.text("frozen") else a.RestoreToTime
+        request = kind(visit.store_id, form.time("at"), target)
         try:
             with report_progress(visit) as report:
                 restored = await visit.handle.administer(request, report)
         except (Corrupt, NewerFormat) as error:  # a proxy may replace a page with a status of 5xx
             raise RequestError(str(error)) from None
-        return View("restored.html", restored=restored)
+        return View("restored.html", restored=restored, is_frozen=kind.FROZEN)
 
     now = f"{formats.in_zone(formats.now(), visit.zone):%Y-%m-%d %H:%M:%S}"
     fields = [
         Field("at", "Time", hint=f"In {visit.zone}. Empty: the latest time.", placeholder=now),
         Field("id", "Id of the new store", f"{visit.store_id}-before", required=True),
+        FROZEN_FIELD,
     ]
     about = (
         "The new store has the events, subscriptions and settings of that time. This store stays "

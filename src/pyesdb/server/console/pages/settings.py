@@ -15,6 +15,7 @@ from pyesdb.model.wording import plural
 from pyesdb.server.console import filter_line, formats, hiding, setting_fields
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.frame import remember_store, store_view
+from pyesdb.server.console.pages.backups import FROZEN_FIELD
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
 from pyesdb.server.console.visit import Visit, attempt
@@ -141,6 +142,7 @@ async def copy_store(visit: Visit) -> ActionForm:
             target,
             select=filter_line.selector(filter_line.parse(form.text("q"))),
             as_of=form.position_or_time("as_of"),
+            frozen=bool(form.text("frozen")),
         )
         address = visit.url("/stores/{store}", store=target)
         return ActionResult(f"Copied {visit.store_id} to {target}.", address)
@@ -149,6 +151,7 @@ async def copy_store(visit: Visit) -> ActionForm:
         Field("id", "Id of the new store", required=True, placeholder=f"{visit.store_id}-copy"),
         Field("q", "Filter", hint="For example stream:order-*. Empty: all events."),
         Field("as_of", "As of", hint=f"A position, or a time ({visit.zone}). Empty: now."),
+        FROZEN_FIELD,
     ]
     about = "This store stays in use and unchanged. A large store can take minutes."
     title = f"Copy {await _describe_store(visit)}"

@@ -20,6 +20,9 @@ from pyesdb.server.http.routing import STORE, Routes
 from pyesdb.server.http.selectors import Select, to_selector
 
 routes = Routes("Stores")
+Frozen = Annotated[
+    bool, doc("Create the store frozen, so that workers do not repeat its deadlines and effects.")
+]
 
 
 class Copy(Strict):
@@ -30,6 +33,7 @@ class Copy(Strict):
     as_of: Annotated[
         Number | Time | None, doc("Copy the events that were stored up to this position or time.")
     ] = None
+    frozen: Frozen = False
 
 
 @routes.add(
@@ -45,7 +49,8 @@ async def copy_store(request: Request, body: Copy) -> Store:
     This needs `manage` on the new store, and only `read` on the source.
     """
     selector = to_selector(body.select) if body.select else None
-    await request.administer(a.CopyStore(request.store_id, body.to, selector, body.as_of), body.to)
+    kind = a.CopyStoreFrozen if body.frozen else a.CopyStore
+    await request.administer(kind(request.store_id, body.to, selector, body.as_of), body.to)
     return await describe_store(request, body.to)
 
 
@@ -124,6 +129,12 @@ async def download_backup(request: Request) -> Response:
     return await backups.download(request.scope, request.handle, request.store_id)
 
 
+class RestoreQuery(Parameters):
+    """The query of a restore."""
+
+    frozen: Frozen = False
+
+
 @routes.add(
     "PUT",
     f"{STORE}/backup",
@@ -132,7 +143,7 @@ async def download_backup(request: Request) -> Response:
     statuses=[201],
     errors=[e.InvalidConfig, e.StoreAlreadyExists, (e.Corrupt, 422), (e.NewerFormat, 422)],
 )
-async def restore_backup(request: Request) -> Store:
+async def restore_backup(request: Request, query: RestoreQuery) -> Store:
     """Create a store from a backup. The backup may come from a store with another id.
 
     The setting `max_transfer_bytes` limits the size of the file.
@@ -140,7 +151,7 @@ async def restore_backup(request: Request) -> Store:
     store_id = check_store_id(request.store_id)
     try:
         key = None if request.key is None else request.command_id().bytes
-        await backups.upload(request.scope, request.handle, store_id, key=key)
+        await backups.upload(request.scope, request.handle, store_id, key=key, frozen=query.frozen)
     except (e.Corrupt, e.NewerFormat) as error:
         raise with_status(error, 422) from None
     return await describe_store(request, store_id)
