@@ -17,7 +17,7 @@ services:
     volumes:
       - data:/data  # not a bind mount, which is unsafe in Docker Desktop
     read_only: true
-    tmpfs: [/tmp]
+    tmpfs: [/tmp]  # in memory: run `pyesdb backup test` with TMPDIR=/data
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     ulimits:

@@ -110,6 +110,6 @@ spec:
     - metadata:
         name: data
       spec:
-        accessModes: [ReadWriteOncePod]
+        accessModes: [ReadWriteOncePod]  # before Kubernetes 1.32: ReadWriteOnce
         resources:
           requests: {storage: 50Gi}

@@ -7,6 +7,8 @@ from typing import Any
 from uuid import uuid4
 
 import pytest
+from opentelemetry import trace
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 import pyesdb
 from pyesdb import Append, NewEvent, StreamState, select
@@ -137,3 +139,17 @@ def test_each_attempt_of_a_consumer_is_a_span(shop: Any, traces: Traces) -> None
     assert failed.attributes["error.type"] == "ValueError"
     assert "ada@" not in failed.to_json()
     assert (handled.status.is_ok, handled.attributes["pyesdb.attempt"]) == (True, 2)
+
+
+def test_a_tracestate_reaches_the_handler(shop: Any, traces: Traces) -> None:
+    shop.save_subscription("mail", select.stream("s"))
+    event = NewEvent("E", id=uuid4())
+    for state in "a=1,b=2", "a=3":
+        headers = {"traceparent": PARENT, "tracestate": state}
+        remote = trace.get_current_span(TraceContextTextMapPropagator().extract(headers))
+        with trace.use_span(remote):
+            assert shop.append("s", event).duplicate == (state == "a=3")
+    assert shop.read("s").first().metadata["tracestate"] == "a=1,b=2"
+    consumer = shop.consume("mail")
+    consumer.run(lambda _: consumer.stop())
+    assert traces.named("process mail")[0].context.trace_state.to_header() == "a=1,b=2"

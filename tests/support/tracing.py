@@ -31,6 +31,9 @@ class Traces:
         spans = self._exporter.get_finished_spans()
         return [span for span in spans if span.name == name and kind in ("", span.kind.name)]
 
+    def roots(self) -> list[str]:
+        return [span.name for span in self._exporter.get_finished_spans() if not span.parent]
+
     def children(self, parent: Any) -> list[Any]:
         spans, id_ = self._exporter.get_finished_spans(), parent.context.span_id
         return [span for span in spans if span.parent and span.parent.span_id == id_]

@@ -137,6 +137,8 @@ def _parse_tls(
 
 
 def _parse_host(entry: str) -> tuple[str, int]:
+    if "[" not in entry and ("::" in entry or entry.count(":") > 6):
+        raise InvalidTarget(f"Put an IPv6 address in brackets: {SCHEME}://[fd00::1]:{PORT}")
     try:
         parts = urlsplit(f"//{entry}")
     except ValueError as error:

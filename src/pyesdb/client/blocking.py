@@ -27,7 +27,7 @@ from pyesdb.model.access import Secret
 from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
 from pyesdb.model.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.runtime.telemetry.tracing import traceparent
+from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
 from pyesdb.wire.frames import encode_binary
@@ -116,7 +116,7 @@ class BlockingConnection:
         self._n += 1
         self._deadline, self._follows = end + GRACE_S if call.id else end, call.follows
         assert self._welcome is not None
-        message = call.encode(self._n, self._welcome, call.timeout_s, traceparent(), again=False)
+        message = call.encode(self._n, self._welcome, call.timeout_s, trace_context(), again=False)
         try:
             self._send(message)
             answer = self._receive_answer()

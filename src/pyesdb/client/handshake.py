@@ -7,10 +7,11 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import ssl
 from http import HTTPStatus
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from pyesdb.client.credentials import read_token
@@ -132,6 +133,9 @@ class Dialer:
 
         address = self._address
         proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
+        # Try a name's addresses side by side. uvloop lacks this option.
+        has_option = isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop)
+        options: dict[str, Any] = {"happy_eyeballs_delay": 0.25} if has_option else {}
         try:
             socket = await connect(
                 url,
@@ -147,6 +151,7 @@ class Dialer:
                 open_timeout=connect_s,
                 close_timeout=_CLOSE_S,
                 ping_interval=None,  # a `websockets` ping would time out after a long message
+                **options,
             )
         except InvalidTarget as error:  # the CA file may reappear in a moment
             return ConnectionLost(str(error))

@@ -38,7 +38,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.mutexes import new_lock
 from pyesdb.platform.forks import fork_mark
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.runtime.telemetry.tracing import traceparent
+from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error
 
@@ -102,9 +102,10 @@ class OutgoingCall(msgspec.Struct, frozen=True):
         left_ms = int(left_s * 1000) if left_s > 0.001 else 1
         mark = self.mark if self.history is None else self.history.mark_for(welcome)
         id_ = self.id if self.kind == "request" else b""
+        trace, _, state = trace.partition(" ")
         call = m.Call(
             n, self.kind, self.store, self.incarnation, left_ms, self.body, self.applied, trace,
-            id_, again, mark,
+            id_, again, mark, state,
         )  # fmt: skip
         return m.encode(call)
 
@@ -130,7 +131,7 @@ class PendingCall:
         self.on_done = on_done
         self.on_progress = on_progress
         self.size = len(sent.body)
-        self.trace = traceparent() if sent.trace is None else sent.trace
+        self.trace = trace_context() if sent.trace is None else sent.trace
         self.parts: tuple[bytes, ...] = ()
         """The parts of a long answer that have arrived so far."""
         self.n = 0

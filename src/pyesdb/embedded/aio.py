@@ -24,7 +24,7 @@ from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.concurrency.loops import BoundLoop, Cancellable, on_thread
-from pyesdb.runtime.telemetry.tracing import traceparent
+from pyesdb.runtime.telemetry.tracing import trace_context
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ class AsyncEmbeddedStore(LocalStore):
         self.node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
         if self.runtime.config.record_traceparent:
-            command = self._store.with_trace(command, traceparent())
+            command = self._store.with_trace(command, trace_context())
         if command.__class__ is AppendEvents or not isinstance(command, FREEING):
             return self.runtime.submit_async(command, limit, loop)
         return self._submit_freeing(command, limit, loop)
@@ -121,6 +121,7 @@ class AsyncEmbeddedDatabase:
         self._database = database
         self.loop = loop
         self.identity = database.identity
+        self.server = None
         self.default = database.default
         self.check = database.check
         self.check_writable = database.check_writable

@@ -17,17 +17,23 @@ from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, create
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.administration import Job, RecoverStream, Redaction, Scavenge, Verify
-from pyesdb.model.commands import TRACES_SINCE, AppendEvents, Command, SetStreamMetadata
+from pyesdb.model.commands import (
+    TRACES_SINCE,
+    TRACESTATE_SINCE,
+    AppendEvents,
+    Command,
+    SetStreamMetadata,
+)
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
 from pyesdb.model.outcomes import Outcome
 from pyesdb.model.queries import Poll, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.results import RedactionResult, ScavengeResult, VerifyResult
 from pyesdb.model.sql import SqlResult
-from pyesdb.model.traceparents import is_traceparent
+from pyesdb.model.traceparents import is_trace_context
 from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.changes import StoreSignals
-from pyesdb.runtime.telemetry.tracing import traceparent
+from pyesdb.runtime.telemetry.tracing import trace_context
 
 if TYPE_CHECKING:
     from pyesdb.api.backend import OnAnswer, OnProgress
@@ -92,10 +98,11 @@ class LocalStore:
         if (
             self.runtime.config.record_traceparent
             and isinstance(command, AppendEvents)
-            and is_traceparent(trace)
+            and is_trace_context(trace)
             and self.runtime.applier.next_machine >= TRACES_SINCE
         ):
-            return replace(command, trace=trace)
+            has_state = self.runtime.applier.next_machine >= TRACESTATE_SINCE
+            return replace(command, trace=trace if has_state else trace.partition(" ")[0])
         return command
 
     def post(self, command: Command, on_answer: "OnAnswer") -> None:
@@ -126,7 +133,7 @@ class EmbeddedStore(LocalStore):
             node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
         if self.runtime.config.record_traceparent:
-            command = self.with_trace(command, traceparent())
+            command = self.with_trace(command, trace_context())
         if command.__class__ is AppendEvents or not isinstance(command, full_disk.FREEING):
             return self.runtime.submit(command, limit)
         with full_disk.using_reserve(self.node.layout):

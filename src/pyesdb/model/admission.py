@@ -27,7 +27,7 @@ from pyesdb.model.names import (
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.selectors import Clause
 from pyesdb.model.subscriptions import Rules, check_replaces
-from pyesdb.model.traceparents import is_traceparent
+from pyesdb.model.traceparents import is_trace_context
 from pyesdb.model.versions import ANY, EXISTS
 
 _TIME_MIN, _TIME_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
@@ -128,7 +128,7 @@ def _check_append(command: c.AppendEvents) -> None:
         size += part.size
     if not command.many and (len(parts) != 1 or command.begins):
         raise RequestError("An append to one stream must have one part, and no first version.")
-    if command.trace is not msgspec.UNSET and not is_traceparent(command.trace):
+    if command.trace is not msgspec.UNSET and not is_trace_context(command.trace):
         raise RequestError("The trace of an append must be a W3C traceparent.")
     if command.begins:
         _check_first_versions(parts, command.begins)

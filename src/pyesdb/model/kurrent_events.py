@@ -41,11 +41,14 @@ def new_event(
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, size)
     content_type = OCTETS if not is_json else DECLARED_JSON if encoding.json_problem(data) else JSON
     event = NewEvent(type_, data, id=id_, tags=tags, time=time, content_type=content_type)
-    if not metadata:
-        return event
+    return with_metadata(event, stored_metadata(metadata)) if metadata else event
+
+
+def stored_metadata(metadata: bytes) -> bytes:
+    """Return metadata as a JSON object. Any other bytes are wrapped in one."""
     if metadata.startswith(_WRAP_START) or not _is_json_object(metadata):
         metadata = _WRAP_START + b2a_base64(metadata, newline=False) + _WRAP_END
-    return with_metadata(event, metadata)
+    return metadata
 
 
 def _is_json_object(metadata: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""The `traceparent` of W3C Trace Context in an event's encoded metadata.
+"""The `traceparent` and `tracestate` of W3C Trace Context in an event's encoded metadata.
 
 The machine calls these functions, so their results must never change. They work on bytes, because
 decoding and encoding would change the other values.
@@ -10,6 +10,11 @@ _VALUE = "00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
 _KEY = b'"traceparent"'
 _VALID = re.compile(_VALUE)
 _FIELD = re.compile(rb'%s\s*:\s*"(%s)"' % (_KEY, _VALUE.encode()))
+_STATE = r"[ !#-\[\]-~]{1,512}"
+"""What needs no escapes in JSON or in a header. W3C Trace Context allows dropping a longer one."""
+_STATE_KEY = b'"tracestate"'
+_VALID_STATE = re.compile(_STATE)
+_STATE_FIELD = re.compile(rb'%s\s*:\s*"(%s)"' % (_STATE_KEY, _STATE.encode()))
 
 
 def is_traceparent(text: str) -> bool:
@@ -23,10 +28,48 @@ def traceparent_in(metadata: bytes) -> str:
     return match[1].decode() if match else ""
 
 
-def with_traceparent(metadata: bytes, traceparent: str) -> bytes:
-    """Add a traceparent to a JSON object or b"", unless the writer has used that key."""
+def tracestate_in(metadata: bytes) -> str:
+    """Return the first valid tracestate, or ""."""
+    match = _STATE_FIELD.search(metadata)
+    return match[1].decode() if match else ""
+
+
+def trace_context_of(traceparent: str, tracestate: str) -> str:
+    """Join a traceparent and its tracestate with a space. An invalid tracestate is dropped."""
+    has_state = traceparent and _VALID_STATE.fullmatch(tracestate)
+    return f"{traceparent} {tracestate}" if has_state else traceparent
+
+
+def trace_context_in(metadata: bytes) -> str:
+    """Return the trace context of an event, or ""."""
+    parent = traceparent_in(metadata)
+    return trace_context_of(parent, tracestate_in(metadata)) if _STATE_KEY in metadata else parent
+
+
+def is_trace_context(text: str) -> bool:
+    """True for a valid traceparent, with or without a valid tracestate."""
+    parent, _, state = text.partition(" ")
+    return is_traceparent(parent) and text == trace_context_of(parent, state)
+
+
+def trace_headers(context: str) -> dict[str, str]:
+    """Return the HTTP headers of a trace context."""
+    parent, _, state = context.partition(" ")
+    pairs = ("traceparent", parent), ("tracestate", state)
+    return {name: value for name, value in pairs if value}
+
+
+def with_traceparent(metadata: bytes, context: str) -> bytes:
+    """Add a trace context to a JSON object or b"", unless the writer has used its keys."""
     if _KEY in metadata:
         return metadata
+    traceparent, has_state, state = context.partition(" ")
+    if has_state and _STATE_KEY not in metadata:
+        metadata = _with_first(metadata, _STATE_KEY, state)
+    return _with_first(metadata, _KEY, traceparent)
+
+
+def _with_first(metadata: bytes, key: bytes, value: str) -> bytes:
     rest = metadata.lstrip()[1:] or b"}"
     comma = b"" if rest.strip() == b"}" else b","
-    return b'{%s:"%s"%s%s' % (_KEY, traceparent.encode(), comma, rest)
+    return b'{%s:"%s"%s%s' % (key, value.encode(), comma, rest)

@@ -18,11 +18,11 @@ import msgspec
 from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, exact_cloudevent, raw_metadata
-from pyesdb.model.traceparents import traceparent_in
+from pyesdb.model.traceparents import trace_context_in, trace_headers
 from pyesdb.operations.http_connection import ERRORS, HttpConnection, Response
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.spans import webhook_span
-from pyesdb.runtime.telemetry.tracing import traceparent
+from pyesdb.runtime.telemetry.tracing import trace_context
 
 SECRET_BYTES_MIN = 24
 """The shortest secret that Standard Webhooks allows."""
@@ -131,8 +131,7 @@ class Endpoint:
         headers = signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
-        if parent := traceparent() or traceparent_in(raw_metadata(event)):
-            headers["traceparent"] = parent
+        headers |= trace_headers(trace_context() or trace_context_in(raw_metadata(event)))
         backoff_s = self._backoff_s  # so that simultaneous requests double the pause only once
         try:
             response = self._send(headers, body, deadline)

@@ -3,6 +3,10 @@
 import socket
 import sys
 from contextlib import suppress
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
 
 if sys.platform != "win32":
     import fcntl
@@ -18,12 +22,28 @@ _NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "lin
 def prepare_to_listen(listener: socket.socket) -> None:
     """Let a socket bind a port that a server has just left, but none that is in use.
 
-    On Windows, SO_REUSEADDR would let two servers listen on one port.
+    On Windows, SO_REUSEADDR would let two servers listen on one port, and SO_EXCLUSIVEADDRUSE would
+    block a restart until the previous server's connections have expired.
     """
-    if sys.platform == "win32":
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
-    else:
+    if sys.platform != "win32":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def new_loop_for_drivers() -> "AbstractEventLoop":
+    """Create the default event loop, unless psycopg would refuse it: Windows' Proactor loop."""
+    import asyncio
+    from importlib.util import find_spec
+
+    loop = asyncio.new_event_loop()
+    if (
+        sys.platform == "win32"
+        and isinstance(loop, asyncio.ProactorEventLoop)
+        and find_spec("psycopg")
+    ):
+        loop.close()
+        loop = asyncio.SelectorEventLoop()
+    asyncio.set_event_loop(loop)
+    return loop
 
 
 def limit_unsent(connection: socket.socket, size: int) -> None:

@@ -24,7 +24,7 @@ from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.runtime.concurrency.blocking import run_inline
-from pyesdb.runtime.telemetry.spans import process_span
+from pyesdb.runtime.telemetry.spans import bookkeeping, process_span
 
 log = logging.getLogger(__name__)
 
@@ -82,6 +82,7 @@ class ProjectorCall(ModelAccess):
 
     # -- public operations
 
+    @bookkeeping
     async def run(self) -> None:
         """Catch up, then follow the store until stopped. Waits while its server is unreachable."""
         with suppress(_StoppedError):
@@ -123,6 +124,7 @@ class ProjectorCall(ModelAccess):
                 self._model.check_file()
                 await self._store_batch(batch)
 
+    @bookkeeping
     async def catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
         """Continue to the current head, or until stopped."""
         async with self._as_owner():
@@ -134,6 +136,7 @@ class ProjectorCall(ModelAccess):
                     if not await self._do(self._reclaim()):
                         raise
 
+    @bookkeeping
     async def rebuild(self, on_progress: OnProgress | None) -> ProjectionStatus:
         """Empty the read model and fill it again, in one transaction; then catch up.
 
@@ -170,6 +173,7 @@ class ProjectorCall(ModelAccess):
             except pyesdb.ProjectionBusy:  # the projector that was running catches up
                 return self._status(await self._origin.head())
 
+    @bookkeeping
     async def status(self) -> ProjectionStatus:
         """The progress of the projection. The read model is not changed."""
         row = await self._do(self._read_checkpoint())
@@ -191,6 +195,7 @@ class ProjectorCall(ModelAccess):
             self._name, self._origin.id, row.position, head, row.owner, row.built, missed, error
         )
 
+    @bookkeeping
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:
         """Wait until the read model has the effects of all events up to `position`.
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Executor
+from contextvars import copy_context
 from typing import Any, TypeVar
 
 from pyesdb.projections.declaration import Stoppable
@@ -64,4 +65,7 @@ class ThreadedSteps(ShieldedSteps):
 
     def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
         """See `ShieldedSteps.start`."""
-        return run_in_executor(asyncio.get_running_loop(), self._threads, lambda: finish(step))
+        context = copy_context()  # the step stays in its caller's span
+        return run_in_executor(
+            asyncio.get_running_loop(), self._threads, lambda: context.run(finish, step)
+        )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyesdb.model.traceparents import is_traceparent
-from pyesdb.runtime.telemetry.tracing import relaying, traceparent
+from pyesdb.model.traceparents import is_traceparent, trace_context_of
+from pyesdb.runtime.telemetry.tracing import relaying, trace_context
 from pyesdb.server.console.app import Console
 from pyesdb.server.gateway.cors import with_cors
 from pyesdb.server.http.application import Api
@@ -27,12 +27,13 @@ class Site:
         """See the ASGI specification."""
         is_api = scope["path"].removeprefix(scope.get("root_path", "")).startswith("/api/")
         # If an instrumented application has mounted this app, its span continues the header's.
-        with relaying(traceparent() or _traceparent_of(scope)):
+        with relaying(trace_context() or _trace_context_of(scope)):
             await (self._api if is_api else self._console)(scope, receive, send)
 
 
-def _traceparent_of(scope: Scope) -> str:
-    """Return the request's traceparent. W3C Trace Context says to ignore an invalid header."""
+def _trace_context_of(scope: Scope) -> str:
+    """Return the request's trace context. W3C Trace Context says to ignore an invalid header."""
     values = [value for name, value in scope["headers"] if name == b"traceparent"]
     text = values[0].decode("latin-1").strip() if len(values) == 1 else ""
-    return text if is_traceparent(text) else ""
+    state = b",".join(value.strip() for name, value in scope["headers"] if name == b"tracestate")
+    return trace_context_of(text, state.decode("latin-1")) if is_traceparent(text) else ""

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 import pyesdb
+from pyesdb.model.kurrent_events import stored_metadata
 from pyesdb.transfer.cells import Cells, NewId, Row, normalise_name
 from pyesdb.transfer.export_format import decode_metadata
 
@@ -89,7 +90,7 @@ def _read_axon(cells: Cells) -> Row:
         )
     data, content_type = cells.content("meta_data")
     metadata: dict[str, Any]
-    if content_type == "application/json":
+    if content_type == "application/json" and data.lstrip().startswith(b"{"):
         metadata = decode_metadata(data)
     else:
         metadata = {"meta_data": data.decode()}
@@ -158,7 +159,7 @@ def _read_kurrent(cells: Cells) -> Row:
         stream,
         type_,
         (data, data_type),
-        decode_metadata(metadata or b"{}"),
+        decode_metadata(metadata if metadata.lstrip()[:1] == b"{" else stored_metadata(metadata)),
         place,
         event_id=cells.uuid("event_id", "id"),
         time=cells.moment("created", "recorded_at", "updated", "timestamp"),

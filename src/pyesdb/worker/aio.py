@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 import pyesdb
 from pyesdb.api.handles import database_types
 from pyesdb.model.durations import seconds
+from pyesdb.platform.sockets import new_loop_for_drivers
 from pyesdb.projections import AsyncProjection
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
@@ -120,4 +121,10 @@ class AsyncWorker(BaseWorker):
 
 def run_in_loop(call: Coroutine[Any, Any, T] | T) -> T:
     """For the command line: run an AsyncWorker's coroutine, or pass a Worker's result through."""
-    return cast("T", asyncio.run(call) if asyncio.iscoroutine(call) else call)
+    if not asyncio.iscoroutine(call):
+        return cast("T", call)
+    try:
+        with asyncio.Runner(loop_factory=new_loop_for_drivers) as runner:
+            return cast("T", runner.run(call))
+    finally:
+        asyncio.set_event_loop(None)

@@ -326,7 +326,7 @@ class ConsumerTurns:
             handler = partial(plan.handler, stores.handle(tenant), events.copy())
         self._detacher.begin_call(turn, events, start, is_fed=isinstance(source, FedClaims))
         try:
-            with process_span(plan.name, events):
+            with process_span(plan.name, events, is_delayed=plan.delay is not None):
                 result = await self.calls.call(turn.job, handler, plan.timeout_s)
                 if isinstance(result, Overdue):
                     fail_current_span(result.error)

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from pyesdb.model.errors import DatabaseClosed, Forked
 from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.telemetry.spans import bookkeeping
 from pyesdb.worker import schedule
 from pyesdb.worker.fed_claims import FeedState
 from pyesdb.worker.jobs import ProjectionJob, record_failure
@@ -37,6 +38,7 @@ class ProjectionTurns:
         self._running: set[tuple[str, str]] = set()
         """The store and the projection of each running job. A removed store's id may be reused."""
 
+    @bookkeeping
     async def run(self, jobs: list[ProjectionJob]) -> list[JobResult]:
         """Run a turn for jobs of one plan, and return one result for each."""
         keys = {job: (job.tenant.store_id, job.plan.name) for job in jobs}

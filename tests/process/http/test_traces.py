@@ -44,7 +44,7 @@ def test_the_header_of_a_request_reaches_a_webhook(
         closing(HTTPConnection("127.0.0.1", server.port)) as client,
     ):
         for key, parent in [*enumerate([PARENT, *invalid]), (0, retry)]:
-            headers = {"traceparent": parent, "idempotency-key": f"key-{key}"}
+            headers = {"traceparent": parent, "tracestate": "a=1", "idempotency-key": f"key-{key}"}
             headers["content-type"] = "application/json"
             path = f"/api/v1/stores/default/stream/events?stream=s{key}"
             client.request("POST", path, '{"events": [{"type": "E"}]}', headers)
@@ -52,7 +52,7 @@ def test_the_header_of_a_request_reaches_a_webhook(
             assert response.status == 200, response.read()
             response.read()
     stored = [event.metadata for event in store.read_all()]
-    assert stored == [{"traceparent": PARENT}, *[{}] * len(invalid)]
+    assert stored == [{"traceparent": PARENT, "tracestate": "a=1"}, *[{}] * len(invalid)]
 
     store.save_subscription("hook", select.stream("s0"))
     received = _push_once(store, "hook")
@@ -73,6 +73,7 @@ def _push_once(store: pyesdb.Store, name: str) -> list[str]:
         def do_POST(self) -> None:
             self.rfile.read(int(self.headers["content-length"]))
             received.append(self.headers["traceparent"])
+            assert self.headers["tracestate"] == "a=1"
             pusher.stop()
             self.send_response(204)
             self.end_headers()

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from opentelemetry import trace
@@ -13,9 +18,14 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import pyesdb
+from pyesdb.projections import Projection
+from pyesdb.projections.checkpoint import Checkpoint
 from pyesdb.server.monitoring import metrics
 from pyesdb.server.monitoring.spans import tracer
+from pyesdb.testing import frozen_clock
+from pyesdb.worker import Worker
 from tests.support.contract.remote import Serving
+from tests.support.tracing import Traces
 
 
 @pytest.fixture
@@ -60,3 +70,88 @@ def test_a_call_belongs_to_the_trace_of_its_caller(
 def test_without_a_collector_there_are_no_spans() -> None:
     assert isinstance(trace.get_tracer_provider(), trace.ProxyTracerProvider)
     assert tracer() is None
+
+
+@dataclass
+class FailingProvider(trace.TracerProvider):
+    """Has no hash, like Logfire's provider. Its tracer and its spans fail in one method."""
+
+    failing: str
+
+    def get_tracer(self, *_: Any, **__: Any) -> Any:
+        tracer = Mock()
+        span = tracer.start_span.return_value = Mock(trace.Span)
+        span.get_span_context.return_value = trace.SpanContext(1, 1, is_remote=False)
+        if self.failing == "get_tracer":
+            raise RuntimeError
+        owner = tracer if self.failing == "start_span" else span
+        getattr(owner, self.failing).side_effect = RuntimeError
+        return tracer
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "failing", ["get_tracer", "start_span", "get_span_context", "set_attribute", "end"]
+)
+def test_no_error_of_a_tracing_library_fails_a_call(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, failing: str
+) -> None:
+    provider = FailingProvider(failing)
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
+    with closing(Serving(pyesdb.open(tmp_path / "data"))) as server, pyesdb.open(server.url) as db:
+        store, handled = db.create_store("acme", record_traceparent=True), []
+        store.append("s", pyesdb.NewEvent("E"))
+        with pytest.raises(pyesdb.WrongExpectedVersion):
+            store.append("s", pyesdb.NewEvent("E"), expected=7)
+        worker = Worker(db, prefix="acme")
+        worker.consumer("mail", pyesdb.select.everything, after=0)(lambda _, e: handled.append(e))
+        worker.run_until_idle()
+        assert len(handled) == 1
+
+
+@pytest.mark.slow
+def test_polls_and_bookkeeping_start_no_trace(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    traces, projection, begin = Traces(monkeypatch), Projection("orders"), Checkpoint.read
+    projection.on("E")(lambda *_: None)
+
+    async def read_with_a_span(*arguments: Any, **options: Any) -> Any:
+        with traces.span("SELECT"):  # as an instrumented driver does
+            statements.append(1)
+            return await begin(*arguments, **options)
+
+    statements: list[int] = []
+    monkeypatch.setattr(Checkpoint, "read", read_with_a_span)
+    with closing(Serving(pyesdb.open(tmp_path / "data"))) as server, pyesdb.open(server.url) as db:
+        store, worker = db.create_store("acme", record_traceparent=True), Worker(db, prefix="acme")
+        worker.consumer("mail", pyesdb.select.everything)(lambda *_: None)
+        worker.projection(projection, into=str(tmp_path / "worker.db"))
+        worker.run_until_idle()
+        before = len(traces.roots())
+        store.append("s", pyesdb.NewEvent("E"))
+        worker.run_until_idle()
+        projection.catch_up(store, str(tmp_path / "own.db"))
+    assert statements
+    assert "SELECT" not in traces.roots()
+    assert [name for name in traces.roots()[before:] if "subscription" not in name] == [
+        "append acme"
+    ]
+    assert len(traces.named("process orders")) == 2
+
+
+@pytest.mark.slow
+def test_a_deferred_event_starts_a_new_trace(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    traces = Traces(monkeypatch)
+    with frozen_clock(datetime.now(UTC)) as clock, pyesdb.open(tmp_path / "data") as db:
+        store, worker = db.create_store("acme", record_traceparent=True), Worker(db, prefix="acme")
+        worker.consumer("timer", pyesdb.select.everything, delay=60)(lambda *_: None)
+        worker.run_until_idle()
+        store.append("s", pyesdb.NewEvent("E"))
+        worker.run_until_idle()
+        clock.move(seconds=61)
+        worker.run_until_idle()
+    (span,), (append,) = traces.named("process timer"), traces.named("append acme")
+    assert (span.parent, span.links[0].context.span_id) == (None, append.context.span_id)

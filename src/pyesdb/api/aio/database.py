@@ -38,7 +38,7 @@ class AsyncDatabase:
     async def _administer(
         self, request: a.Request[T], on_progress: Callable[[int, int], None] | None = None
     ) -> T:
-        with call_span(request):
+        with call_span(request, peer=self._backend):
             return await self._backend.administer(request, on_progress)
 
     def store(

@@ -108,7 +108,7 @@ class AsyncStoreCalls:
 
     async def _submit(self, command: "Command", timeout: object = None) -> Outcome:
         if OPENTELEMETRY in modules and (self._starts_traces or is_in_span()):
-            with call_span(command, self.id):
+            with call_span(command, self.id, peer=self._database):
                 self._database.check_writable()
                 limit = None if timeout is None else timeout_s(timeout)
                 return await (await self._store(timeout)).submit(command, limit)
@@ -120,12 +120,12 @@ class AsyncStoreCalls:
 
     async def _ask(self, query: q.Query[T]) -> T:
         if OPENTELEMETRY in modules and is_in_span():
-            with call_span(query, self.id):
+            with call_span(query, self.id, peer=self._database):
                 return await (await self._store()).ask(query)
         return await (await self._store()).ask(query)
 
     async def _run(self, job: a.Job[T], on_progress: Callable[[int, int], None] | None) -> T:
-        with call_span(job, self.id):
+        with call_span(job, self.id, peer=self._database):
             return await (await self._store()).run(job, on_progress)
 
     async def _timeout_s(self, timeout: object) -> float:
@@ -404,7 +404,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         if wait_options != _NO_WAIT:
             await self._wait(*wait_options)
         store, request = await self._store(), query()
-        with call_span(request, self.id):
+        with call_span(request, self.id, peer=self._database):
             read = store.read(request)
             return read, await read.begin()
 
@@ -650,7 +650,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         query = q.Sql(*check_statement(sql, parameters))
         if consistency != "local" or at_least is not None:
             await self._wait(consistency, at_least, timeout)
-        with call_span(query, self.id):
+        with call_span(query, self.id, peer=self._database):
             return await (await self._store(timeout)).ask(query, await self._timeout_s(timeout))
 
     async def stats(self) -> StoreStats:
@@ -668,7 +668,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         """See `Store.info`."""
         await self._store()
         try:
-            with call_span(request := a.DescribeStore(self.id)):
+            with call_span(request := a.DescribeStore(self.id), peer=self._database):
                 return self._binding.check_incarnation(await self._database.administer(request))
         except StoreNotFound as error:
             raise self._binding.error(error) from None

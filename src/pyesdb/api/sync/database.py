@@ -38,7 +38,7 @@ class Database:
     def _administer(
         self, request: a.Request[T], on_progress: Callable[[int, int], None] | None = None
     ) -> T:
-        with call_span(request):
+        with call_span(request, peer=self._backend):
             return self._backend.administer(request, on_progress)
 
     def store(

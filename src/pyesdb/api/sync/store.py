@@ -110,7 +110,7 @@ class StoreCalls:
     def _submit(self, command: "Command", timeout: object = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
         if OPENTELEMETRY in modules and (self._starts_traces or is_in_span()):
-            with call_span(command, self.id):
+            with call_span(command, self.id, peer=self._database):
                 self._database.check_writable()
                 limit = None if timeout is None else timeout_s(timeout)
                 return self._store(timeout).submit(command, limit)
@@ -122,12 +122,12 @@ class StoreCalls:
 
     def _ask(self, query: q.Query[T]) -> T:
         if OPENTELEMETRY in modules and is_in_span():
-            with call_span(query, self.id):
+            with call_span(query, self.id, peer=self._database):
                 return self._store().ask(query)
         return self._store().ask(query)
 
     def _run(self, job: a.Job[T], on_progress: Callable[[int, int], None] | None) -> T:
-        with call_span(job, self.id):
+        with call_span(job, self.id, peer=self._database):
             return self._store().run(job, on_progress)
 
     def _timeout_s(self, timeout: object) -> float:
@@ -418,7 +418,7 @@ class Store(SubscriptionCalls):
             missing_ok=missing_ok,
         )
         if OPENTELEMETRY in modules and is_in_span():
-            with call_span(query, self.id):
+            with call_span(query, self.id, peer=self._database):
                 return Events(self._store().read(query), self._owner)
         return Events(self._store().read(query), self._owner)
 
@@ -448,7 +448,7 @@ class Store(SubscriptionCalls):
             after, before, as_of, select, limit, backwards=backwards, system=system, hidden=hidden
         )
         if OPENTELEMETRY in modules and is_in_span():
-            with call_span(query, self.id):
+            with call_span(query, self.id, peer=self._database):
                 return Events(self._store().read(query), self._owner)
         return Events(self._store().read(query), self._owner)
 
@@ -781,7 +781,7 @@ class Store(SubscriptionCalls):
         query = q.Sql(*check_statement(sql, parameters))
         if consistency != "local" or at_least is not None:
             self._wait(consistency, at_least, timeout)
-        with call_span(query, self.id):
+        with call_span(query, self.id, peer=self._database):
             return self._store(timeout).ask(query, self._timeout_s(timeout))
 
     def stats(self) -> StoreStats:
@@ -801,7 +801,7 @@ class Store(SubscriptionCalls):
         """Return this store's status, settings and incarnation."""
         self._store()
         try:
-            with call_span(request := a.DescribeStore(self.id)):
+            with call_span(request := a.DescribeStore(self.id), peer=self._database):
                 return self._binding.check_incarnation(self._database.administer(request))
         except StoreNotFound as error:
             raise self._binding.error(error) from None

@@ -30,14 +30,21 @@ from pyesdb.engine.machine.state import (
     Stream,
 )
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import TRACES_SINCE, AppendEvents, Condition, StreamAppend, stream_append
+from pyesdb.model.commands import (
+    TRACES_SINCE,
+    TRACESTATE_SINCE,
+    AppendEvents,
+    Condition,
+    StreamAppend,
+    stream_append,
+)
 from pyesdb.model.context_metadata import ends_with_own_keys, with_context
 from pyesdb.model.encoding import decode_json, deeper_than, encode_tags, is_json, payload_value
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes
 from pyesdb.model.outcomes import Appended, Refused, encode_outcome
 from pyesdb.model.redaction import is_original, redacted_paths
-from pyesdb.model.traceparents import traceparent_in, with_traceparent
+from pyesdb.model.traceparents import traceparent_in, tracestate_in, with_traceparent
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 _NESTED_MAX = 200
@@ -317,6 +324,10 @@ def _is_stored_as(tx: Tx, event: Record, row: Sequence[Any]) -> bool:
     if _content(tx, event, data, metadata) == row[1:]:
         return True
     traced = _traced(event, traceparent_in(metadata))  # "" matches a redacted traceparent
+    if tx.meta["machine"] >= TRACESTATE_SINCE and b'"tracestate"' in metadata:
+        with_state = _traced(event, f"{traceparent_in(metadata)} {tracestate_in(metadata)}")
+        if _content(tx, with_state, data, metadata) == row[1:]:
+            return True
     return tx.meta["machine"] >= TRACES_SINCE and _content(tx, traced, data, metadata) == row[1:]
 
 

@@ -25,6 +25,8 @@ from pyesdb.model.keys import Key
 from pyesdb.model.sql import VIEWS, Parameters, SqlResult
 from pyesdb.platform.processes import limit_cpu_time, limit_memory
 
+_REPLY_START = b"\0pyesdb reply\0"
+"""Other code may print before or after the reply, such as a `sitecustomize` module."""
 _TABLE_FUNCTIONS = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
 _UNSAFE_FUNCTIONS = {"load_extension", "sqlite_log"}
 _NO_STATEMENT = re.compile(r"(?:[\s;]|--[^\n]*+|/\*(?>.*?(?:\*/|\Z)))*+", re.DOTALL)
@@ -66,8 +68,15 @@ def main(request_bytes: int) -> None:
             reply = Reply(run(request))
         except PyesdbError as error:
             reply = Reply(None, error.code, str(error))
-    sys.stdout.buffer.write(msgspec.msgpack.encode(reply))
+    body = msgspec.msgpack.encode(reply)
+    sys.stdout.buffer.write(_REPLY_START + len(body).to_bytes(8) + body)
     sys.stdout.buffer.flush()
+
+
+def decode_reply(output: bytes) -> Reply:
+    """Find the reply in the child's stdout. Raises msgspec.DecodeError."""
+    frame = memoryview(output.partition(_REPLY_START)[2])
+    return msgspec.msgpack.decode(frame[8 : 8 + int.from_bytes(frame[:8])], type=Reply)
 
 
 def run(request: Request) -> SqlResult:

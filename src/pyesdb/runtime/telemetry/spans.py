@@ -1,67 +1,102 @@
 """The spans of calls, handlers and webhooks, named by OpenTelemetry's semantic conventions.
 
 Invariants: OpenTelemetry is used only if the application has imported it and set a provider. No
-span has an event's data or an error's message, which may quote data.
+span has an event's data or an error's message, which may quote data. No error of a tracing library
+reaches the caller.
 """
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Any
+from functools import cache, partial, wraps
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from pyesdb.model import commands as c
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent, raw_metadata
-from pyesdb.model.traceparents import traceparent_in
+from pyesdb.model.traceparents import trace_context_in
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.tracing import OPENTELEMETRY, relayed
+from pyesdb.runtime.telemetry.tracing import (
+    BOOKKEEPING_SPAN_ID,
+    OPENTELEMETRY,
+    current_span_context,
+    ignoring_errors,
+    relayed,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Callable, Coroutine, Generator, Sequence
 
-    from opentelemetry.trace import Span, SpanContext, Tracer, TracerProvider
+    from opentelemetry.trace import Span, SpanContext, Tracer
 
+P = ParamSpec("P")
+T = TypeVar("T")
 SpanBlock = AbstractContextManager[None, Any]
 NO_SPAN: SpanBlock = nullcontext()
 JOIN_S = 3600
 """Older events link to their trace instead of joining it, so a replay reopens no old traces."""
 _LINKS_MAX = 127
 """The SDK keeps 128 links by default, and one may be needed for the enclosing span."""
+_DELIVERY = c.Claim, c.ClaimNew, c.Settle, c.Gone, c.Tick, c.Barrier
+"""The commands that consumers and consistent reads send by themselves."""
 
 
-def _tracer() -> Tracer | None:
-    trace: Any = sys.modules.get(OPENTELEMETRY)
-    if not hasattr(trace, "get_tracer_provider"):  # another thread may be importing the module
+class Peer(Protocol):
+    """A database's backend."""
+
+    @property
+    def server(self) -> tuple[str, int] | None:
+        """The host and the port that the calls go to; None for a directory."""
+        ...
+
+
+class _TracerCache:
+    """Holds the tracer of the current provider. A provider may have no hash, as in Logfire."""
+
+    def __init__(self) -> None:
+        self._last: tuple[object, Tracer | None] = None, None
+
+    def get(self) -> Tracer | None:
+        """Return the application's tracer, or None if it records no spans."""
+        trace: Any = sys.modules.get(OPENTELEMETRY)
+        if not hasattr(trace, "get_tracer_provider"):  # another thread may be importing the module
+            return None
+        with ignoring_errors:
+            provider, (known, tracer) = trace.get_tracer_provider(), self._last
+            if provider is not known:
+                is_off = isinstance(provider, (trace.ProxyTracerProvider, trace.NoOpTracerProvider))
+                tracer = None if is_off else provider.get_tracer("pyesdb")
+                self._last = provider, tracer
+            return tracer
         return None
-    return _tracer_of(trace.get_tracer_provider())
 
 
-@lru_cache(maxsize=1)
-def _tracer_of(provider: TracerProvider) -> Tracer | None:
-    from opentelemetry.trace import NoOpTracerProvider, ProxyTracerProvider
-
-    is_off = isinstance(provider, (ProxyTracerProvider, NoOpTracerProvider))
-    return None if is_off else provider.get_tracer("pyesdb")
+current_tracer = _TracerCache().get
 
 
 @contextmanager
-def _use_span(span: Span, *, is_current: bool = True) -> Generator[None]:
-    """End a span after the block. If the block raises, record the error's type."""
+def _use_span(start: Callable[[], Span], *, is_current: bool = True) -> Generator[None]:
+    """Start a span, and end it after the block. If the block raises, record the error's type."""
     from opentelemetry import context, trace
 
-    token = context.attach(trace.set_span_in_context(span)) if is_current else None
+    span, token = trace.INVALID_SPAN, None
+    with ignoring_errors:
+        span = start()
+        token = context.attach(trace.set_span_in_context(span)) if is_current else None
     try:
         yield
     except BaseException as error:
-        _record_error(span, error)
+        with ignoring_errors:
+            _record_error(span, error)
         raise
     finally:
-        if token is not None:
-            context.detach(token)
-        span.end()
+        with ignoring_errors:
+            if token is not None:
+                context.detach(token)
+            span.end()
 
 
 def _record_error(span: Span, error: BaseException) -> None:
@@ -77,32 +112,61 @@ def fail_current_span(error: BaseException) -> None:
     if has_provider():
         from opentelemetry import trace
 
-        _record_error(trace.get_current_span(), error)
+        with ignoring_errors:
+            _record_error(trace.get_current_span(), error)
 
 
 def has_provider() -> bool:
     """True if the application records spans. This check takes over a microsecond."""
-    return _tracer() is not None
+    return current_tracer() is not None
 
 
 def is_in_span() -> bool:
     """True if the caller has a current span."""
-    trace: Any = sys.modules.get(OPENTELEMETRY)
-    try:
-        return trace.get_current_span() is not trace.INVALID_SPAN
-    except AttributeError:  # OpenTelemetry is not imported, or is still being imported
-        return False
+    return current_span_context() is not None
 
 
-def call_span(request: object, store_id: str = "") -> SpanBlock:
-    """Return the span of a command, query, job or administrative request.
+def is_change(request: object) -> bool:
+    """True for a command, job or request that may start a trace.
 
-    Only a change starts a trace. Otherwise each poll of an idle worker would start a trace.
+    Otherwise each poll, claim and acknowledgement of a worker would start one.
     """
+    if isinstance(request, c.Base):
+        return not isinstance(request, _DELIVERY)
+    return getattr(request, "CHANGES", False)
+
+
+def bookkeeping(
+    function: Callable[P, Coroutine[Any, Any, T]],
+) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Decorate a coroutine whose own SQL statements must not start traces.
+
+    Outside a span, it runs under an unsampled one, so that the sampler drops the spans of an
+    instrumented database driver. A `process_span` inside it is sampled as usual.
+    """
+
+    @wraps(function)
+    async def run(*arguments: P.args, **options: P.kwargs) -> T:
+        if OPENTELEMETRY not in sys.modules or not has_provider() or is_in_span():
+            return await function(*arguments, **options)
+        with _use_span(_new_unsampled_span):
+            return await function(*arguments, **options)
+
+    return run
+
+
+def _new_unsampled_span() -> Span:
+    from opentelemetry.trace import NonRecordingSpan, SpanContext
+
+    trace_id = int.from_bytes(os.urandom(16))
+    return NonRecordingSpan(SpanContext(trace_id, BOOKKEEPING_SPAN_ID, is_remote=True))
+
+
+def call_span(request: object, store_id: str = "", peer: Peer | None = None) -> SpanBlock:
+    """Return the span of a command, query, job or administrative request."""
     if OPENTELEMETRY not in sys.modules or relayed.get() is not None:
         return NO_SPAN
-    is_change = getattr(request, "CHANGES", False) or isinstance(request, c.Base)
-    if not (is_change or is_in_span()) or (tracer := _tracer()) is None:
+    if not (is_change(request) or is_in_span()) or (tracer := current_tracer()) is None:
         return NO_SPAN
     from opentelemetry import trace
 
@@ -116,9 +180,15 @@ def call_span(request: object, store_id: str = "") -> SpanBlock:
         "db.namespace": store_id,
         "db.collection.name": getattr(target, "stream", ""),
     }
-    attributes = {key: value for key, value in values.items() if isinstance(value, str) and value}
+    attributes: dict[str, str | int] = {
+        key: value for key, value in values.items() if isinstance(value, str) and value
+    }
+    if peer is not None and (server := peer.server) is not None:
+        attributes["server.address"], attributes["server.port"] = server
     name = f"{operation} {attributes.get('db.namespace', '')}".rstrip()
-    return _use_span(tracer.start_span(name, kind=trace.SpanKind.CLIENT, attributes=attributes))
+    return _use_span(
+        partial(tracer.start_span, name, kind=trace.SpanKind.CLIENT, attributes=attributes)
+    )
 
 
 @cache
@@ -130,35 +200,52 @@ def _operation_name(class_name: str) -> str:
 
 def webhook_span(host: str, port: int) -> SpanBlock:
     """Return the span of a webhook's request. Omits the URL's path, which may be secret."""
-    if (tracer := _tracer()) is None:
+    if (tracer := current_tracer()) is None:
         return NO_SPAN
     from opentelemetry.trace import SpanKind
 
     attributes = {"http.request.method": "POST", "server.address": host, "server.port": port}
-    return _use_span(tracer.start_span("POST", kind=SpanKind.CLIENT, attributes=attributes))
+    return _use_span(
+        partial(tracer.start_span, "POST", kind=SpanKind.CLIENT, attributes=attributes)
+    )
 
 
-def process_span(name: str, events: Sequence[RecordedEvent]) -> SpanBlock:
-    """Return the span in which a subscription or a projection handles events of one store."""
-    tracer = _tracer() if OPENTELEMETRY in sys.modules and events else None
-    return NO_SPAN if tracer is None else _use_all_spans(tracer, name, events)
+def process_span(
+    name: str, events: Sequence[RecordedEvent], *, is_delayed: bool = False
+) -> SpanBlock:
+    """Return the span in which a subscription or a projection handles events of one store.
+
+    A delayed or deferred event starts a new trace, or a recurring timer would never end its trace.
+    """
+    tracer = current_tracer() if OPENTELEMETRY in sys.modules and events else None
+    return (
+        NO_SPAN if tracer is None else _use_all_spans(tracer, name, events, is_delayed=is_delayed)
+    )
 
 
 @contextmanager
-def _use_all_spans(tracer: Tracer, name: str, events: Sequence[RecordedEvent]) -> Generator[None]:
+def _use_all_spans(
+    tracer: Tracer, name: str, events: Sequence[RecordedEvent], *, is_delayed: bool
+) -> Generator[None]:
     """Open a span in each recent append's trace, because a span can have only one parent."""
     appends: dict[str, list[RecordedEvent]] = {}
     for event in events:
-        appends.setdefault(traceparent_in(raw_metadata(event)), []).append(event)
+        appends.setdefault(trace_context_in(raw_metadata(event)), []).append(event)
     oldest_s = now_us() / 1e6 - JOIN_S
+
+    def joins_trace(event: RecordedEvent) -> bool:
+        is_deferred = is_delayed or getattr(event, "last_reason", "") == "deferred"
+        return not is_deferred and event.created.timestamp() >= oldest_s
+
     origins = [origin for origin in appends if origin]
-    recent = [origin for origin in origins if appends[origin][-1].created.timestamp() >= oldest_s]
+    recent = [origin for origin in origins if joins_trace(appends[origin][-1])]
     parent = recent.pop() if recent and len(appends) == 1 else ""
+    start = partial(_start_process_span, tracer, name)
     with ExitStack() as stack:
-        stack.enter_context(_use_span(_start_process_span(tracer, name, events, parent, origins)))
+        stack.enter_context(_use_span(partial(start, events, parent, origins)))
         for origin in recent:
-            span = _start_process_span(tracer, name, appends[origin], origin, [origin])
-            stack.enter_context(_use_span(span, is_current=False))
+            start_in_origin = partial(start, appends[origin], origin, [origin])
+            stack.enter_context(_use_span(start_in_origin, is_current=False))
         yield
 
 
@@ -168,19 +255,24 @@ def _start_process_span(
     from opentelemetry import trace
 
     links, context = [trace.Link(_parse(origin)) for origin in origins[:_LINKS_MAX]], None
+    enclosing = current_span_context()
     if parent:
         context = trace.set_span_in_context(trace.NonRecordingSpan(_parse(parent)))
-        if (enclosing := trace.get_current_span().get_span_context()).is_valid:
+        if enclosing is not None:
             links.append(trace.Link(enclosing))
+    elif enclosing is None:  # leave the span of `bookkeeping`
+        context = trace.set_span_in_context(trace.INVALID_SPAN)
     attributes = _process_attributes(name, events)
     return tracer.start_span(f"process {name}", context, trace.SpanKind.CONSUMER, attributes, links)
 
 
-def _parse(traceparent: str) -> SpanContext:
-    from opentelemetry.trace import SpanContext, TraceFlags
+def _parse(trace_context: str) -> SpanContext:
+    from opentelemetry.trace import SpanContext, TraceFlags, TraceState
 
+    traceparent, _, state = trace_context.partition(" ")
     _, trace_id, span_id, flags = (int(field, 16) for field in traceparent.split("-"))
-    return SpanContext(trace_id, span_id, is_remote=True, trace_flags=TraceFlags(flags))
+    trace_state = TraceState.from_header([state]) if state else None
+    return SpanContext(trace_id, span_id, True, TraceFlags(flags), trace_state)  # noqa: FBT003
 
 
 def _process_attributes(name: str, events: Sequence[RecordedEvent]) -> dict[str, str | int]:

@@ -1,33 +1,74 @@
-"""Finds the trace that a call belongs to. This module never imports OpenTelemetry."""
+"""Finds the trace that a call belongs to. This module never imports OpenTelemetry.
+
+A *trace context* is a traceparent, followed by a space and the tracestate if there is one.
+"""
 
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import Any
+
+from pyesdb.model.traceparents import trace_context_of
+from pyesdb.runtime.telemetry.log import logger
 
 OPENTELEMETRY = "opentelemetry.trace"
 """Hot paths skip tracing unless this module is in `sys.modules`."""
+BOOKKEEPING_SPAN_ID = 0x7079_6573_6462_0001
+"""The id of the unsampled span of `spans.bookkeeping`. It does not count as a caller's span."""
 
 relayed: ContextVar[str | None] = ContextVar("relayed", default=None)
-"""The traceparent passed to the enclosing `relaying` block; None outside such a block."""
+"""The trace context passed to the enclosing `relaying` block; None outside such a block."""
 
 
-def traceparent() -> str:
-    """The caller's span, in the form of W3C Trace Context; "" if there is none."""
-    if (parent := relayed.get()) is not None:
-        return parent
+class _IgnoredErrors:
+    """A block that calls a tracing library. Its errors are logged, once for each class."""
+
+    def __init__(self) -> None:
+        self._logged: set[type] = set()
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        if not isinstance(error, Exception):
+            return False
+        if type(error) not in self._logged:
+            self._logged.add(type(error))
+            logger.warning("The tracing library has failed, so spans are missing.", exc_info=error)
+        return True
+
+
+ignoring_errors = _IgnoredErrors()
+
+
+def current_span_context() -> Any:
+    """Return the `SpanContext` of the caller's span, or None."""
     get_span = getattr(sys.modules.get(OPENTELEMETRY), "get_current_span", None)
     if get_span is None:  # OpenTelemetry is not imported, or is still being imported
-        return ""
-    context = get_span().get_span_context()
-    if not context.is_valid:
-        return ""
-    return f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
+        return None
+    with ignoring_errors:
+        context = get_span().get_span_context()
+        if context.is_valid and context.span_id != BOOKKEEPING_SPAN_ID:
+            return context
+    return None
+
+
+def trace_context() -> str:
+    """Return the trace context of the caller's span; "" if there is none."""
+    if (parent := relayed.get()) is not None:
+        return parent
+    if OPENTELEMETRY in sys.modules and (context := current_span_context()) is not None:
+        with ignoring_errors:
+            parent = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
+            state = context.trace_state
+            return trace_context_of(parent, state.to_header()) if state else parent
+    return ""
 
 
 @contextmanager
 def relaying(parent: str) -> Generator[None]:
-    """Make calls for another program: they carry its traceparent, and have no client spans."""
+    """Make calls for another program: they carry its trace context, and have no client spans."""
     token = relayed.set(parent)
     try:
         yield

@@ -16,6 +16,7 @@ from typing import Any, cast
 from msgspec.json import encode
 from msgspec.structs import replace
 
+from pyesdb.engine.node.catalog.catalog import CREATE_FAILED
 from pyesdb.engine.node.node import Node
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.error_text import RECORDED, Message, Part, message_of
@@ -143,8 +144,8 @@ class PathRedactor:
                 return answer
 
     def _redact_event(self, event: RecordedEvent, identity: Identity) -> RecordedEvent:
-        """Remove paths from an audit event's reason, which may quote a store creation error."""
-        if b'"reason"' not in event.data:
+        """Remove paths from the error of a failed creation. Users type all other reasons."""
+        if event.type != CREATE_FAILED:
             return event
         data: dict[str, Any] = event.json()
         if isinstance(data.get("reason"), str):

@@ -19,6 +19,7 @@ from pyesdb.model import limits
 from pyesdb.model.admission import admit
 from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.outcomes import Outcome, Refused
+from pyesdb.runtime.telemetry.spans import is_change
 from pyesdb.server.access.rights import required_rights
 from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, halted_error
 from pyesdb.wire import codec
@@ -134,7 +135,7 @@ class ClientCommands:
             raise deadline_error()
         client, queue = self._client, store.runtime.queue
         if call.message.trace:
-            command = store.with_trace(command, call.message.trace)
+            command = store.with_trace(command, call.message.trace_context)
         call.pending = queued = _QueuedCommand(call, store, command, self._on_settled)
         remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)
@@ -190,6 +191,7 @@ def _to_key(call: ClientCall) -> _Key:
 
 def _check_command(call: ClientCall, command: Command) -> Command:
     """Return the command of a call, after checking the client's rights and the command itself."""
+    call.is_change = is_change(command)
     call.client.guard(required_rights(command, call.message.store))
     admit(command)
     return command
@@ -198,7 +200,7 @@ def _check_command(call: ClientCall, command: Command) -> Command:
 def _submit(call: ClientCall, command: Command) -> None:
     """On a thread: run a command that may need the reserve of disk space."""
     store = call.store()
-    command = store.with_trace(command, call.message.trace)
+    command = store.with_trace(command, call.message.trace_context)
     call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))
 
 

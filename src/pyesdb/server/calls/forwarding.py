@@ -407,7 +407,7 @@ class ForwardedCall:
             _id_of(call),
             call.applied,
             mark=call.mark,
-            trace=call.trace,
+            trace=call.trace_context,
         )
         self._is_repeat = call.again
         """True if a node may have run the call, but its answer was lost."""

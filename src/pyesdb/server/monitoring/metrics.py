@@ -27,7 +27,7 @@ from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, 
 from pyesdb.model.token_expiry import next_to_expire
 from pyesdb.model.worker_reports import WorkerState
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.server.monitoring.spans import record, tracer
+from pyesdb.server.monitoring.spans import tracer
 from pyesdb.wire.messages import package_version
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class CallMeter:
         backups: Mapping[str, float] | None = None,
     ) -> None:
         self._known_stores = stores
-        self._tracer = tracer()
+        self.tracer = tracer()
         self.connected: set[ListedClient] = set()
         self.connections = 0
         """The number of connections since the start."""
@@ -106,12 +106,8 @@ class CallMeter:
         self.connected.add(client)
         self.connections += 1
 
-    def count(
-        self, operation: str, store_id: str, seconds: float, code: str, traceparent: str = ""
-    ) -> None:
+    def count(self, operation: str, store_id: str, seconds: float, code: str) -> None:
         """Count an answered call. `code` is its error code, or ""."""
-        if self._tracer is not None:
-            record(self._tracer, operation, store_id, traceparent, seconds, code)
         calls = self.calls.get(operation)
         if calls is None:
             calls = self.calls[operation] = _CallStatistics()

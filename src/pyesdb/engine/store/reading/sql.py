@@ -104,7 +104,7 @@ def _run_in_child(request: sandbox.Request, check_cancelled: Callable[[], None])
             retryable=False,
         )
     try:
-        reply = msgspec.msgpack.decode(output, type=sandbox.Reply)
+        reply = sandbox.decode_reply(output)
     except msgspec.DecodeError:
         text = errors[-2000:].decode(errors="replace")
         logger.error("The process for SQL ended with status %s: %s", child.returncode, text)
