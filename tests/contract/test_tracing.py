@@ -64,7 +64,7 @@ def test_one_trace_leads_from_the_request_to_the_read_model(
         assert served == {tuple(path[:2]), tuple(path[:4])}
 
 
-def test_calls_are_spans_and_store_nothing_by_default(db: Any, traces: Traces) -> None:
+def test_calls_are_spans_and_store_nothing_by_default(db: Any, face: Any, traces: Traces) -> None:
     with traces.span() as request:
         store = db.create_store("shop")
         store.append("s", NewEvent("E"))
@@ -80,6 +80,7 @@ def test_calls_are_spans_and_store_nothing_by_default(db: Any, traces: Traces) -
     assert [span for span in calls if not span.status.is_ok] == [calls[2]]
     assert calls[2].attributes["error.type"] == "wrong_expected_version"
     assert calls[1].attributes["db.collection.name"] == "s"
+    assert {"server.port" in span.attributes for span in calls} == {getattr(face, "remote", False)}
 
     store.version("s")
     store.append("s", NewEvent("E"))

@@ -244,7 +244,7 @@ def _can_bind(address: str) -> bool:
 
 def _parse_member(text: str) -> Member:
     name, _, rest = text.partition("=")
-    if "[" not in rest and ("::" in rest or rest.count(":") > 2):
+    if "[" not in rest and ("::" in rest or rest.count(":") > 6):
         raise RequestError(
             f"{text!r:.80} is not a valid node. Put an IPv6 address in brackets: "
             f"{name:.63}=[fd00::1], or {name:.63}=[fd00::1]:PORT:LOGPORT."

@@ -6,12 +6,12 @@ from typing import Any
 import click
 
 import pyesdb
+from pyesdb.cli.failures import warn_of_near_misses
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.selection import (
     build_selector,
     filter_values,
     selection_options,
-    warn_of_near_misses,
 )
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import AsOf, warn_of_position

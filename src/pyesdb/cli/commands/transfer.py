@@ -12,7 +12,8 @@ import click
 import msgspec
 
 import pyesdb
-from pyesdb.cli.options.selection import build_selector, selection_options, warn_of_near_misses
+from pyesdb.cli.failures import warn_of_near_misses
+from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats

@@ -1,15 +1,12 @@
 """The options --stream, --prefix, --type, --tag and --payload, combined into one selector."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 import click
 
 import pyesdb
-from pyesdb.cli.failures import report_warning
-from pyesdb.cli.options.settings import current
 from pyesdb.model.filters import filter_selector
-from pyesdb.model.near_misses import explain_misses
 
 F = TypeVar("F", bound=Callable[..., Any])
 _META_KEY = "pyesdb.selection"
@@ -57,19 +54,3 @@ def build_selector() -> pyesdb.Selector | None:
     """Build a selector that requires all given filters to match; None if there are no filters."""
     filters = click.get_current_context().meta.get(_META_KEY, {})
     return filter_selector(filters, lambda why: click.UsageError(f"--{why}"))
-
-
-def warn_of_near_misses(
-    store: pyesdb.Store, selector: pyesdb.Selector | None, **bounds: Any
-) -> None:
-    """Warn of the events that the filters skip but probably mean. `bounds` are for `read_all`."""
-    if selector is not None:
-        print_warnings(
-            explain_misses(selector, lambda wider: store.read_all(select=wider, **bounds))
-        )
-
-
-def print_warnings(warnings: Iterable[str]) -> None:
-    """Print warnings about a selection on standard error."""
-    for warning in warnings:
-        report_warning(warning, UserWarning, as_json=current().json)

@@ -14,9 +14,9 @@ from msgspec import UNSET
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import as_of_suffix, at_option, choose_successor, database_id_option
-from pyesdb.cli.failures import FailureReporter, report_warning
+from pyesdb.cli.failures import FailureReporter, report_warning, warn_of_near_misses
 from pyesdb.cli.options.completion import store_ids
-from pyesdb.cli.options.selection import build_selector, selection_options, warn_of_near_misses
+from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import (
     backup_options,
     current,
