@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 import pyesdb
 from benchmarks import served
@@ -56,8 +56,7 @@ def _drain(db: pyesdb.Database, store: pyesdb.Store, options: dict[str, Any], ev
         if len(sent) >= events:
             worker.stop()
 
-    register: Any = worker.consumer(name, select.everything, **options)
-    register(publish)
+    cast("Any", worker).consumer(name, select.everything, **options)(publish)
     worker.run()
     seconds, info = time.perf_counter() - min(starts), store.subscription_info(name)
     store.remove_subscription(name)

@@ -5,7 +5,6 @@ Only the error is inspected. The libraries that raise such errors are not import
 
 import errno
 import sqlite3
-from typing import cast
 
 _OUTAGE_NAMES = {
     # database drivers (PEP 249), HTTP clients, Redis and Celery
@@ -72,9 +71,8 @@ def _is_outage(error: BaseException | None, groups: tuple[int, ...]) -> bool:
         if isinstance(error, sqlite3.Error):  # SQLite also uses OperationalError for missing tables
             return getattr(error, "sqlite_errorcode", 0) & 0xFF in _SQLITE
         if isinstance(error, BaseExceptionGroup):
-            group = cast("BaseExceptionGroup[BaseException]", error)
-            enclosing = *groups, id(group)
-            return is_down or all(_is_outage(member, enclosing) for member in group.exceptions)
+            enclosing = *groups, id(error)
+            return is_down or all(_is_outage(member, enclosing) for member in error.exceptions)
         is_down = is_down or _is_connection_error(error)
         error = error.__cause__ or error.__context__
     return is_down
