@@ -18,7 +18,7 @@ from pyesdb.wire import files
 SHOWN_IN_PART = {
     "ListStores", "ListTrash", "ListTemplates", "ListFigures", "ListClients", "Audit",
     "SummarizeCatalog", "ListStoreRows", "SumUpStores", "ListSubscriptionRows", "ChangedStores",
-    "Pull",
+    "Pull", "DescribeWorkers",
 }  # fmt: skip
 """Their answers have only what the client may see (tests/unit/server/test_tenants.py)."""
 OF_A_TRANSFER = {"FetchPart", "EndTransfer", "SendPart", "RestoreSent", "RestoreSentFrozen"}
