@@ -125,6 +125,6 @@ def run_in_loop(call: Coroutine[Any, Any, T] | T) -> T:
         return cast("T", call)
     try:
         with asyncio.Runner(loop_factory=new_loop_for_drivers) as runner:
-            return cast("T", runner.run(call))
+            return runner.run(call)
     finally:
         asyncio.set_event_loop(None)
