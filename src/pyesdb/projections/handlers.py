@@ -3,6 +3,7 @@
 import inspect
 import logging
 import os
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import groupby
@@ -11,9 +12,17 @@ from typing import Any, cast
 import pyesdb
 from pyesdb.projections.declaration import NO_YIELD, BaseProjection, BatchHandler, Handler, Hook
 from pyesdb.projections.errors import HandlerFailed, handler_error
-from pyesdb.projections.readmodel import ReadModel, is_retryable_conflict
+from pyesdb.projections.readmodel import ReadModel, is_lock_timeout, is_retryable_conflict
 
 log = logging.getLogger(__name__)
+
+
+class SlowStoreError(Exception):
+    """A store's handlers have held up a shared transaction."""
+
+    def __init__(self, store_id: str) -> None:
+        super().__init__(f"The handlers of store {store_id!r} need their own transaction.")
+        self.store = store_id
 
 
 class HandlerRunner:
@@ -24,6 +33,8 @@ class HandlerRunner:
         self._name = declared.name
         self._model = model
         self._process = os.getpid()
+        self.deadline: float | None = None
+        """A handler that returns after this time (monotonic) raises SlowStoreError."""
 
     async def handle(self, events: Sequence[pyesdb.RecordedEvent]) -> None:
         """Call each event's handler. Raises HandlerFailed, or the error of a lost connection."""
@@ -49,7 +60,7 @@ class HandlerRunner:
         try:
             await self._call_each([first], lambda _: call)
         except HandlerFailed as error:
-            if not (is_retryable_conflict(error) or model.refusal_hint()):
+            if not (is_retryable_conflict(error) or is_lock_timeout(error) or model.refusal_hint()):
                 with suppress(Exception):  # this fails if the handler has ended the transaction
                     await model.execute("ROLLBACK TO SAVEPOINT pyesdb_batch")
                     await model.execute("RELEASE SAVEPOINT pyesdb_batch")
@@ -88,6 +99,8 @@ class HandlerRunner:
                     raise connection_error
                 error = pyesdb.RequestError(problem)
                 raise handler_error(self._name, event, error, "") from error
+            if self.deadline is not None and time.monotonic() >= self.deadline:
+                raise SlowStoreError(event.store)
 
     def _check_not_forked(self) -> None:
         if os.getpid() != self._process:

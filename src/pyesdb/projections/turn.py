@@ -34,7 +34,7 @@ from pyesdb.projections.checks import CheckpointChecks
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import HandlerFailed
 from pyesdb.projections.failures import FailureKind, is_worth_recording, to_failure
-from pyesdb.projections.handlers import HandlerRunner
+from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
 from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
 from pyesdb.projections.open_model import LockedRows, OpenModel
 from pyesdb.projections.origin import BATCH_BYTES, AsyncOrigin, Feed, Origin, SyncOrigin, read_batch
@@ -57,7 +57,7 @@ SEPARATE_S = 60.0
 """After a deadlock, stores get their own transactions for this long. Handlers that update the same
 rows for different stores would deadlock again and again, and each deadlock takes a second."""
 BLOCKED_S = 1.2
-"""A store leaves a shared transaction in PostgreSQL if its handlers wait this long for a lock. This
+"""A store leaves a shared transaction in PostgreSQL if its handlers take this long. This
 exceeds the second after which PostgreSQL reports a deadlock."""
 
 
@@ -96,13 +96,6 @@ class StoreProgress:
     """A checkpoint that was past the head. It stays wrong when new events reach its position."""
     built: int | None = None
     """The version that has built the store's rows, as last read. None: unknown."""
-
-
-class _SlowStoreError(Exception):
-    """A store's handlers have held up a shared transaction."""
-
-    def __init__(self, store_id: str) -> None:
-        self.store = store_id
 
 
 class Step(Enum):
@@ -347,11 +340,11 @@ class ProjectionTurn:
             return
         if is_retryable_conflict(error):
             self._projection.separate_until[self._key] = time.monotonic() + SEPARATE_S
-        elif isinstance(error, (HandlerFailed, _SlowStoreError)):
+        elif isinstance(error, (HandlerFailed, SlowStoreError)):
             for store in stores:
                 if store.change.store_id != error.store:
                     continue
-                if isinstance(error, _SlowStoreError) or is_lock_timeout(error):
+                if isinstance(error, SlowStoreError) or is_lock_timeout(error):
                     store.step, store.progress.is_slow = Step.POSTPONED, True
                 else:
                     store.fail(error)
@@ -621,13 +614,12 @@ class ProjectionTurn:
             if len(events) > limit:
                 upto, events = events[limit].position - 1, events[:limit]
             handlers_start = time.monotonic()
+            if wait_s:  # a handler that takes this long may have caught the lock's timeout
+                handlers.deadline = handlers_start + wait_s
             with process_span(self._name, events):
                 await handlers.handle(events)
             if events and self._key.kind == "postgres":  # SQLite has only one writer
-                duration_s = time.monotonic() - handlers_start
-                store.progress.is_slow = duration_s >= self._turn_s
-                if wait_s and duration_s >= wait_s:  # a handler may have caught the lock's timeout
-                    raise _SlowStoreError(store.change.store_id)
+                store.progress.is_slow = time.monotonic() - handlers_start >= self._turn_s
             moves[store] = Move(store.change.store_id, row, upto)
         if not moves:
             return

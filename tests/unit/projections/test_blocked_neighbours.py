@@ -117,22 +117,48 @@ def test_a_handler_that_catches_the_lock_timeout_skips_no_event(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kit = workers.kit
-    careful = kit.projection()
+    careful, calls = kit.projection(), list[str]()
 
     @careful.on("Risky")
     def count(tx: Any, event: Any) -> None:
+        calls.append(event.store)
         with suppress(Exception), tx.transaction():
             careful.handler("Counted")(tx, event)
 
     worker = workers.new(careful)
     worker.start("ab")
     worker.finish(worker.append("b", 1))
-    changes = [worker.append(store_id, 1, type="Risky") for store_id in "ab"]
+    changes = [worker.append("a", 1, type="Risky"), worker.append("b", 1, 1, 1, type="Risky")]
     monkeypatch.setattr("pyesdb.projections.turn.BLOCKED_S", 0.5)
     with holding(kit, "SELECT * FROM totals FOR UPDATE"):
         assert [result.position for result in worker.run(*changes)] == [1, 1]
+    assert calls.count("b") == 1  # each further event would hold up the other store again
     worker.finish(changes[1])
-    assert kit.totals() == {"a": (1, 1), "b": (2, 2)}
+    assert kit.totals() == {"a": (1, 1), "b": (4, 4)}
+
+
+@on("psycopg")
+def test_a_blocked_batch_handler_waits_only_once(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kit = workers.kit
+    batching, sizes = kit.projection(), list[int]()
+
+    @batching.on_batch("Many")
+    def count(tx: Any, events: Any) -> None:
+        sizes.append(len(events))
+        for event in events:
+            batching.handler("Counted")(tx, event)
+
+    worker = workers.new(batching)
+    worker.start("ab")
+    worker.finish(worker.append("b", 1))
+    changes = [worker.append("a", 1), worker.append("b", 1, 1, type="Many")]
+    monkeypatch.setattr("pyesdb.projections.turn.BLOCKED_S", 0.5)
+    with holding(kit, "SELECT * FROM totals FOR UPDATE"):
+        assert [(r.position, r.error) for r in worker.run(*changes)] == [(1, None)] * 2
+    worker.finish(changes[1])
+    assert (sizes, kit.totals()) == ([2, 2], {"a": (1, 1), "b": (3, 3)})
 
 
 @on("sqlite", "alchemy-sqlite", "psycopg", "psycopg-pool", "alchemy-postgres")
