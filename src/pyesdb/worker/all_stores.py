@@ -1,12 +1,11 @@
 """Runs a step for many stores, one after the other, and decides which errors end that early."""
 
 import sys
-import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
-from pyesdb.model.errors import DatabaseClosed, Fault, Forked, StoreNotFound, StoreRemoved
+from pyesdb.model.errors import DatabaseClosed, Ended, Fault, Forked, StoreNotFound, StoreRemoved
 from pyesdb.projections.failures import describe_error
 from pyesdb.projections.readmodel import iter_causes
 from pyesdb.runtime.concurrency.blocking import result_of
@@ -14,12 +13,15 @@ from pyesdb.worker.declaration import Declaration, Plan, ProjectionPlan
 
 OnProgress = Callable[[int, int], None]
 
+TRACEBACKS_MAX = 10
+"""Only the first errors keep their tracebacks, because each one holds a batch of events."""
+
 
 class SomeStoresFailed(Fault):
     """A call for all stores has failed for some of them. It is complete for the others."""
 
     errors: Mapping[str, Exception]
-    """By the store's id."""
+    """By the store's id. Only the first ten have a traceback."""
 
 
 def to_summary(what: str, errors: Mapping[str, Exception], total: int) -> SomeStoresFailed:
@@ -83,15 +85,16 @@ class StoreWalk:
                     )
                     raise
                 errors[store_id] = error
-                for cause in iter_causes(error):  # their frames hold a batch of events
-                    traceback.clear_frames(cause.__traceback__)
+                if len(errors) > TRACEBACKS_MAX:
+                    for cause in iter_causes(error):
+                        cause.__traceback__ = None
             await result_of(watched_backend(self._database).close_files(store_id))
             report(index + 1, len(store_ids))
         return errors
 
     def _concerns_all(self, error: Exception, store_id: str, other_id: str) -> bool:
-        """Whether a server is down that all stores need. Each of them would wait for a timeout."""
-        if isinstance(error, (DatabaseClosed, Forked)):
+        """Whether the call was stopped, or a server is down that further stores would wait for."""
+        if isinstance(error, (DatabaseClosed, Forked)) or type(error) is Ended:
             return True
         if isinstance(self._plan, ProjectionPlan) and _is_postgres_down(error):
             with suppress(Exception):  # the application's `into` may fail for the other store

@@ -1,6 +1,5 @@
 """Measures the lag of a consumer or a projection in all stores, without running it."""
 
-from dataclasses import replace
 from datetime import datetime
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, store_backend, watched_backend
@@ -26,7 +25,7 @@ async def total_lag(declaration: Declaration, name: object, database: EitherData
 
     async def add(store: EitherStore) -> None:
         nonlocal total
-        entry = await _measure(store, plan)
+        entry = await _measure(store, plan, is_frozen=False)
         total += (entry.lag or 0) if entry else 0
 
     running = [store_id for store_id, state in states.items() if state == "running"]
@@ -44,11 +43,8 @@ async def list_behind(
     entries: list[StoreLag] = []
 
     async def add(store: EitherStore) -> None:
-        entry = await _measure(store, plan)
-        if entry is not None and states[store.id] == "running":
+        if entry := await _measure(store, plan, is_frozen=states[store.id] == "frozen"):
             entries.append(entry)
-        elif entry is not None and entry.outdated:  # no worker serves it, but a rebuild does
-            entries.append(replace(entry, lag=0))
 
     errors = await StoreWalk(declaration, database, plan).run(
         list(states), add, keep_going=True, what="The check"
@@ -80,20 +76,23 @@ async def _list_states(declaration: Declaration, database: EitherDatabase) -> di
     return dict(sorted((s.store_id, s.state) for s in report.stores if s.state != "gone"))
 
 
-async def _measure(store: EitherStore, plan: Plan) -> StoreLag | None:
-    """Return None if the store is known to be current."""
+async def _measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
+    """Return None if nothing is left to do. No worker serves a frozen store, but a rebuild does."""
     if isinstance(plan, ProjectionPlan):
-        return await _measure_projection(store, plan)
-    return await _measure_consumer(store, plan)
+        return await _measure_projection(store, plan, is_frozen=is_frozen)
+    return None if is_frozen else await _measure_consumer(store, plan)
 
 
-async def _measure_projection(store: EitherStore, plan: ProjectionPlan) -> StoreLag | None:
+async def _measure_projection(
+    store: EitherStore, plan: ProjectionPlan, *, is_frozen: bool
+) -> StoreLag | None:
     status: ProjectionStatus = await result_of(plan.projection.status(store, plan.into(store.id)))
     version = plan.projection.version
     outdated = is_outdated(status, version)
     may_be_outdated = status.owner and status.built is None and version > 0
-    if status.lag or status.error or outdated or may_be_outdated:
-        return StoreLag(store.id, plan.name, status.lag, status.built, outdated, status.error)
+    if outdated or may_be_outdated or (not is_frozen and (status.lag or status.error)):
+        lag = 0 if is_frozen else status.lag
+        return StoreLag(store.id, plan.name, lag, status.built, outdated, status.error)
     return None
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import sqlite3
 import sys
 from collections.abc import Callable
@@ -128,6 +130,56 @@ def test_a_rebuild_keeps_going_and_names_all_failed_stores(rig: Harness) -> None
     }
     assert [entry.store_id for entry in result_of(new.behind("counts"))] == ["t-b", "t-d"]
     assert counted(rig.into("all"), "t-b") == (1, 1)
+
+
+def test_a_stop_ends_a_rebuild_that_keeps_going(local: Harness) -> None:
+    fill(local, a="Stop E", b="E")
+    worker = release(local, 0, Stop=lambda *_: worker.plans["counts"].projection.stop())
+    worker.plans["counts"].projection.batch = 1
+    with pytest.raises(pyesdb.Ended, match="was stopped"):
+        worker.rebuild("counts", keep_going=True)
+    assert counted(local.into("all"), "t-b") == (0, 0)
+
+
+def test_a_failed_store_does_not_end_the_task_that_caught_its_error(local: Harness) -> None:
+    fill(local, **dict.fromkeys("abcdefghijkl", "E"))
+    local.is_async = True
+
+    async def main() -> None:
+        failure = asyncio.get_running_loop().create_future()
+
+        async def connect_forever() -> None:
+            try:
+                fail()
+            except ValueError as error:
+                failure.set_result(error)
+            await asyncio.Event().wait()
+
+        def into(_: str) -> None:
+            raise LookupError from failure.result()
+
+        connecting = connect_forever()
+        task = asyncio.create_task(connecting)
+        await failure
+        with pytest.raises(SomeStoresFailed) as caught:
+            await release(local, 0, into=into).rebuild("counts", keep_going=True)
+        assert inspect.getcoroutinestate(connecting) == inspect.CORO_SUSPENDED
+        task.cancel()
+        errors = caught.value.errors.values()
+        assert [error.__traceback__ is not None for error in errors] == [True] * 10 + [False] * 2
+
+    asyncio.run(main())
+
+
+def test_behind_lists_a_frozen_store_whose_version_is_unknown(local: Harness) -> None:
+    fill(local, a="E", b="E")
+    worker = release(local, 1)
+    worker.run_until_idle()
+    change_checkpoint(local, "built = NULL", "t-a")
+    for store_id in "t-a", "t-b":
+        local.db.store(store_id).append("s", NewEvent("E"))
+        local.db.freeze_store(store_id)
+    assert worker.behind("counts") == [StoreLag("t-a", "counts", 0)]
 
 
 def test_a_rebuild_sets_up_each_read_model_once(local: Harness) -> None:
