@@ -93,22 +93,28 @@ class AsyncWorker(BaseWorker):
         async with self._open_database(database) as db:
             return await total_lag(self.resolved(db), name, db)
 
-    async def behind(self, name: str, database: Source = None) -> list[StoreLag]:
+    async def behind(
+        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+    ) -> list[StoreLag]:
         """See `Worker.behind`."""
-        async with self._open_database(database) as db:
-            return await list_behind(self.resolved(db), name, db)
+        async with self._open_database(database, create=False) as db:
+            return await list_behind(self.resolved(db), name, db, on_progress)
 
     async def remove_consumer(
         self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
     ) -> list[str]:
         """See `Worker.remove_consumer`."""
-        async with self._open_database(database) as db:
+        async with self._open_database(database, create=False) as db:
             return await remove_subscriptions(self.resolved(db), name, db, on_progress)
 
-    def _open_database(self, database: Source) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
+    def _open_database(
+        self, database: Source, *, create: bool = True
+    ) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase
         source = self._database if database is None else self._check_database(database, kind)
-        return nullcontext(source) if isinstance(source, kind) else pyesdb.open_async(source)
+        if isinstance(source, kind):
+            return nullcontext(source)
+        return pyesdb.open_async(source, create=create)
 
     async def _run_loops(self, database: Source, timeout_s: float | None) -> None:
         new_waiter = partial(AsyncWaiter, asyncio.get_running_loop())

@@ -7,13 +7,14 @@ from pyesdb.api.sync.store import Store
 from pyesdb.model import queries as q
 from pyesdb.model.administration import ChangedStores
 from pyesdb.model.browsing import PositionsAt
+from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionNotFound
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.failures import describe_error
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.worker.all_stores import StoreWalk
+from pyesdb.worker.all_stores import OnProgress, StoreWalk
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
 from pyesdb.worker.status import StoreLag
 
@@ -36,9 +37,10 @@ async def total_lag(declaration: Declaration, name: object, database: EitherData
 
 
 async def list_behind(
-    declaration: Declaration, name: object, database: EitherDatabase
+    declaration: Declaration, name: object, database: EitherDatabase, on_progress: OnProgress | None
 ) -> list[StoreLag]:
     """See `Worker.behind`."""
+    check_progress(on_progress)
     plan, states = _find_plan(declaration, name), await _list_states(declaration, database)
     entries: list[StoreLag] = []
 
@@ -47,7 +49,7 @@ async def list_behind(
             entries.append(entry)
 
     errors = await StoreWalk(declaration, database, plan).run(
-        list(states), add, keep_going=True, what="The check"
+        list(states), add, keep_going=True, what="The check", on_progress=on_progress
     )
     for store_id, error in errors.items():
         outdated = isinstance(error, HistoryChanged) and isinstance(plan, ProjectionPlan)

@@ -96,7 +96,7 @@ class Worker(BaseWorker):
         Workers may keep running. `on_progress(done, total)` counts stores. An error ends the
         rebuild, and leaves the remaining read models unchanged. With `keep_going`, only the failing
         stores stay unchanged, and SomeStoresFailed names them at the end. An unreachable server
-        that all stores need still ends the rebuild.
+        that stores share still ends the rebuild.
 
         With `outdated`, a store is skipped if this or a higher version has built its rows, and they
         lack no event.
@@ -128,15 +128,18 @@ class Worker(BaseWorker):
         with self._open_database(database) as db:
             return finish(total_lag(self.resolved(db), name, db))
 
-    def behind(self, name: str, database: Source = None) -> list[StoreLag]:
+    def behind(
+        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+    ) -> list[StoreLag]:
         """List the stores in which the consumer or projection `name` is not up to date, by id.
 
         Such a store has a lag, an error, or rows that a lower or an unknown version has built. A
-        frozen store is listed only if its rows are outdated. Like `lag`, this reads every store,
-        and needs no running worker. It raises an error only if no store can be checked.
+        frozen store is listed only if its rows may need a rebuild. Like `lag`, this reads every
+        store, and needs no running worker. `on_progress(done, total)` counts stores. It raises an
+        error only if the database is missing, or a server that stores share is unreachable.
         """
-        with self._open_database(database) as db:
-            return finish(list_behind(self.resolved(db), name, db))
+        with self._open_database(database, create=False) as db:
+            return finish(list_behind(self.resolved(db), name, db, on_progress))
 
     def remove_consumer(
         self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
@@ -147,14 +150,18 @@ class Worker(BaseWorker):
         consumer, because they would create it again. Raises RequestError if this worker declares or
         replaces `name`, and SomeStoresFailed after the other stores are done.
         """
-        with self._open_database(database) as db:
+        with self._open_database(database, create=False) as db:
             return finish(remove_subscriptions(self.resolved(db), name, db, on_progress))
 
-    def _open_database(self, database: Source) -> AbstractContextManager[pyesdb.Database]:
+    def _open_database(
+        self, database: Source, *, create: bool = True
+    ) -> AbstractContextManager[pyesdb.Database]:
         source = (
             self._database if database is None else self._check_database(database, pyesdb.Database)
         )
-        return nullcontext(source) if isinstance(source, pyesdb.Database) else pyesdb.open(source)
+        if isinstance(source, pyesdb.Database):
+            return nullcontext(source)
+        return pyesdb.open(source, create=create)
 
     def _run_loops(self, database: Source, timeout_s: float | None) -> None:
         with self._open_database(database) as db, self._start_run(db, SyncWaiter, timeout_s) as run:

@@ -247,6 +247,18 @@ def test_the_commands_of_a_deploy(local: Harness, command: Command, *, is_async:
     assert command(new, "--status").code == 0
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_commands_do_not_approve_of_the_wrong_database(
+    local: Harness, command: Command, tmp_path: Path, *, is_async: bool
+) -> None:
+    local.is_async, typo = is_async, tmp_path / "typo"
+    worker = release(local, 0)
+    assert command(worker, "--status").out == "this worker has no stores\n"
+    for task in ["--status"], ["--remove-consumer", "mails"]:
+        answer = command(worker, *task, "--data", str(typo))
+        assert (answer.code, "DatabaseNotFound" in answer.err, typo.exists()) == (3, True, False)
+
+
 def test_the_command_reports_any_error_of_a_store(local: Harness, command: Command) -> None:
     fill(local, a="E", b="E")
     worker = release(local, 0, into={"t-b": local.into("t-b")}.__getitem__)

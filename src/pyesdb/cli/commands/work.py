@@ -133,13 +133,21 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.declaration import ProjectionPlan
 
-    with _reporting_outages():
-        entries = [one for name in worker.plans for one in run_in_loop(worker.behind(name, target))]
+    count = 0
+
+    def on_progress(done: int, total: int) -> None:
+        nonlocal count
+        count = total
+        bar.at(done, total)
+
+    with _reporting_outages(), progress("checking") as bar:
+        calls = (worker.behind(name, target, on_progress=on_progress) for name in worker.plans)
+        entries = [entry for call in calls for entry in run_in_loop(call)]
     if current().json:
         for entry in entries:
             show.line(StoreLag.of(entry, store=entry.store_id))
     elif not entries:
-        click.echo("all stores are up to date")
+        click.echo("all stores are up to date" if count else "this worker has no stores")
     else:
         rows: list[tuple[object, ...]] = []
         for entry in entries:
