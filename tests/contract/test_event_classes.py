@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from uuid import uuid4
 
 import pytest
 
@@ -219,3 +220,11 @@ def test_a_decision_that_its_selector_misses_warns_once_for_each_decider(
     for decider in (first, first, second):
         store.handle(decider, ART, lambda _: decision)
     assert ["none of the new events" in r.getMessage() for r in caplog.records] == [True, True]
+
+
+def test_a_repetition_is_recognized_in_any_order_of_the_tags(db: Any, own_store: Any) -> None:
+    """A set of tags has another order in each process."""
+    event = NewEvent("Enrolled", Enrolled("art"), id=uuid4())
+    first = db.store(own_store.id, types=school(lambda _: ["a", "b"]))
+    second = db.store(own_store.id, types=school(lambda _: ["b", "a"]))
+    assert [store.append("s", event).duplicate for store in (first, second)] == [False, True]

@@ -53,7 +53,8 @@ class EventTypes:
         RequestError if it is not an event class.
 
         `tags(object)` returns the tags that each new event of the class gets, under any of its
-        names, and also if it is appended as a NewEvent. Stored events keep their tags.
+        names, and also if it is appended as a NewEvent. They are sorted, and follow the event's own
+        tags. Stored events keep their tags.
         """
         if kind_of(type) is None:
             raise RequestError(f"add takes the class of an event ({KINDS}), not {type!r:.60}.")

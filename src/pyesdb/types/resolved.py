@@ -133,7 +133,8 @@ class ResolvedTypes:
         """Add the tags of the event's class to its own. `body` is the event as it will be read."""
         for tagger in self._taggers.get(codec.cls, ()):
             try:
-                tags = check_tags((*event.tags, *check_tags(tagger(body))))
+                # sorted, or a set would make a repeated call differ in another process
+                tags = check_tags((*event.tags, *sorted(check_tags(tagger(body)))))
             except Exception as error:  # the user's function may raise anything
                 reason = message_of(error) if isinstance(error, InvalidEvent) else repr(error)
                 raise InvalidEvent(
