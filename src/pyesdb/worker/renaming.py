@@ -1,10 +1,13 @@
 """Keeps a consumer's subscription in step with the registered names of its event classes."""
 
+from typing import cast
+
 from pyesdb.api import requests
 from pyesdb.api.for_workers import EitherStore, store_backend
 from pyesdb.api.handles import store_types
 from pyesdb.api.typed import Types
 from pyesdb.model.errors import SubscriptionAlreadyExists
+from pyesdb.model.outcomes import Done
 from pyesdb.model.selectors import ClassSelector, Selector, added_types, select
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.runtime.concurrency.blocking import result_of
@@ -33,8 +36,9 @@ async def follow_renaming(plan: ConsumerPlan, store: EitherStore, info: Subscrip
     if not gained or not _has_same_classes(plan.declared, types, info.select):
         return False
     backend = await result_of(store_backend(store))
-    await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
-    await _warn_if_skipped(plan, store, gained, info.position)
+    outcome = await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
+    # not `info.position`, because the previous release has continued since it was read
+    await _warn_if_skipped(plan, store, gained, cast(Done, outcome).value)
     return True
 
 

@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import EventTypes, NewEvent, select
 from pyesdb.projections import AsyncProjection, Projection
-from pyesdb.worker import Worker, polling
+from pyesdb.worker import Worker, deploys, polling
 from tests.support.worker.harness import Harness, result_of
 
 
@@ -115,6 +115,25 @@ def test_a_release_does_not_consume_a_subscription_that_was_just_widened(
         old.run_until_idle()
     new.run_until_idle()
     assert (by_old, by_new) == ([], [1, 2])
+
+
+def test_an_event_that_is_skipped_just_before_the_widening_is_reported(
+    local: Harness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    store, (old, by_old) = local.db.create_store("t-1"), release(local, Issued, "Old")
+    old.run_until_idle()
+    follow = deploys.follow_renaming
+
+    async def skip_first(*arguments: Any) -> bool:
+        store.append("s", [NewEvent("New"), NewEvent("Old")])
+        old.run_until_idle()
+        return await follow(*arguments)
+
+    monkeypatch.setattr(deploys, "follow_renaming", skip_first)
+    new, by_new = release(local, Issued, "New", "Old")
+    new.run_until_idle()
+    assert (by_old, by_new) == ([2], [])
+    assert "first is at position 1" in caplog.text
 
 
 def ledger(rig: Harness, *types: Any) -> Any:

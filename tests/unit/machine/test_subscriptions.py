@@ -685,6 +685,6 @@ def test_a_selector_is_widened_only_by_types_and_ends_the_claims_of_the_old_one(
     number = value(lab.do(c.SaveSubscription, "sub", select.event_type("Old").clauses, 0, {}))
     for other in (select.event_type("New"), both & tagged, both | tagged, select.everything):
         assert refused(widen(other)) == "subscription_already_exists"
-    assert value(widen(both)) == value(widen(both)) == number
+    assert value(widen(both)) == value(widen(both)) == 0
     assert refused(widen(select.event_type("Old"))) == "subscription_already_exists"
     assert (claim(number), claim(number + GENERATION)) == ([], [1])

@@ -103,7 +103,10 @@ def update(tx: Tx, command: c.UpdateSubscription) -> Done | Refused:
 
 
 def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
-    """Add event types to the selector. Consumers select events themselves, so they must stop."""
+    """Add event types to the selector. Consumers select events themselves, so they must stop.
+
+    Returns the cursor up to which the added types were skipped, or 0 if no type was added.
+    """
     subscription = find_by_name(tx, command.name)
     if isinstance(subscription, Refused):
         return subscription
@@ -114,7 +117,7 @@ def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
         tx.run("replace_subscription", command.name, _encode(command.clauses), subscription.id)
         generation = (subscription.rules.generation or 0) + 1
         subscription.save_rules(msgspec.structs.replace(subscription.rules, generation=generation))
-    return Done(subscription.id)
+    return Done(subscription.cursor if added else 0)
 
 
 def _set_rules(subscription: Subscription, rules: Rules, **fields: Any) -> None:
