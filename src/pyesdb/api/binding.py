@@ -24,18 +24,19 @@ class Binding(Generic[S]):
         self.store_id = store_id
         self.store: S | None = None
         """The same store as `last`, or None until the store has been found."""
-        self._incarnation: int | None = None
+        self.incarnation: int | None = None
+        """The only incarnation that the handle accepts, or None while it accepts any."""
 
-    def expect(self, incarnation: int) -> None:
+    def expect(self, incarnation: int | None) -> None:
         """Bind a new handle to an incarnation before its first call."""
-        self._incarnation = incarnation
+        self.incarnation = incarnation
 
     def bind(self, store: S) -> S:
         """Bind the handle to `store`. Raises StoreRemoved if the incarnation has changed."""
         self._check_history()
-        if self._incarnation is None:
-            self._incarnation = store.incarnation
-        elif self._incarnation != store.incarnation:
+        if self.incarnation is None:
+            self.incarnation = store.incarnation
+        elif self.incarnation != store.incarnation:
             raise self._replaced_error()
         self.store = self.last = store
         return store
@@ -43,7 +44,7 @@ class Binding(Generic[S]):
     def check_incarnation(self, info: StoreInfo) -> StoreInfo:
         """Return `info`. Raises StoreRemoved if it describes another incarnation of the store."""
         self._check_history()
-        if info.incarnation != self._incarnation:
+        if info.incarnation != self.incarnation:
             raise self._replaced_error()
         return info
 
@@ -63,7 +64,7 @@ class Binding(Generic[S]):
 
     def error(self, error: PyesdbError) -> PyesdbError:
         """Translate a lookup's error: "not found" becomes StoreRemoved if the handle was bound."""
-        if self._incarnation is not None and error.code == "store_not_found":
+        if self.incarnation is not None and error.code == "store_not_found":
             self._check_history()
             return StoreRemoved(message_of(error))
         return error

@@ -5,8 +5,7 @@
 from copy import copy
 from typing import TYPE_CHECKING, TypeVar
 
-from pyesdb.model.context_metadata import to_context
-from pyesdb.model.events import RecordedEvent, cause_metadata
+from pyesdb.model.context_metadata import ContextMetadata
 
 if TYPE_CHECKING:
     from pyesdb.api.aio.database import AsyncDatabase
@@ -29,8 +28,8 @@ def store_types(store: "Store | AsyncStore") -> "Types | None":
     return store._types
 
 
-def recording_cause(store: S, cause: RecordedEvent) -> S:
-    """Return a handle whose new events name their cause. It shares the store's binding."""
+def handle_with(store: S, context: ContextMetadata | None) -> S:
+    """Return a handle whose appends pass through `context`. It shares the store's binding."""
     handle = copy(store)
-    handle._context = to_context(cause_metadata(cause))
+    handle._context = context
     return handle

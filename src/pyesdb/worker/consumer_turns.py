@@ -323,7 +323,8 @@ class ConsumerTurns:
         if plan.batch is None:
             handler = partial(plan.handler, stores.handle_for(tenant, events[0]), events[0])
         else:  # a copy, because the handler may change its list
-            handler = partial(plan.handler, stores.handle(tenant), events.copy())
+            store = stores.handle_for_batch(tenant, plan.name)
+            handler = partial(plan.handler, store, events.copy())
         self._detacher.begin_call(turn, events, start, is_fed=isinstance(source, FedClaims))
         try:
             with process_span(plan.name, events, is_delayed=plan.delay is not None):

@@ -11,15 +11,39 @@ from pyesdb.api.for_workers import (
     store_backend,
     watched_backend,
 )
-from pyesdb.api.handles import recording_cause
+from pyesdb.api.handles import handle_with
 from pyesdb.model import queries as q
+from pyesdb.model.commands import AppendEvents
+from pyesdb.model.context_metadata import ContextMetadata, to_context
+from pyesdb.model.events import cause_metadata
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.jobs import Job, Tenant
 
 LATE_S, LATE_MAX_S = 0.02, 1.0
 """The pause while a replica lacks a log entry that was reported. Grows with each turn."""
+
+
+class _MissingCauseWarning(ContextMetadata):
+    """Adds no keys, because a batch has no single cause. Warns once if an event names no cause."""
+
+    def __init__(self, consumer: str) -> None:
+        super().__init__(b"{}")
+        self._consumer = consumer
+        self._has_warned = False
+
+    def add_to(self, command: AppendEvents) -> AppendEvents:
+        records = (record for part in command.appends for record in part.events)
+        if not self._has_warned and any(b'"causation_id"' not in record[5] for record in records):
+            self._has_warned = True
+            logger.warning(
+                "Consumer %r appends an event without a causation_id. record_cause cannot add it, "
+                "because a batch has no single cause. Use NewEvent.caused_by, or remove batch=.",
+                self._consumer,
+            )
+        return command
 
 
 class TenantStores:
@@ -29,6 +53,7 @@ class TenantStores:
         self._database = database
         self._types = declaration.types
         self._records_cause = declaration.record_cause
+        self._cause_warnings: dict[str, _MissingCauseWarning] = {}
         self.database = watched_backend(database)
 
     def handle(self, tenant: Tenant) -> EitherStore:
@@ -42,7 +67,17 @@ class TenantStores:
     def handle_for(self, tenant: Tenant, event: pyesdb.RecordedEvent) -> EitherStore:
         """Return the handle for the handler of one event."""
         store = tenant.store or self.handle(tenant)
-        return recording_cause(store, event) if self._records_cause else store
+        if not self._records_cause:
+            return store
+        return handle_with(store, to_context(cause_metadata(event)))
+
+    def handle_for_batch(self, tenant: Tenant, consumer: str) -> EitherStore:
+        """Return the handle for the handler of a list of events."""
+        store = self.handle(tenant)
+        if not self._records_cause:
+            return store
+        warning = self._cause_warnings.setdefault(consumer, _MissingCauseWarning(consumer))
+        return handle_with(store, warning)
 
     def open(self, tenant: Tenant) -> EitherStore:
         """Return the handle for the worker's own calls. The schedule closes the store later."""

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyesdb import Decider, NewEvent, select
+import pytest
+
+from pyesdb import Decider, NewEvent, StoreRemoved, select
+from pyesdb.api.for_workers import bind_to
 from tests.support.worker.harness import Harness, result_of
 
 NOTHING = Decider(initial=int, evolve=lambda state, _: state)
@@ -41,3 +44,35 @@ def test_the_option_changes_no_repeated_effect(local: Harness) -> None:
     store.reset_subscription("b", after=0)
     chain(local, record_cause=True).run_until_idle()
     assert [event.metadata for event in store.read("s")] == [{}, {}, {"n": 1}]
+
+
+@pytest.mark.parametrize("record_cause", [True, False])
+def test_a_batch_consumer_that_names_no_cause_is_warned_once(
+    local: Harness, caplog: pytest.LogCaptureFixture, *, record_cause: bool
+) -> None:
+    stores = [local.db.create_store(store_id) for store_id in ("t-1", "t-2")]
+    worker, selected = local.worker(record_cause=record_cause), select.event_type("A")
+    worker.consumer("outbox", selected, batch=10)(lambda *_: None)
+    worker.consumer("careful", selected, batch=10)(
+        lambda store, events: store.append("b", [NewEvent("B").caused_by(a) for a in events])
+    )
+    worker.consumer("careless", selected, batch=10)(
+        lambda store, _: store.append("c", NewEvent("C"))
+    )
+    for store in stores:
+        store.append("a", NewEvent("A"))
+    worker.run_until_idle()
+    warnings = ["'careless' appends" in record.getMessage() for record in caplog.records]
+    assert warnings == [True] * record_cause
+    assert [store.read("c").first().metadata for store in stores] == [{}, {}]
+
+
+def test_the_plain_handle_of_a_consumer_does_not_write_to_a_later_store(local: Harness) -> None:
+    removed = local.db.create_store("t-1").info()
+    handle = local.db.store("t-1", metadata={"causation_id": "1"})
+    bind_to(handle, removed.incarnation)  # as a worker does, without looking the store up
+    local.db.remove_store("t-1", purge=True)
+    later = local.db.create_store("t-1")
+    with pytest.raises(StoreRemoved):
+        handle.plain().append("s", NewEvent("E"))
+    assert not later.exists("s")

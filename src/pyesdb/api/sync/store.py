@@ -818,6 +818,5 @@ class Store(SubscriptionCalls):
         if self._types is None and self._context is None:
             return self
         handle = Store(self._database, self.id, None, self._owner)
-        if (store := self._binding.store) is not None:
-            handle._binding.expect(store.incarnation)
+        handle._binding.expect(self._binding.incarnation)
         return handle
