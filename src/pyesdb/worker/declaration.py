@@ -22,6 +22,7 @@ from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.event_classes import members_of
 from pyesdb.model.limits import CLAIM_EVENTS_MAX, SUBSCRIPTION_WINDOW_MAX
 from pyesdb.model.names import check_label, check_tags
+from pyesdb.model.selectors import ClassSelector
 from pyesdb.model.subscriptions import Rules, check_int_setting, check_replaces
 from pyesdb.model.typed_event import TypedEvent
 from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
@@ -247,6 +248,11 @@ class Declaration:
         cancelled. A thread cannot be stopped, so `status` lists it until it returns.
         """
         declared = _to_selector(select)
+        if self.types is None and isinstance(declared, ClassSelector):
+            raise pyesdb.InvalidSelector(
+                f"Consumer {name!r} selects an event class, but the worker has no EventTypes yet. "
+                "Create the worker with types=, or with a database that was opened with types=."
+            )
         select = resolve_selector(declared, resolve_types(self.types))
         timeout_s = None if timeout is None else seconds(timeout, "timeout")
         if isinstance(after, datetime):

@@ -185,6 +185,8 @@ def test_a_worker_has_the_types_of_its_database(local: Harness) -> None:
         store, bodies = db.create_store("t-1"), list[Any]()
         store.append("s", [NewEvent("Old"), Paid()])
         first, second = Worker(db, prefix="t-"), Worker(prefix="t-")
+        with pytest.raises(pyesdb.InvalidSelector, match="Create the worker with types="):
+            second.consumer("mails", Issued)
         first.consumer("mails", Issued)(lambda _, event: bodies.append(event.body))
         first.run_until_idle()
         second.consumer("more", select.event_type("Paid"))(
