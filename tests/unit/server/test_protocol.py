@@ -101,8 +101,8 @@ def test_an_old_client_is_answered_as_before(recorded: Recorded, database: Any) 
     for number, message in wanted.items():
         old = value_of(message)
         if isinstance(old, dict) and "held_by" in old:
-            # in format 4, the scavenge frees one more frame of the WAL
-            old["bytes"] += FRAME_BYTES
+            # formats 4 and 5 each add a table, whose page the scavenge frees in the WAL
+            old["bytes"] += 2 * FRAME_BYTES
         assert alike(old, value_of(found[number])), number
     assert database.store().stats().streams == 1
     assert "acme" in database.list_stores()

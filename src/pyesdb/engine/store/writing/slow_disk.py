@@ -20,8 +20,8 @@ FIRST_COMMIT_SYNCS = 3
 
 
 def thread_count() -> int:
-    """The number of threads. Together they use at most an eighth of the descriptor limit."""
-    return max(1, min(THREADS_MAX, descriptor_limit() // 8 // THREAD_DESCRIPTORS))
+    """As many threads as an eighth of the descriptor limit allows, and at least two."""
+    return max(2, min(THREADS_MAX, descriptor_limit() // 8 // THREAD_DESCRIPTORS))
 
 
 class SlowDiskThreads:
