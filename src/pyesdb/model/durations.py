@@ -96,6 +96,8 @@ def wait_s(value: object) -> float | None:
     """The timeout of `get(timeout=)` in seconds. 0: return without blocking, None: no limit."""
     if value is None:
         return None
+    if type(value) is int and value == 0:  # a projection passes this for each event of a backlog
+        return 0.0
     timeout = value.total_seconds() if isinstance(value, timedelta) else value
     if isinstance(timeout, bool) or not isinstance(timeout, (int, float)) or not timeout >= 0:
         raise RequestError(

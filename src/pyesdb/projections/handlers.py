@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import groupby
+from operator import attrgetter
 from typing import Any, cast
 
 import pyesdb
@@ -41,9 +42,7 @@ class HandlerRunner:
         find = self._declared.handler
         if not self._declared.has_batches:
             return await self._call_each(events, find)
-        handled = [event for event in events if find(event.type) is not None]
-        for handler, run in groupby(handled, lambda event: find(event.type)):
-            adjacent = list(run)
+        for handler, adjacent in _group_by_handler(events, find):
             is_batch = isinstance(handler, BatchHandler) and len(adjacent) > 1
             if not (is_batch and await self._try_batch(cast(BatchHandler, handler), adjacent)):
                 await self._call_each(adjacent, find)
@@ -144,3 +143,16 @@ class HandlerRunner:
             raise pyesdb.RequestError(
                 f"A {what} of this read model must be `async def`: its connection is asynchronous."
             )
+
+
+def _group_by_handler(
+    events: Sequence[pyesdb.RecordedEvent], find: Callable[[str], Handler | None]
+) -> list[tuple[Handler, list[pyesdb.RecordedEvent]]]:
+    """Return the runs of events that have the same handler. Events without one end no run."""
+    runs: list[tuple[Handler, list[pyesdb.RecordedEvent]]] = []
+    for kind, same_type in groupby(events, attrgetter("type")):
+        if (handler := find(kind)) is not None:
+            if not runs or runs[-1][0] != handler:
+                runs.append((handler, []))
+            runs[-1][1].extend(same_type)
+    return runs

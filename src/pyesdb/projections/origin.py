@@ -1,13 +1,14 @@
 """The store that a projection reads, behind one interface for the sync and the async API."""
 
 import time
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
 import pyesdb
 from pyesdb.projections.checkpoint import History
+from pyesdb.runtime.concurrency.blocking import result_of
 
 BATCH_BYTES = 4 << 20
 """A batch also ends at this many bytes of event data, because it is held in memory."""
@@ -20,7 +21,9 @@ class Feed(Protocol):
     def position(self) -> int: ...  # noqa: D102
     @property
     def caught_up(self) -> bool: ...  # noqa: D102
-    async def get(self, timeout: float) -> pyesdb.RecordedEvent | None: ...  # noqa: D102
+    def get(  # noqa: D102
+        self, timeout: float
+    ) -> pyesdb.RecordedEvent | Awaitable[pyesdb.RecordedEvent | None] | None: ...
     def stop(self) -> None: ...  # noqa: D102
 
 
@@ -37,25 +40,6 @@ class Origin(Protocol):
     def follow(  # noqa: D102
         self, selector: pyesdb.Selector, after: pyesdb.Cursor
     ) -> AbstractAsyncContextManager[Feed]: ...
-
-
-class _SyncFeed:
-    """Adapts a blocking follower to `Feed`."""
-
-    def __init__(self, follower: pyesdb.Follower) -> None:
-        self._follower = follower
-        self.stop = follower.stop
-
-    @property
-    def position(self) -> int:
-        return self._follower.position
-
-    @property
-    def caught_up(self) -> bool:
-        return self._follower.caught_up
-
-    async def get(self, timeout: float) -> pyesdb.RecordedEvent | None:
-        return self._follower.get(timeout)
 
 
 class SyncOrigin:
@@ -84,7 +68,7 @@ class SyncOrigin:
     @asynccontextmanager
     async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:  # noqa: D102
         with self._store.follow(selector, after=after) as follower:
-            yield _SyncFeed(follower)
+            yield follower
 
 
 class AsyncOrigin:
@@ -139,12 +123,14 @@ async def read_batch(
     events: list[pyesdb.RecordedEvent] = []
     size = 0
     try:
-        event = await feed.get(timeout)
+        event = await result_of(feed.get(timeout))
         while event is not None:
             events.append(event)
             size += len(event.data)
-            full = len(events) >= limit or size >= BATCH_BYTES
-            event = None if full or feed.caught_up else await feed.get(0)
+            if len(events) >= limit or size >= BATCH_BYTES or feed.caught_up:
+                break
+            result = feed.get(0)  # a sync follower's event needs no coroutine
+            event = result if isinstance(result, pyesdb.RecordedEvent) else await result_of(result)
     except pyesdb.PyesdbError as error:
         if ends_batch is None or not ends_batch(error):
             raise

@@ -81,8 +81,9 @@ class Follower(Iterator[RecordedEvent]):
         limit = wait_s(timeout)
         if self._stopped:
             return None
-        end = None if limit is None else time.monotonic() + limit
-        return self._take() or self._wait_for_event(end)
+        return self._take() or self._wait_for_event(
+            None if limit is None else time.monotonic() + limit
+        )
 
     def _wait_for_event(self, end: float | None) -> RecordedEvent | None:
         follow = self._follow
