@@ -14,7 +14,9 @@ from math import inf
 
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.model.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker import detaching
+from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.jobs import ActiveTurn, ConsumerJob, Source
 from pyesdb.worker.polling import Poller
 from pyesdb.worker.schedule import Schedule
@@ -70,6 +72,23 @@ class Lanes:
                 await self._poller.flush(consumer)  # the next poll must see the returned events
             elif job.claims is not None and lane.source is job.claims:
                 job.claims.pause()
+
+
+def warn_if_no_thread_is_left(declaration: Declaration) -> None:
+    """Warn if the lanes of one store can use up the worker's `concurrency`.
+
+    Reserving a thread instead would silently lower `parallel`.
+    """
+    consumers = [plan for plan in declaration.plans.values() if isinstance(plan, ConsumerPlan)]
+    lanes = {plan.name: plan.parallel for plan in consumers if plan.parallel > 1}
+    if (total := sum(lanes.values())) >= declaration.concurrency:
+        logger.warning(
+            "One store can use all of this worker's concurrency=%d (%s). If its calls hang, all "
+            "other stores and projections wait. Raise concurrency above %d, or lower parallel.",
+            declaration.concurrency,
+            ", ".join(f"{name!r} has parallel={count}" for name, count in lanes.items()),
+            total,
+        )
 
 
 def next_check_time(job: ConsumerJob) -> float:
