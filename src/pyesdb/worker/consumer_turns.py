@@ -242,11 +242,9 @@ class ConsumerTurns:
         self.worked = True
         job, event, defer = turn.job, events[0], None
         if len(events) == 1:
-            in_order = source.settings.in_order
-            if blocker := self._detacher.find_blocker(job, event, in_order=in_order):
-                self._postpone(source, event, blocker)
+            if self._hold_back(turn, source, event):
                 return
-            defer = job.late_defers.pop(event.position, None) or _defer_if_early(job.plan, event)
+            defer = job.late_defers.pop(event.position, None)
         try:
             result = defer or await self._call(turn, source, events)
             if isinstance(result, Defer):
@@ -269,6 +267,19 @@ class ConsumerTurns:
             job.batches.on_success(events)
         if not isinstance(result, Defer):
             source.ack(events)
+
+    def _hold_back(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> bool:
+        """Settle an event that must not reach the handler yet, or return False.
+
+        This does not count as a success, which would hide an outage.
+        """
+        job = turn.job
+        if blocker := self._detacher.find_blocker(job, event, in_order=source.settings.in_order):
+            self._postpone(source, event, blocker)
+            return True
+        if delay := _defer_if_early(job.plan, event):
+            self._defer(turn, source, event, delay)
+        return delay is not None
 
     def _on_failed_call(
         self, job: ConsumerJob, source: Source, events: Events, result: Exception | Overdue

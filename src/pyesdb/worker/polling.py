@@ -107,7 +107,7 @@ class Poller:
 
     def _return_to_feed(self, job: ConsumerJob, consumer: ConsumerSteps, *, is_slow: bool) -> None:
         """Let the feed claim the next events, unless a slow call blocks one of the streams."""
-        if (row := job.row) is None:  # the store may be an older copy now, so look again
+        if (row := job.row) is None:  # the store may be an older copy now, so check again
             job.must_poll = True
             return
         row = row._replace(kept=consumer.settings)

@@ -186,6 +186,28 @@ def test_after_an_outage_the_retries_come_in_batches_again(local: Harness) -> No
     assert (info_of(store).parked, max(sent) > 1) == (0, True)
 
 
+def test_a_delayed_event_does_not_hide_an_outage(
+    clock: Any, local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consumers, "_OUTAGE_ATTEMPT", 2)
+    store, broker = local.db.create_store("t-1"), Broker(local)
+    fill(store, "a")
+    clock.move(hours=2)
+
+    def send(_events: list[Any]) -> None:
+        fill(store, [f"s{len(broker.calls)}"])  # the worker defers this event without a call
+        raise ConnectionError
+
+    def has_ended() -> bool:
+        clock.move(seconds=0.02)
+        return len(broker.calls) >= 8 or bool(broker.calls and info_of(store).parked)
+
+    broker.result = send
+    with outbox(local, local.worker(), broker, delay=3600, max_retries=2):
+        local.until(has_ended)
+    assert info_of(store).parked == 0
+
+
 def test_a_batch_that_times_out_is_repeated_event_by_event(rig: Harness) -> None:
     store = rig.db.create_store("t-1")
     fill(store, "a", "Hang")
@@ -288,6 +310,20 @@ def test_streams_keep_their_order_under_failures(rig: Harness, batch: int | None
         rig.until(lambda: len(broker.done) >= 300 and is_settled(store))
     broker.check_order()
     assert {event.position for event in broker.done if event.attempt > 1} == failed != set()
+
+
+@pytest.mark.parametrize(
+    ("lanes", "warns"), [([3], True), ([2, 2], True), ([2], False), ([2, 1, 1], False)], ids=str
+)
+def test_a_worker_warns_if_one_store_can_take_all_threads(
+    local: Harness, caplog: pytest.LogCaptureFixture, lanes: list[int], *, warns: bool
+) -> None:
+    worker = local.worker(concurrency=3)
+    for number, parallel in enumerate(lanes):
+        worker.consumer(f"c{number}", select.everything, parallel=parallel)(local.note)
+    with local.running(worker):
+        local.until(lambda: worker.status().ready)
+    assert caplog.text.count(f"Raise concurrency above {sum(lanes)}") == warns
 
 
 def test_parallel_batches_divide_the_streams(local: Harness) -> None:
