@@ -98,7 +98,7 @@ def test_every_node_shows_a_failing_projection_and_a_killed_worker(
         for other in users[0], users[2]:
             other.see(".attention li", "The worker billing is gone")
         user.see(".workers tr", "Gone for")
-        user.see("#list .note", "NOT NULL")
+        user.see("#list .note", "IntegrityError")
         photograph(user, tmp_path / "gone")
         assert user.findings() == []
         user.page.set_viewport_size(PHONE)

@@ -49,6 +49,7 @@ class FailedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     position: _Number
     type: _Label
     stream: _Label
+    """A node returns "" for a worker that is not running."""
 
 
 class ProjectionFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -81,6 +82,11 @@ class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):
     projections: Annotated[tuple[ProjectionProgress, ...], _PER_PLAN]
     paused: Annotated[tuple[_Number, ...], _PER_PLAN] = ()
     """The indexes of the consumers that cannot use their subscription."""
+
+    @property
+    def has_problem(self) -> bool:
+        """Whether a projection fails or is behind."""
+        return any(one.failure or one.waiting_since for one in self.projections)
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):

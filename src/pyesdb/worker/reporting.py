@@ -41,6 +41,7 @@ class Reporter:
         self, declaration: Declaration, schedule: Schedule, wake: Callable[[], None]
     ) -> None:
         self._identity = _describe_worker(declaration)
+        self._stores_per_report = w.STORES_PER_REPORT // max(1, len(self._identity.projections))
         self._schedule = schedule
         self._wake = wake
         self._is_active = False
@@ -68,13 +69,17 @@ class Reporter:
             self._wake()
 
     def first_report(self) -> w.WorkerReport:
-        """Return the report that opens a feed."""
-        return w.WorkerReport(self._identity)
+        """Start again for a new feed. The problems come first, so that no reconnect hides them."""
+        problems = [store for store in self._reported.values() if store.has_problem]
+        stores = problems[: self._stores_per_report]
+        self._reported, self._unsent = {store.store_id: store for store in stores}, {}
+        return w.WorkerReport(self._identity, stores)
 
     def on_feed_opened(self, now: float) -> None:
-        """Start again, because the node knows none of the stores."""
-        self._is_active, self._reported, self._unsent = True, {}, {}
-        self._marked.update(dict.fromkeys([one.store_id for one in self._schedule.tenants()]))
+        """Compare all stores, because the node knows only the first report."""
+        self._is_active = True
+        store_ids = [tenant.store_id for tenant in self._schedule.tenants()]
+        self._marked.update(dict.fromkeys([*self._reported, *store_ids]))
         self._compared_at, self._needs_wake = -inf, True
         self._next_check = now + WAITING_S if self._identity.projections else inf
 
@@ -99,8 +104,8 @@ class Reporter:
         elif self.next_time(now) > now:
             return None
         self._has_rereads = False
-        count = max(1, w.STORES_PER_REPORT // max(1, len(self._identity.projections)))
-        changes = {id_: self._unsent.pop(id_) for id_ in list(islice(self._unsent, count))}
+        store_ids = list(islice(self._unsent, self._stores_per_report))
+        changes = {store_id: self._unsent.pop(store_id) for store_id in store_ids}
         left = [store_id for store_id, store in changes.items() if store is None]
         return w.WorkerReport(None, list(filter(None, changes.values())), left) if changes else None
 

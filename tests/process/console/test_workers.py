@@ -14,6 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.watching import workers as registry
+from pyesdb.server.calls import shared
 from pyesdb.server.monitoring import workers as views
 from pyesdb.worker import reporting
 from tests.support.server.console import browser
@@ -181,6 +182,40 @@ def test_a_stopped_worker_is_a_problem_until_another_takes_over(
     assert "knows only the workers that have connected since" in page.text
 
 
+def test_an_ended_worker_leaves_no_text_that_a_redaction_would_miss(site: Site) -> None:
+    site.error = "ada@example.org"
+    site.db.store("t-2").append("customer-ada", NewEvent("Bad"))
+    with site.running(site.billing()):
+        site.wait_for("current", "failing")
+    failure = site.projections(state="failing")[0]["failure"]
+    assert (failure["error"], failure["position"], failure["stream"]) == ("ValueError", 2, None)
+    assert "counts in t-2 fails at event 2 (Bad).ValueError" in site.problems()[0]
+
+
+def test_a_frozen_store_needs_no_worker(site: Site) -> None:
+    with site.running(site.billing()):
+        site.wait_for("current", "current")
+    with site.running(site.billing()):  # the next deploy
+        site.wait_for("current", "current")
+        site.db.freeze_store("t-2")
+        site.wait_for("current")
+        assert site.problems() == []
+
+
+def test_the_first_page_warns_if_reports_are_missing(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def with_silent_node(reports: views.Reports, *rest: Any) -> views.WorkerView:
+        return views.WorkerView({**reports, "b": None}, *rest)
+
+    monkeypatch.setattr(registry, "BYTES_MAX", 1000)
+    with site.running(site.billing()):
+        until(site.problems)
+        assert "Some stores are missing" in site.problems()[0]
+        monkeypatch.setattr(shared, "WorkerView", with_silent_node)
+        assert "connected to node b are missing" in site.problems()[0]
+
+
 def test_a_node_that_has_forgotten_a_worker_gets_all_its_reports_again(site: Site) -> None:
     site.db.store("t-2").append("s", NewEvent("Bad"))
     with site.running(site.billing()):
@@ -191,6 +226,20 @@ def test_a_node_that_has_forgotten_a_worker_gets_all_its_reports_again(site: Sit
             hub.end(hub.feeds[0], 0)
         site.db.store("t-2").append("s", NewEvent("E"))
         site.wait_for("current", "failing")
+
+
+def test_a_reconnect_hides_no_failure(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def report_nothing(*_: object, **__: object) -> None:
+        return None
+
+    site.db.store("t-2").append("s", NewEvent("Bad"))
+    with site.running(site.billing()):
+        site.wait_for("current", "failing")
+        monkeypatch.setattr(reporting.Reporter, "take", report_nothing)  # all but the first report
+        hub = node_of(site.db).feeds
+        with hub.mutex:
+            hub.end(hub.feeds[0], 0)
+        site.wait_for("failing")
 
 
 def test_a_superseded_release_fails_only_without_its_successor(site: Site) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from math import inf
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.engine.node.watching import workers as registry
@@ -69,8 +70,20 @@ def test_changes_are_sent_once_a_second_and_failures_at_once() -> None:
     worker.end_turn("b", 1, ValueError())
     for now in (1.2, 3, 60):  # nothing has changed, so no `Pull` is due
         assert worker.reporter.next_time(now) > now
-    worker.reporter.on_feed_opened(60)
-    assert worker.sent(60) == {"a": 900, "b": 1}
+
+
+def test_a_new_feed_opens_with_the_problems_and_then_gets_the_other_stores() -> None:
+    worker = Reporting("healthy", "failing", "leaving")
+    for store_id in ("failing", "leaving"):
+        worker.end_turn(store_id, 1, ValueError())
+    worker.sent(0)
+    first = worker.reporter.first_report()
+    assert [store.store_id for store in first.stores] == ["failing", "leaving"]
+    gone = WatchedStore("leaving", 1, "gone")
+    worker.schedule.update(StoreReport(b"", complete=False, stores=[gone]), inf)
+    worker.reporter.on_feed_opened(1)
+    second: Any = worker.reporter.take(1)
+    assert ([store.store_id for store in second.stores], second.left) == (["healthy"], ["leaving"])
 
 
 def test_many_stores_are_sent_in_reports_that_the_server_accepts() -> None:
@@ -136,6 +149,24 @@ def test_few_ended_workers_stay_listed() -> None:
     assert len(workers.describe(None).workers) == registry.ENDED_MAX
 
 
+def test_a_token_cannot_push_out_the_ended_workers_of_another() -> None:
+    workers = registry.WorkerRegistry()
+    workers.on_ended(connect(workers, "operator"))
+    for number in range(registry.ENDED_MAX + 1):
+        workers.on_ended(connect(workers, "tenant", f"w-{number}"))
+    tokens = [worker.token for worker in workers.describe(None).workers]
+    assert (tokens[0], len(tokens)) == ("operator", registry.ENDED_MAX)
+
+
+def test_the_names_of_running_workers_count_as_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry, "BYTES_MAX", 2000)
+    workers = registry.WorkerRegistry()
+    for _ in range(5):
+        connect(workers)
+    kept = [(len(one.identity.consumers), one.is_partial) for one in workers.describe(None).workers]
+    assert kept == [(1, False)] * 3 + [(0, True)] * 2
+
+
 def test_a_token_has_half_of_the_memory_and_failures_have_a_reserve(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -180,6 +211,26 @@ def test_the_worst_report_of_the_running_workers_counts(
     view = WorkerView(nodes, {"t": 1}, Identity("admin"))
     assert view.summaries()["counts"][projection] == 1
     assert [(row.state, row.unserved) for row in view.workers()] == [(one, 0) for one in workers]
+
+
+@pytest.mark.parametrize(("consumer", "unserved"), [("notes", 0), ("other", 1)])
+def test_a_worker_with_the_same_name_replaces_only_one_with_shared_work(
+    consumer: str, unserved: int
+) -> None:
+    gone, running = record(b"1", "gone", checkpoint=1), record(b"2", "running")
+    gone = replace(gone, identity=replace(gone.identity, consumers=("notes",)))
+    identity = replace(gone.identity, consumers=(consumer,), projections=())
+    running = replace(running, identity=identity, stores=[w.ServedStore("t", 1, ())])
+    view = WorkerView({"": w.NodeWorkers(NOW, [gone, running])}, {"t": 1}, Identity("admin"))
+    assert sum(row.unserved for row in view.workers()) == unserved
+
+
+@pytest.mark.parametrize("waits_s", [(6, 600), (600, 6)])
+def test_the_longest_wait_of_the_running_workers_counts(waits_s: tuple[int, int]) -> None:
+    times = [datetime.now(UTC) - timedelta(seconds=wait_s) for wait_s in waits_s]
+    records = [record(bytes([n]), "running", waiting_since=at) for n, at in enumerate(times)]
+    view = WorkerView({"": w.NodeWorkers(NOW, records)}, {"t": 1}, Identity("admin"))
+    assert view.troubled_stores() == {"t": "behind"}
 
 
 def test_a_silent_worker_serves_no_store() -> None:

@@ -240,7 +240,11 @@ class SharedState:
             if store_ids is None
             else filter(None, map(catalog.get, store_ids))
         )
-        incarnations = {record.store_id: record.incarnation for record in records if record.exists}
+        incarnations = {
+            record.store_id: record.incarnation
+            for record in records
+            if record.exists and not record.frozen  # no worker serves a frozen store
+        }
         return WorkerView(reports, incarnations, identity)
 
     def close(self) -> None:

@@ -377,7 +377,9 @@ def _worker_metrics(view: WorkerView) -> Iterator[Metric]:
     help_text = "Stores by the state of a projection, as the workers of all nodes report it."
     labels = ["projection", "state"]
     projections = GaugeMetricFamily("pyesdb_projection_stores", help_text, labels=labels)
-    summaries = sorted(view.summaries().items(), key=lambda pair: -pair[1]["failing"])
+    summaries = sorted(
+        view.summaries().items(), key=lambda pair: (-pair[1]["failing"], -pair[1]["behind"])
+    )
     for name, states in summaries[:NAMES_MAX]:
         for state, count in states.items():
             projections.add_metric([name, state], count)

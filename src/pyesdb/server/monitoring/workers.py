@@ -1,6 +1,6 @@
 """Combines the workers' reports from all nodes into the state of each projection in each store.
 
-Hidden stores, and stores that no longer exist, are removed first.
+Hidden, frozen and removed stores are left out first.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime, timedelta
+from math import inf
 from typing import NamedTuple, get_args
 
 from pyesdb.model import monitoring as m
@@ -36,12 +37,17 @@ _RANKS: dict[m.ProjectionState, int] = {
 class _Worker:
     """A worker, and counts of the stores that the client may see."""
 
-    __slots__ = ("failing", "key", "node", "record", "stores", "unserved")
+    __slots__ = ("failing", "key", "node", "plans", "record", "stores", "unserved")
 
     def __init__(self, record: WorkerRecord, node: str) -> None:
         self.record, self.node = record, node
         self.key = record.token, record.identity.name
+        self.plans = {*record.identity.consumers, *dict(record.identity.projections)}
         self.stores = self.failing = self.unserved = 0
+
+    def is_same_program(self, other: _Worker) -> bool:
+        """The name alone is not enough, because different workers may have one default name."""
+        return self.key == other.key and not self.plans.isdisjoint(other.plans)
 
 
 class _Projection(NamedTuple):
@@ -56,7 +62,7 @@ class _Projection(NamedTuple):
 
 
 class WorkerView:
-    """What one client may know about the workers. `incarnations` has the existing stores."""
+    """What one client may know about the workers. `incarnations` has the stores to serve."""
 
     def __init__(
         self, reports: Reports, incarnations: Mapping[str, int], identity: Identity
@@ -190,21 +196,22 @@ def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
     """Return the projections of one store, and count it for its workers. Running workers are first.
 
     Of several running workers the worst report counts, because each may have its own read model.
-    An ended worker's report counts until another worker runs the projection, or has its name.
+    An ended worker's report counts until another worker runs the projection, or the same program.
     """
     combined: dict[str, _Projection] = {}
-    ranks: dict[str, int] = {}
-    names: set[tuple[str, str]] = set()
+    ranks: dict[str, tuple[int, float]] = {}
+    counted: list[_Worker] = []
     for worker, store in served:
         identity, is_running = worker.record.identity, worker.record.state == "running"
-        if not is_running and worker.key in names:
+        if not is_running and any(map(worker.is_same_program, counted)):
             continue
-        names.add(worker.key)
+        counted.append(worker)
         is_failing = is_needed = False
         for (name, version), progress in zip(identity.projections, store.projections, strict=True):
             state = _state_of(progress, version, is_running=is_running)
             is_superseded = bool(progress.failure and progress.failure.is_superseded)
-            rank = len(_RANKS) if is_superseded else _RANKS[state]
+            since = progress.waiting_since.timestamp() if progress.waiting_since else inf
+            rank = len(_RANKS) if is_superseded else _RANKS[state], since
             if name not in combined or (is_running and rank < ranks[name]):
                 combined[name] = _Projection(state, store.store_id, name, version, progress, worker)
                 ranks[name], is_needed = rank, True

@@ -4,6 +4,8 @@ Invariants:
 - A token's workers report only the stores that the token may read.
 - All reports take at most `BYTES_MAX`, and the reports of one token half of that. Ended workers
   give up their memory first, and the last quarter is reserved for stores with a problem.
+- An error's text is returned only while its worker runs, because it may quote an event. After a
+  redaction, only the worker's next attempt replaces the text.
 """
 
 import time
@@ -19,6 +21,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.model.mutexes import new_lock
 from pyesdb.model.worker_reports import (
     NodeWorkers,
+    ProjectionProgress,
     ServedStore,
     WorkerIdentity,
     WorkerRecord,
@@ -30,7 +33,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 ENDED_S = 3600.0
 """How long a worker that has stopped, or is gone, stays listed."""
 ENDED_MAX, ENDED_PER_NAME = 200, 10
-"""How many ended workers stay listed: in all, and for each token and name."""
+"""How many ended workers stay listed: in all, and for each token, name and declaration."""
 SILENT_S = 10.0
 """A worker is silent if it has not fetched its news for this long."""
 BYTES_MAX = 64 << 20
@@ -69,13 +72,17 @@ class WorkerRegistry:
         token, identity = feed.rights.name, report.identity
         worker = _Worker(feed.worker, token, identity, feed, _now())
         names = *identity.consumers, *(name for name, _ in identity.projections)
+        size = sum([_PROJECTION_BYTES + _text_bytes(name) for name in names])
         with self._mutex:
             if previous := self._workers.get((token, worker.id)):
                 self._drop(previous)
-            self._workers[token, worker.id] = worker
-            self._charge(worker, sum([_PROJECTION_BYTES + _text_bytes(name) for name in names]))
             self._drop_old_workers()
-            self._make_room(token, 0, BYTES_MAX)
+            if self._make_room(token, size, BYTES_MAX):
+                self._charge(worker, size)
+            else:
+                worker.identity = replace(identity, consumers=(), projections=())
+                worker.is_partial = True
+            self._workers[token, worker.id] = worker
 
     def on_ended(self, feed: Feed) -> None:
         """Record the end of a feed. This never waits, because commits share the caller's mutex."""
@@ -109,8 +116,7 @@ class WorkerRegistry:
         size, previous = _size_of(store), worker.stores.get(store.store_id)
         growth = size - _size_of(previous) if previous else size
         if growth > 0:
-            has_problem = any(one.failure or one.waiting_since for one in store.projections)
-            limit = BYTES_MAX if has_problem else BYTES_MAX * 3 // 4
+            limit = BYTES_MAX if store.has_problem else BYTES_MAX * 3 // 4
             if not self._make_room(worker.token, growth, limit):
                 self._remove_store(worker, store.store_id)  # its previous state would mislead
                 worker.is_partial = True
@@ -144,14 +150,19 @@ class WorkerRegistry:
         return sorted(ended, key=lambda worker: worker.since, reverse=True)
 
     def _drop_old_workers(self) -> None:
-        oldest, counts, kept = _now() - timedelta(seconds=ENDED_S), Counter[tuple[str, str]](), 0
+        oldest, counts = _now() - timedelta(seconds=ENDED_S), Counter[object]()
+        kept: dict[str, list[_Worker]] = {}
         for worker in self._ended():
-            name = worker.token, worker.identity.name
-            counts[name] += 1
-            if worker.since < oldest or counts[name] > ENDED_PER_NAME or kept >= ENDED_MAX:
+            identity = worker.identity
+            key = worker.token, identity.name, identity.consumers, identity.projections
+            counts[key] += 1
+            if worker.since < oldest or counts[key] > ENDED_PER_NAME:
                 self._drop(worker)
             else:
-                kept += 1
+                kept.setdefault(worker.token, []).append(worker)
+        # The token with the most workers loses one, so that it cannot hide another token's crash.
+        for _ in range(sum(map(len, kept.values())) - ENDED_MAX):
+            self._drop(max(reversed(kept.values()), key=len).pop())
 
     def _drop(self, worker: _Worker) -> None:
         del self._workers[worker.token, worker.id]
@@ -164,7 +175,7 @@ class WorkerRegistry:
         with self._mutex:
             self._drop_old_workers()
             records = [_to_record(worker, store_ids) for worker in self._workers.values()]
-        return NodeWorkers(self._started, records)
+        return NodeWorkers(self._started, list(map(_without_stale_texts, records)))
 
 
 def _to_record(worker: _Worker, store_ids: Collection[str] | None) -> WorkerRecord:
@@ -175,6 +186,27 @@ def _to_record(worker: _Worker, store_ids: Collection[str] | None) -> WorkerReco
     stores = list(known.values() if store_ids is None else filter(None, map(known.get, store_ids)))
     fields = worker.id, worker.token, worker.identity
     return WorkerRecord(*fields, state, since, worker.is_partial, stores)
+
+
+def _without_stale_texts(record: WorkerRecord) -> WorkerRecord:
+    if record.state == "running":
+        return record
+    stores = [
+        replace(store, projections=tuple(map(_without_texts, store.projections)))
+        if store.has_problem
+        else store
+        for store in record.stores
+    ]
+    return replace(record, stores=stores)
+
+
+def _without_texts(progress: ProjectionProgress) -> ProjectionProgress:
+    """Keep only the error's type, and the position and type of its event."""
+    if (failure := progress.failure) is None:
+        return progress
+    event = failure.event and replace(failure.event, stream="")
+    failure = replace(failure, error=failure.error.partition(":")[0], event=event)
+    return replace(progress, failure=failure)
 
 
 def _size_of(store: ServedStore) -> int:

@@ -113,11 +113,13 @@ class ProjectionsQuery(paging.Listing):
 class ProjectionFailure(msgspec.Struct):
     """The last error of a projection. The event's fields are null unless a handler has failed."""
 
-    error: Annotated[str, doc("The error's type and the beginning of its text.")]
+    error: Annotated[
+        str, doc("The error's type. While the worker runs, also the start of its text.")
+    ]
     since: Time
     position: int | None
     type: str | None
-    stream: str | None
+    stream: Annotated[str | None, doc("Null unless the worker runs.")]
 
 
 class Projection(msgspec.Struct):
@@ -151,7 +153,7 @@ def _to_api_projection(row: m.ProjectionRow) -> Projection:
     failure = None
     if row.failure is not None:
         event = row.failure.event
-        fields = (event.position, event.type, event.stream) if event else (None, None, None)
+        fields = (event.position, event.type, event.stream or None) if event else (None, None, None)
         failure = ProjectionFailure(row.failure.error, row.failure.since, *fields)
     return Projection(
         store=row.store_id,
