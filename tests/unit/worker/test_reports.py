@@ -108,7 +108,7 @@ def test_an_invalid_name_or_release_is_refused(option: str, value: object) -> No
 
 
 def connect(workers: registry.WorkerRegistry, token: str = "a", name: str = "w") -> Feed:
-    rights = Rights(token, lambda id_: id_ != "hidden", lambda id_: id_ != "read-only")
+    rights = Rights(token, "hidden".__ne__, "read-only".__ne__)
     feed = Feed(os.urandom(16), FeedRequest("", (), b"", b"", None), rights, lambda: None)
     identity = w.WorkerIdentity(name, "", "host", 1, "", NOW, ("notes",), (("counts", 0),))
     workers.on_opened(feed, w.WorkerReport(identity))
