@@ -17,6 +17,7 @@ from pyesdb.model.events import RecordedEvent
 from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import check_type
 from pyesdb.types.codecs import Codec, NoCodec, Upcaster, function_name
+from pyesdb.types.renaming import Name, complete_chain, warn_of_skipped_names
 from pyesdb.types.resolved import ResolvedTypes, Tagger
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -49,8 +50,9 @@ class EventTypes:
 
         `version` is the version of its current shape. Raise the version when older events need an
         upcaster. A class may have several names: events of all of them are read as this class, and
-        objects are appended under the first. Registering the same again changes nothing. Raises
-        RequestError if it is not an event class.
+        objects are appended under the first. Give all its names the same version, so that the
+        upcasters of the first name also convert the others. Registering the same again changes
+        nothing. Raises RequestError if it is not an event class.
 
         `tags(object)` returns the tags that each new event of the class gets, under any of its
         names, and also if it is appended as a NewEvent. They are sorted, and follow the event's own
@@ -188,6 +190,7 @@ class _Resolver:
         for name, cls, version in types._classes:  # pyright: ignore[reportPrivateUsage]
             self._classes.setdefault(name, []).append((cls, version))
         self._problems: list[str] = []
+        self._names: dict[type, list[Name]] = {}
 
     def resolve(self) -> ResolvedTypes:
         for name, entries in self._classes.items():
@@ -216,6 +219,8 @@ class _Resolver:
             count = len(self._problems)
             summary = "a problem" if count == 1 else f"{count} problems"
             raise RequestError(f"These EventTypes have {summary}: {'; '.join(self._problems)}")
+        for names in self._names.values():
+            warn_of_skipped_names(names)
         classes, upcasters, taggers = self._types.__reduce__()[1]
         # a stored event needs no taggers, and a lambda cannot be pickled
         return ResolvedTypes(codecs, partial(_pickle_types, (classes, upcasters)), taggers)
@@ -237,7 +242,7 @@ class _Resolver:
             elif start >= versions[name]:
                 self._add_problem(
                     f"{label} leads beyond version {versions[name]}, which is registered: "
-                    f"register the class at version {start + 1}"
+                    f"register the class at version {start + 1}, under each of its names"
                 )
             elif start in chains[name]:
                 self._add_problem(
@@ -246,6 +251,10 @@ class _Resolver:
                 )
             else:
                 chains[name][start] = function
+        for name, ((cls, _), *_) in self._classes.items():
+            self._names.setdefault(cls, []).append(Name(name, versions[name], chains[name]))
+        for names in self._names.values():
+            chains |= {entry.name: complete_chain(entry, names) for entry in names}
         for name, chain in chains.items():
             if missing := [n for n in range(1, versions[name]) if n not in chain]:
                 self._add_problem(

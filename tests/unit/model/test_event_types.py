@@ -13,7 +13,7 @@ import pydantic
 import pytest
 
 import pyesdb
-from pyesdb import EventTypes, RecordedEvent, RequestError
+from pyesdb import EventTypes, NewEvent, RecordedEvent, RequestError
 from pyesdb.types import registry
 from tests.support.contract.shop import Renamed, versioned
 from tests.support.contract.tools import named
@@ -313,3 +313,93 @@ def test_event_types_can_be_pickled(db: pyesdb.Database) -> None:
     event = pyesdb.NewEvent("Paid", {"amount": 7}, metadata={"schema_version": 1})
     store.append("pickled", event)
     assert store.read("pickled").first().body == Renamed(700, "CHF")
+
+
+def tenfold(data: dict[str, Any]) -> dict[str, Any]:
+    return {"total": data["total"] * 10}
+
+
+def plus_one(data: dict[str, Any]) -> dict[str, Any]:
+    return {"total": data["total"] + 1}
+
+
+def with_names(**names: tuple[int, dict[int, Any]]) -> EventTypes:
+    """Register `Placed` under each name, with a version and with upcasters by version."""
+    types = EventTypes()
+    for name, (version, upcasters) in names.items():
+        types.add(Placed, name=name, version=version)
+        for start, upcaster in upcasters.items():
+            types.upcast(name, from_version=start)(upcaster)
+    return types
+
+
+def totals(types: EventTypes, *events: tuple[str, int]) -> list[int]:
+    """Fold events with a total of 1, given by name and version."""
+    decider = pyesdb.Decider(initial=list[int], evolve=lambda seen, body: [*seen, body.total])
+    with pyesdb.open(":memory:") as database:
+        for name, version in events:
+            event = NewEvent(name, {"total": 1}, metadata={"schema_version": version})
+            database.store().append("s", event)
+        return database.store(types=types).state(decider, "s").state
+
+
+def test_an_upcaster_of_the_new_name_converts_earlier_names(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    types = with_names(New=(3, {2: plus_one}), Middle=(3, {1: tenfold}), Old=(3, {}))
+    events = ("Old", 1), ("Middle", 1), ("Middle", 2), ("New", 2), ("New", 3)
+    assert (totals(types, *events), caplog.messages) == ([11, 11, 2, 2, 1], [])
+
+
+def test_a_new_name_needs_no_upcaster_for_versions_before_the_rename() -> None:
+    types = with_names(New=(2, {}), Old=(2, {1: tenfold}))
+    assert totals(types, ("Old", 1), ("Old", 2), ("New", 2)) == [10, 1, 1]
+    with pytest.raises(pyesdb.InvalidEvent, match="only for the earlier name 'Old'"):
+        totals(types, ("New", 1))
+
+
+@pytest.mark.parametrize(
+    ("old", "total", "advice", "corrected", "corrected_total"),
+    [
+        ((1, {}), 1, "'Old' with version=2, too", (2, {}), 2),
+        (
+            (2, {1: tenfold}),
+            10,
+            "version=3, and decorate the same function with upcast('Old', from_version=2)",
+            (3, {1: tenfold, 2: plus_one}),
+            11,
+        ),
+    ],
+)
+def test_a_skipped_name_gets_a_warning_whose_advice_works(
+    caplog: pytest.LogCaptureFixture,
+    old: Any,
+    total: int,
+    advice: str,
+    corrected: Any,
+    corrected_total: int,
+) -> None:
+    new = 2, {1: plus_one}
+    assert totals(with_names(New=new, Old=old), ("Old", 1)) == [total]  # as in 0.2.0
+    assert totals(with_names(New=new, Old=corrected), ("Old", 1)) == [corrected_total]
+    [warning] = caplog.messages
+    assert "'Old' are read without the upcaster plus_one" in warning
+    assert advice in warning
+
+
+@pytest.mark.parametrize(
+    ("new", "old", "gap"),
+    [
+        ((2, {}), (2, {}), "'New' is at version 2 and has no upcaster from version 1"),
+        (
+            (3, {1: same}),
+            (3, {2: same}),
+            "'New' is at version 3 and has no upcaster from version 2",
+        ),
+        ((3, {1: same, 2: same}), (2, {}), "'Old' is at version 2 and has no upcaster"),
+    ],
+)
+def test_other_gaps_of_a_renamed_class_are_refused(
+    db: pyesdb.Database, new: Any, old: Any, gap: str
+) -> None:
+    assert gap in problems(db, with_names(New=new, Old=old))
