@@ -163,6 +163,24 @@ def test_the_result_warns_of_near_misses(shop: Any) -> None:
     assert (result.events, 'id="7"' in skipped, "Write it as id." in absent) == (1, True, True)
 
 
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize(
+    "new", [{"data": {"customer.email": "***"}}, {"data": {"customer": None}}, {"whole_data": {}}]
+)
+def test_the_result_warns_of_a_value_that_stays_in_a_name(
+    shop: Any, new: dict[str, Any], dry_run: bool
+) -> None:
+    shop.append("a", invoice("ada", tags=["email", "in:canada"]))
+    shop.append("a", invoice("Ada@x.org", tags=["paid", "who:ada@x.org"]))
+    shop.append("user_ada@x.org", invoice("ada@x.org"))
+    none, [tag], [stream] = (
+        shop.redact(position, reason="7", dry_run=dry_run, **new).warnings for position in (1, 2, 3)
+    )
+    assert (none, "in a tag" in tag, "in the stream name" in stream) == ((), True, True)
+    assert "events: 1, the first at position 2" in tag
+    assert "ada" not in (tag + stream).lower()
+
+
 @dataclass
 class Registered:
     email: str

@@ -3,6 +3,7 @@
 The whole plan precedes the first command, so a refused redaction has changed nothing.
 """
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -27,6 +28,8 @@ from pyesdb.model.selectors import Selector
 
 _PREVIEWS = 3
 """At most this many events are previewed: each may be a megabyte, and all go in one message."""
+_NAMED_VALUE_MIN = 3
+"""A shorter value occurs in tags and stream names by chance, such as the 1 in "order-1"."""
 
 
 class RedactionPlan:
@@ -43,6 +46,9 @@ class RedactionPlan:
         self._dropped: set[tuple[str, str, int]] = set()
         self._kept: set[tuple[str, str, int]] = set()
         self._warnings: list[str] = []
+        self._in_names: dict[tuple[str, str], tuple[int, int]] = {}
+        """By path and kind of name: the number of events whose name has the old value, and the
+        position of the first."""
 
     @property
     def result(self) -> RedactionResult:
@@ -82,6 +88,12 @@ class RedactionPlan:
             self._warnings += explain_misses(target, find, sample)
         if self._selected:
             self._warnings += absent.warnings()
+        self._warnings += [
+            f"The old value of {path:.200} stays in {kind}, which a redaction cannot change "
+            f"(events: {count:,}, the first at position {first:,}). To erase it there, delete the "
+            "streams of these events and scavenge, or copy the store without them."
+            for (path, kind), (count, first) in self._in_names.items()
+        ]
 
     def _read_pages(
         self, target: Selector | tuple[int, ...]
@@ -102,8 +114,26 @@ class RedactionPlan:
         self.positions.append(event.position)
         for path in dict(result.old_values):
             self._paths[path] += 1
+        for key in self._find_in_names(event, result):
+            count, first = self._in_names.get(key, (0, event.position))
+            self._in_names[key] = count + 1, first
         if len(self._previews) < _PREVIEWS:
             self._previews.append(RedactionPreview(event.position, result.data, result.metadata))
+
+    def _find_in_names(
+        self, event: RecordedEvent, result: redaction.Redacted
+    ) -> list[tuple[str, str]]:
+        """Return each path whose old value is a word in one of the event's names, and where."""
+        names = {"a tag": "\n".join(event.tags), "the stream name": event.stream}
+        places: set[tuple[str, str]] = set()
+        for path, old in result.old_values:
+            values = _long_values(old) - _long_values(self._job.replacements[path])
+            places.update(
+                (path, kind)
+                for kind, name in names.items()
+                if any(_has_word(name.casefold(), value) for value in values)
+            )
+        return sorted(places)
 
     def _check_content(self, event: RecordedEvent, result: redaction.Redacted) -> None:
         """Refuse what an append would refuse, because an export must be importable."""
@@ -148,14 +178,28 @@ class RedactionPlan:
         return False
 
 
-def _json_scalars(text: bytes) -> set[str]:
+def _has_word(text: str, word: str) -> bool:
+    return word in text and bool(re.search(rf"(?<![^\W_]){re.escape(word)}(?![^\W_])", text))
+
+
+def _long_values(text: bytes) -> set[str]:
+    """The scalar values of a JSON text, or else the whole text, unless they are too short."""
+    try:
+        values = _json_scalars(text, keys=False)
+    except InvalidEvent:
+        values = {text.decode(errors="replace").casefold()}
+    return {value for value in values if len(value) >= _NAMED_VALUE_MIN}
+
+
+def _json_scalars(text: bytes, *, keys: bool = True) -> set[str]:
     """The keys and scalar values of a JSON text, in lower case. Raises InvalidEvent."""
     scalars: set[str] = set()
     pending = [decode_json(text, "The value")]
     while pending:
         value = pending.pop()
         if isinstance(value, dict):
-            pending += cast("dict[str, Any]", value).items()
+            members = cast("dict[str, Any]", value)
+            pending += members.items() if keys else members.values()
         elif isinstance(value, (list, tuple)):
             pending += cast("list[Any]", value)
         elif value is not None:  # a null is too common to prove anything
