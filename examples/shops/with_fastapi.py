@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, closing
 from typing import Annotated
 from uuid import UUID, uuid4, uuid5
 
-from fastapi import Depends, FastAPI, Header, Request
+from fastapi import Depends, FastAPI, Header, Request, Response
 from fastapi.responses import JSONResponse
 from fastapi.sse import EventSourceResponse, ServerSentEvent
 from pydantic import BaseModel
@@ -61,6 +61,8 @@ STATUS = {
 
 @app.exception_handler(pyesdb.PyesdbError)
 async def refused(request: Request, error: pyesdb.PyesdbError):
+    if isinstance(error, pyesdb.WrongExpectedVersion) and "If-Match" in request.headers:
+        return JSONResponse({"code": error.code, "detail": str(error)}, 412)
     for kind, status in STATUS.items():
         if isinstance(error, kind):
             headers = {"Retry-After": "1"} if error.retryable else {}
@@ -106,6 +108,31 @@ async def order(store: Tenant, number: int):
     async with store.read(f"order-{number}") as events:
         history = [{"type": event.type, "data": event.json()} async for event in events]
         return {"version": events.version, "events": history}
+
+
+# -- if-match
+
+carts = pyesdb.Decider(initial=list, evolve=lambda items, event: [*items, event.json()["item"]])
+IfMatch = Annotated[str | None, Header()]
+
+
+@app.get("/{tenant}/carts/{number}")
+async def cart(store: Tenant, number: int, response: Response):
+    current = await store.state(carts, f"cart-{number}")
+    response.headers["ETag"] = current.etag
+    return current.state
+
+
+@app.post("/{tenant}/carts/{number}")
+async def add_item(
+    store: Tenant, number: int, item: str, response: Response, if_match: IfMatch = None
+):
+    def decide(items):
+        return None if item in items else NewEvent("ItemAdded", {"item": item})
+
+    handled = await store.handle(carts, f"cart-{number}", decide, expected=if_match)
+    response.headers["ETag"] = handled.etag
+    return handled.state
 
 
 # -- background

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -9,6 +10,7 @@ import pytest
 
 from pyesdb import (
     Append,
+    CurrentState,
     Decider,
     NewEvent,
     RequestError,
@@ -92,8 +94,60 @@ def test_a_decision_that_corrects_its_version_or_is_ahead_is_retried(store: Any)
 
 @pytest.mark.parametrize(
     ("target", "expected"),
-    [("s", "1"), ("s", -1), ("s", None), ("s", True), (select.stream("s"), 1)],
+    [("s", "1"), ("s", -1), ("s", ""), ("s", True), (select.stream("s"), 1)],
 )
 def test_bad_arguments(store: Any, target: Any, expected: Any) -> None:
     with pytest.raises(RequestError, match="expected"):
         store.handle(COUNT, target, lambda _: None, expected=expected)
+
+
+def one(_: int) -> NewEvent:
+    return NewEvent("E")
+
+
+@pytest.mark.parametrize("header", [None, "*"])
+def test_an_absent_header_and_a_star_accept_any_version(store: Any, header: str | None) -> None:
+    assert store.handle(COUNT, "s", one, expected=header).version == 2
+
+
+@pytest.mark.parametrize("stream", ["s", "new"])
+def test_an_etag_is_accepted_until_the_next_append(store: Any, stream: str) -> None:
+    etag = store.state(COUNT, stream).etag
+    assert store.handle(COUNT, stream, lambda _: None, expected=f"W/{etag}").etag == etag
+    assert store.handle(COUNT, stream, one, expected=etag).etag == store.state(COUNT, stream).etag
+    for stream_, header in (stream, etag), ("missing", "*"):
+        with pytest.raises(WrongExpectedVersion):
+            store.handle(COUNT, stream_, one, expected=header)
+
+
+def test_an_etag_from_before_a_restore_is_refused(db: Any, tmp_path: Path) -> None:
+    store = db.create_store("shop")
+    db.backup_store("shop", tmp_path / "backup")
+    before = store.handle(COUNT, "s", one)
+    db.remove_store("shop")
+    store = db.restore_backup(tmp_path / "backup")
+    assert store.handle(COUNT, "s", one).version == before.version
+    with pytest.raises(WrongExpectedVersion, match="before a restore"):
+        store.handle(COUNT, "s", one, expected=before.etag)
+
+
+@pytest.mark.parametrize("target", ["s", "new", select.event_type("E")])
+@pytest.mark.parametrize("streams", [[], ["s"], ["other"], ["s", "other"]])
+def test_the_version_is_that_of_the_state(store: Any, target: Any, streams: list[str]) -> None:
+    handled = store.handle(COUNT, target, lambda _: [Append(s, NewEvent("E")) for s in streams])
+    now = store.state(COUNT, target)
+    assert (handled.state, handled.version, handled.etag) == (now.state, now.version, now.etag)
+
+
+def test_a_repeated_call_has_the_version_of_the_current_state(store: Any) -> None:
+    options = {"expected": store.state(COUNT, "s").etag, "command_id": uuid4()}
+    store.handle(COUNT, "s", one, **options)
+    etag = store.handle(COUNT, "s", one).etag
+    again = store.handle(COUNT, "s", one, **options)
+    assert (again.result.version, again.state, again.version, again.etag) == (2, 4, 3, etag)
+
+
+def test_states_are_compared_without_their_etag(store: Any) -> None:
+    current, same = store.state(COUNT, "s"), CurrentState(2, 1)
+    assert (current == same, current != same, hash(current)) == (True, False, hash(same))
+    assert current != CurrentState(2, 0)

@@ -10,7 +10,7 @@ import msgspec
 from pyesdb.model.checks import check_optional_int
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import AppendManyResult, AppendResult
-from pyesdb.model.states import StreamVersion
+from pyesdb.model.states import StreamState, StreamVersion
 
 if TYPE_CHECKING:
     from pyesdb.deciders.snapshots import SnapshotCodec, TypeShapes
@@ -94,11 +94,16 @@ class Handled(msgspec.Struct, Generic[S], frozen=True):
 
     `state` includes the new events, and `result` is the result of the append. `retries` counts how
     often the decision was repeated because of concurrent writes.
+
+    `version` and `etag` belong to `state`, as in `CurrentState`. After a repeated `command_id`,
+    they are current, whereas `result` is that of the first call.
     """
 
     state: S
     result: AppendResult | AppendManyResult
     retries: int
+    version: StreamVersion = StreamState.NO_STREAM
+    etag: str = ""
 
 
 class CurrentState(msgspec.Struct, Generic[S], frozen=True):
@@ -106,7 +111,23 @@ class CurrentState(msgspec.Struct, Generic[S], frozen=True):
 
     For a stream, `version` is the version that the state is based on: pass it as `expected=`. For a
     selector, `version` is the store's last position: pass it as `after=` of an `AppendCondition`.
+
+    `etag` is the version as the value of an ETag header, also for a missing stream. As `expected=`
+    of `handle`, it is refused after a restore of the store, too. Comparisons ignore it.
     """
 
     state: S
     version: StreamVersion
+    etag: str = ""
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, CurrentState):
+            return NotImplemented
+        current = cast("CurrentState[object]", other)
+        return (self.state, self.version) == (current.state, current.version)
+
+    def __ne__(self, other: object) -> bool:  # a Struct's own would compare all fields
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash((self.state, self.version))

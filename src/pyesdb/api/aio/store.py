@@ -583,7 +583,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         target: str | Selector,
         decide: Callable[[S], Any],
         *,
-        expected: ExpectedVersion = StreamState.ANY,
+        expected: ExpectedVersion | str | None = None,
         retries: int | None = None,
         snapshot_every: int | None = None,
         command_id: UUID | None = None,

@@ -530,7 +530,8 @@ class Store(SubscriptionCalls):
 
         The events are visible again with their ids and positions, so no subscription receives them
         twice. Events that a scavenge has removed or that retention hides do not return, nor do the
-        snapshots and deadlines that a deletion has dropped: check the result.
+        snapshots and deadlines that a deletion has dropped: check the result. Decisions that were
+        made without the truncated events stay, and so does one that is running now.
 
         Raises StreamNotRecoverable if no event can return, or if the stream was written since its
         deletion. Raises StreamTombstoned and StreamNotFound.
@@ -595,7 +596,8 @@ class Store(SubscriptionCalls):
         `keep_snapshots` is set. Raises InvalidConfig without the setting `allow_redaction`.
 
         A store with `types` raises InvalidEvent for a value that an event's class cannot read.
-        The result's `warnings` name the paths that match nothing, and what `target` nearly matches.
+        The result's `warnings` name the paths that match nothing, what `target` nearly matches, and
+        the paths whose old value stays in a tag or a stream name.
 
         The events change in small steps. If the call is interrupted, repeat it.
         """
@@ -681,7 +683,7 @@ class Store(SubscriptionCalls):
         target: str | Selector,
         decide: Callable[[S], Any],
         *,
-        expected: ExpectedVersion = StreamState.ANY,
+        expected: ExpectedVersion | str | None = None,
         retries: int | None = None,
         snapshot_every: int | None = None,
         command_id: UUID | None = None,
@@ -697,8 +699,11 @@ class Store(SubscriptionCalls):
         After a concurrent write, the state is reloaded and `decide` is called again, until the
         deadline or up to `retries` times. Then WrongExpectedVersion or ConditionFailed is raised.
         It is raised at once if `decide` repeats a refused `Append(expected=)` that its stream has
-        passed. With `expected`, the target stream must have this version, as for If-Match.
-        Otherwise WrongExpectedVersion is raised without a decision or a retry.
+        passed.
+
+        `expected` is a version, or the value of an If-Match header: the `etag` of an earlier
+        result, or "*" for a stream that exists. None accepts any version. If the target stream does
+        not match, WrongExpectedVersion is raised without a decision or a retry.
 
         `snapshot_every` stores a snapshot once the stream has this many events since its last
         snapshot. If a call is repeated with the same `command_id`, it stores nothing and returns
@@ -814,7 +819,11 @@ class Store(SubscriptionCalls):
         return check_selector(resolve_selector(select, self._types), "resolve")
 
     def plain(self) -> "Store":
-        """Return a handle without `types` and `metadata`, which appends events as they are."""
+        """Return a handle that appends events as they are.
+
+        It has no `types`, and adds neither this handle's `metadata` nor, in a worker with
+        `record_cause`, the cause and the correlation.
+        """
         if self._types is None and self._context is None:
             return self
         handle = Store(self._database, self.id, None, self._owner)

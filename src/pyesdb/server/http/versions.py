@@ -1,6 +1,5 @@
 """Expected versions: the field `expected`, and the ETag of a stream as a precondition."""
 
-import re
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Annotated, Literal
@@ -15,6 +14,7 @@ from pyesdb.model.errors import (
     StreamNotFound,
     WrongExpectedVersion,
 )
+from pyesdb.model.etags import parse_etag, to_etag
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.http.fields import Expected, Keyed, doc
 from pyesdb.server.http.problems import with_status
@@ -22,8 +22,6 @@ from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Failure
 
 ETAG = {"ETag": "The version of the stream, for `If-Match`. A missing stream has none."}
-_ETAG = re.compile(r'(?:W/)?"([0-9]{1,19})\.([0-9]{1,18})(?:[-;:]+[a-z]+)*"')
-"""Also accepts the weak prefix and the encoding suffix that compressing proxies add."""
 _VERSION_CONFLICTS = WrongExpectedVersion, StreamDeleted, StreamNotFound
 PRECONDITION_ERRORS: list[Failure] = [(kind, 412) for kind in (*_VERSION_CONFLICTS, HistoryChanged)]
 
@@ -51,13 +49,13 @@ class Conditional(Keyed, kw_only=True):
             return parse_expected(expected)
         if self.if_match == "*":
             return StreamState.EXISTS
-        etag = _ETAG.fullmatch(self.if_match)
+        etag = parse_etag(self.if_match)
         if etag is None:
             raise RequestError(
                 f"The header 'If-Match' is invalid: {self.if_match[:80]!r} does not match the form "
                 "of an ETag. Send * or one ETag of this stream, with its quotes."
             )
-        incarnation, version = map(int, etag.groups())
+        incarnation, version = etag
         if incarnation != await request.incarnation():
             # A dummy query that needs no read right: raises StoreRemoved if the handle is stale.
             await request.ask(q.CommandOutcome(bytes(16)))
@@ -87,4 +85,4 @@ def parse_expected(expected: Expected | None) -> ExpectedVersion:
 async def set_etag(request: Request, version: object) -> None:
     """Add the ETag of a stream to the answer, if the stream has a version."""
     if isinstance(version, int):
-        request.answer_headers["etag"] = f'"{await request.incarnation()}.{version}"'
+        request.answer_headers["etag"] = to_etag(await request.incarnation(), version)

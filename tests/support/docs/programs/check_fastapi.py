@@ -40,6 +40,21 @@ def test_orders():
         assert client.get("/acme/orders/2").status_code == 404
 
 
+def test_if_match():
+    with TestClient(app) as client:
+        client.post("/hooli")
+
+        def add(item, etag):
+            return client.post(f"/hooli/carts/1?item={item}", headers={"If-Match": etag})
+
+        empty = client.get("/hooli/carts/1").headers["ETag"]
+        tea, late = add("tea", empty), add("jam", empty)
+        assert (tea.json(), late.status_code, add("jam", "0").status_code) == (["tea"], 412, 422)
+        assert client.get("/hooli/carts/1").headers["ETag"] == tea.headers["ETag"]
+        assert add("jam", tea.headers["ETag"]).json() == ["tea", "jam"]
+        assert client.post("/hooli/carts/1?item=egg").json() == ["tea", "jam", "egg"]
+
+
 def test_background_work():
     with TestClient(app) as client:
         client.post("/globex")
@@ -102,5 +117,6 @@ def test_two_workers():
 
 
 test_orders()
+test_if_match()
 test_background_work()
 test_two_workers()
