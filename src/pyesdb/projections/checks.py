@@ -8,6 +8,7 @@ from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import ProjectionGap, ProjectionSuperseded
 from pyesdb.projections.origin import Origin
 from pyesdb.projections.selections import Absence, find_absence
+from pyesdb.runtime.concurrency.blocking import result_of
 
 LAGGING_S = 0.05
 """The pause while a node lacks events that were already projected."""
@@ -126,7 +127,7 @@ class CheckpointChecks:
         # without types, because the candidates may rightly have only one name of a class
         async with origin.plain().follow(candidates, cursor) as feed:
             while feed.position < upto:
-                event = await feed.get(0)
+                event = await result_of(feed.get(0))
                 if event is None:
                     if feed.position < upto:
                         await origin.sleep(LAGGING_S)

@@ -23,7 +23,7 @@ from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_lock_timeout, i
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
-from pyesdb.runtime.concurrency.blocking import run_inline
+from pyesdb.runtime.concurrency.blocking import result_of, run_inline
 from pyesdb.runtime.telemetry.spans import bookkeeping, process_span
 
 log = logging.getLogger(__name__)
@@ -273,7 +273,7 @@ class ProjectorCall(ModelAccess):
         if checkpoint >= position:
             return None
         async with self._open_feed(checkpoint) as feed:
-            event = await feed.get(0)
+            event = await result_of(feed.get(0))
             if event is not None:
                 return event.position if event.position <= position else None
             return None if feed.position >= position else 0
