@@ -84,6 +84,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.projection }} is behind in {{ $value }} stores. The console names them."
+      - alert: ConsumerCannotRun
+        expr: max by (job, consumer) (pyesdb_failing_consumer_stores) > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.consumer }} cannot run in {{ $value }} stores. See its worker's log."
       - alert: WorkerGone
         expr: max by (job, worker) (pyesdb_unserved_stores) > 0
         for: 2m

@@ -241,7 +241,9 @@ class WorkerRow(msgspec.Struct, frozen=True):
     """The version of each projection."""
     stores: int
     failing: int
-    """In how many stores a projection of this running worker fails."""
+    """In how many stores this running worker has a failing projection or consumer."""
+    failing_consumers: dict[str, int]
+    """In how many stores each consumer cannot use its subscription, if in any."""
     unserved: int
     """In how many stores no running worker has taken over the work of this one."""
     is_partial: bool

@@ -94,8 +94,10 @@ class CheckpointChecks:
 
     def _find_absence(self, previous: Release) -> Absence | None:
         is_new_version = self._declared.version > previous.version
-        selection = self._declared.selection()
-        return find_absence(previous.uses, selection, is_new_version=is_new_version)
+        selection, classes = self._declared.selection(), self._declared.class_names
+        return find_absence(
+            previous.uses, selection, is_new_version=is_new_version, classes=classes
+        )
 
     def may_have_gap(self, previous: Release, after: int, upto: int) -> bool:
         """Whether other releases may have skipped an event between these positions."""

@@ -187,13 +187,13 @@ class ProjectorCall(ModelAccess):
         missed, error = None, row.failure.error if row.failure else None
         if isinstance(gap, ProjectionGap):
             missed, error = gap.position, describe_error(gap)
+        superseded_by = None
         try:
             self._checks.check_version(row.release)
         except ProjectionSuperseded as refusal:
-            error = error or describe_error(refusal)
-        return ProjectionStatus(
-            self._name, self._origin.id, row.position, head, row.owner, row.built, missed, error
-        )
+            superseded_by, error = refusal.version, error or describe_error(refusal)
+        progress = self._name, self._origin.id, row.position, head, row.owner
+        return ProjectionStatus(*progress, row.built, missed, error, superseded_by)
 
     @bookkeeping
     async def wait_for(self, position: int | None, timeout: pyesdb.Duration) -> None:

@@ -4,6 +4,7 @@ During a rolling deploy, two releases of a projection take turns at one checkpoi
 checkpoint past the events that only the other handles. This module performs no I/O.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
@@ -35,6 +36,15 @@ class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
             self.select is None
             or self.select.matches(event.stream, event.type, event.tags, document)
         )
+
+    def named_types(self) -> frozenset[str]:
+        """The event types that this selection handles because it names them."""
+        clauses = self.select.clauses if self.select else ()
+        named = frozenset(name for clause in clauses for name in clause.types or ())
+        if self.types is None:
+            return named
+        is_limited = clauses and all(clause.types is not None for clause in clauses)
+        return self.types & named if is_limited else self.types
 
 
 class Use(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -99,12 +109,21 @@ class Absence:
         )
 
 
-def find_absence(uses: Uses, selection: Selection, *, is_new_version: bool) -> Absence | None:
+def find_absence(
+    uses: Uses, selection: Selection, *, is_new_version: bool, classes: Iterable[frozenset[str]]
+) -> Absence | None:
     """Return the part of the history that a starting projection must check, if any.
 
-    A selection that has never run accepts the past, unless it comes with a higher version.
+    A selection that has never run accepts the past, unless it comes with a higher version. But it
+    checks the names that a class has gained. `classes` has the names of each selected class.
     """
     for index, use in enumerate(uses):
         if use.selection == selection:
             return None if use.until is None else Absence(selection, use.until, uses[index + 1 :])
-    return Absence(selection, 0, uses[-1:]) if is_new_version else None
+    if is_new_version:
+        return Absence(selection, 0, uses[-1:])
+    previous = uses[-1].selection.named_types() if uses else frozenset[str]()
+    gained = frozenset(name for names in classes if names & previous for name in names - previous)
+    if selection.types is not None:
+        gained &= selection.types
+    return Absence(Selection(selection.select, gained), 0, uses[-1:]) if gained else None

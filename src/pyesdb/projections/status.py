@@ -13,7 +13,8 @@ class ProjectionStatus:
     `built` is the `version` that started or last rebuilt the store's rows. It is None if there are
     none, or if an earlier release of PyESDB did that. `missed` is the position of the first event
     that another release has skipped; `lag` then counts from there, until a rebuild. `error` says
-    why the projection cannot continue, if that is known.
+    why the projection cannot continue, if that is known. `superseded_by` is a higher version that
+    has run for this store.
     """
 
     name: str
@@ -24,6 +25,7 @@ class ProjectionStatus:
     built: int | None = None
     missed: int | None = None
     error: str | None = None
+    superseded_by: int | None = None
 
     @property
     def lag(self) -> int:

@@ -16,7 +16,7 @@ from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.worker.all_stores import OnProgress
 from pyesdb.worker.base import BaseWorker
-from pyesdb.worker.lag import list_behind, total_lag
+from pyesdb.worker.lag import list_behind, list_frozen, total_lag
 from pyesdb.worker.rebuilds import rebuild_stores
 from pyesdb.worker.retiring import remove_subscriptions
 from pyesdb.worker.status import StoreLag
@@ -97,18 +97,30 @@ class AsyncWorker(BaseWorker):
         self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
     ) -> list[StoreLag]:
         """See `Worker.behind`."""
-        async with self._open_database(database, create=False) as db:
+        async with self._open_database(database) as db:
             return await list_behind(self.resolved(db), name, db, on_progress)
 
+    async def frozen_stores(self, database: Source = None) -> list[str]:
+        """See `Worker.frozen_stores`."""
+        async with self._open_database(database) as db:
+            return await list_frozen(self, db)
+
     async def remove_consumer(
-        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+        self,
+        name: str,
+        database: Source = None,
+        *,
+        on_progress: OnProgress | None = None,
+        discard_pending: bool = False,
     ) -> list[str]:
         """See `Worker.remove_consumer`."""
-        async with self._open_database(database, create=False) as db:
-            return await remove_subscriptions(self.resolved(db), name, db, on_progress)
+        async with self._open_database(database) as db:
+            return await remove_subscriptions(
+                self.resolved(db), name, db, on_progress, discard_pending=discard_pending
+            )
 
     def _open_database(
-        self, database: Source, *, create: bool = True
+        self, database: Source, *, create: bool = False
     ) -> AbstractAsyncContextManager[pyesdb.AsyncDatabase]:
         kind = pyesdb.AsyncDatabase
         source = self._database if database is None else self._check_database(database, kind)
@@ -118,7 +130,7 @@ class AsyncWorker(BaseWorker):
 
     async def _run_loops(self, database: Source, timeout_s: float | None) -> None:
         new_waiter = partial(AsyncWaiter, asyncio.get_running_loop())
-        async with self._open_database(database) as db:
+        async with self._open_database(database, create=True) as db:
             with self._start_run(db, new_waiter, timeout_s) as run:
                 async with asyncio.TaskGroup() as group:
                     for loop in run.loops():

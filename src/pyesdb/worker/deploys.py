@@ -13,7 +13,8 @@ from pyesdb.projections import ProjectionSuperseded
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan
-from pyesdb.worker.renaming import follow_renaming
+from pyesdb.worker.renaming import find_gained_names, follow_renaming
+from pyesdb.worker.selector_text import format_selector
 
 
 def is_superseded(error: BaseException) -> bool:
@@ -28,8 +29,8 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
 
     This reads first, so that a restart writes to no store.
     """
-    info = await _find_subscription(store, plan.name)
-    if info is None or [name for name in plan.replaces if await _find_subscription(store, name)]:
+    info = await find_subscription(store, plan.name)
+    if info is None or [name for name in plan.replaces if await find_subscription(store, name)]:
         after = plan.after  # with a future time, the worker gets here only to replace
         saving = store.save_subscription(
             plan.name,
@@ -40,23 +41,61 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
             **plan.settings,
         )
         info = await result_of(saving)
-    is_same = set(info.select.clauses) == set(plan.select.clauses)
-    if not is_same and not await follow_renaming(plan, store, info):
-        raise SubscriptionAlreadyExists(
-            f"Subscription {plan.name!r} of store {store.id!r} selects {info.select}, but the "
-            f"worker's consumer selects {plan.select}. No events were handled. Give the consumer a "
-            f"new name, and pass replaces={plan.name!r}."
-        )
+    if gained := _compare_selectors(plan, store, info):
+        await follow_renaming(plan, store, gained)
     if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
         await result_of(store.update_subscription(plan.name, **plan.settings))
 
 
+async def inspect_subscription(plan: ConsumerPlan, store: EitherStore) -> SubscriptionInfo | None:
+    """Return the subscription that the consumer would continue, if any. This only reads.
+
+    Raises SubscriptionAlreadyExists wherever `ensure_subscription` would raise it.
+    """
+    names, infos = (plan.name, *plan.replaces), list[SubscriptionInfo]()
+    for name in names:
+        try:
+            infos.append(await result_of(store.subscription_info(name)))
+        except SubscriptionNotFound as error:
+            successor = error.replaced_by
+            if successor is not None and (name == plan.name or successor not in names):
+                raise SubscriptionAlreadyExists(
+                    f"Subscription {name!r} of store {store.id!r} was replaced by {successor!r}, "
+                    f"so consumer {plan.name!r} cannot run. If this is the latest release, give "
+                    f"the consumer a new name, and pass replaces={successor!r}.",
+                    replaced_by=successor,
+                ) from None
+    if len(infos) > 1:
+        raise SubscriptionAlreadyExists(
+            f"Store {store.id!r} has the subscriptions {infos[0].name!r} and {infos[1].name!r}, "
+            f"and consumer {plan.name!r} can continue only one. Remove one of them."
+        )
+    if infos and infos[0].name == plan.name:
+        _compare_selectors(plan, store, infos[0])
+    return infos[0] if infos else None
+
+
+def _compare_selectors(plan: ConsumerPlan, store: EitherStore, info: SubscriptionInfo) -> set[str]:
+    """Return the type names that a subscription lacks. Raises for any other difference."""
+    if set(info.select.clauses) == set(plan.select.clauses):
+        return set()
+    if gained := find_gained_names(plan, store, info):
+        return gained
+    raise SubscriptionAlreadyExists(
+        f"Subscription {plan.name!r} of store {store.id!r} has the selector "
+        f"{format_selector(info.select)}, but the worker's consumer has "
+        f"{format_selector(plan.select)}. No events were handled. Give the consumer a new name, "
+        f"and pass replaces={plan.name!r}."
+    )
+
+
 async def has_subscription(plan: ConsumerPlan, store: EitherStore) -> bool:
     """Whether a store has the consumer's subscription, or one that the consumer replaces."""
-    return any([await _find_subscription(store, name) for name in (plan.name, *plan.replaces)])
+    return any([await find_subscription(store, name) for name in (plan.name, *plan.replaces)])
 
 
-async def _find_subscription(store: EitherStore, name: str) -> SubscriptionInfo | None:
+async def find_subscription(store: EitherStore, name: str) -> SubscriptionInfo | None:
+    """Return a store's subscription, or None."""
     try:
         return await result_of(store.subscription_info(name))
     except SubscriptionNotFound:

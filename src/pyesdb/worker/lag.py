@@ -9,13 +9,14 @@ from pyesdb.model.administration import ChangedStores
 from pyesdb.model.browsing import PositionsAt
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_us
-from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionNotFound
+from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.projections import ProjectionStatus
 from pyesdb.projections.failures import describe_error
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.worker.all_stores import OnProgress, StoreWalk
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, Plan, ProjectionPlan
+from pyesdb.worker.deploys import find_subscription, inspect_subscription
 from pyesdb.worker.status import StoreLag
 
 
@@ -57,9 +58,27 @@ async def list_behind(
     return sorted(entries, key=lambda entry: entry.store_id)
 
 
-def is_outdated(status: ProjectionStatus, version: int) -> bool:
-    """Whether the rows are known to lack what a rebuild with this version would give them."""
-    return status.missed is not None or (status.built is not None and status.built < version)
+async def list_frozen(declaration: Declaration, database: EitherDatabase) -> list[str]:
+    """See `Worker.frozen_stores`."""
+    states = await _list_states(declaration, database)
+    return [store_id for store_id, state in states.items() if state == "frozen"]
+
+
+def to_store_lag(status: ProjectionStatus, version: int, *, is_frozen: bool) -> StoreLag | None:
+    """Return what `behind` lists for a projection of this version, if anything."""
+    built = status.built
+    if built is None and status.owner and version == 0 and status.superseded_by is None:
+        built = 0  # no other version has run
+    outdated = status.missed is not None or (built is not None and built < version)
+    is_unknown, lag = bool(status.owner) and built is None, 0 if is_frozen else status.lag
+    if outdated or is_unknown or lag or status.error:
+        return StoreLag(status.store, status.name, lag, built, outdated, status.error)
+    return None
+
+
+def needs_rebuild(entry: StoreLag) -> bool:
+    """Whether `rebuild(outdated=True)` includes a store that `behind` lists for a projection."""
+    return entry.outdated or entry.version is None
 
 
 def _find_plan(declaration: Declaration, name: object) -> Plan:
@@ -81,32 +100,21 @@ async def _list_states(declaration: Declaration, database: EitherDatabase) -> di
 async def _measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
     """Return None if nothing is left to do. No worker serves a frozen store, but a rebuild does."""
     if isinstance(plan, ProjectionPlan):
-        return await _measure_projection(store, plan, is_frozen=is_frozen)
+        status = await result_of(plan.projection.status(store, plan.into(store.id)))
+        return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
     return None if is_frozen else await _measure_consumer(store, plan)
 
 
-async def _measure_projection(
-    store: EitherStore, plan: ProjectionPlan, *, is_frozen: bool
-) -> StoreLag | None:
-    status: ProjectionStatus = await result_of(plan.projection.status(store, plan.into(store.id)))
-    version = plan.projection.version
-    outdated = is_outdated(status, version)
-    may_be_outdated = status.owner and status.built is None and version > 0
-    if outdated or may_be_outdated or (not is_frozen and (status.lag or status.error)):
-        lag = 0 if is_frozen else status.lag
-        return StoreLag(store.id, plan.name, lag, status.built, outdated, status.error)
-    return None
-
-
 async def _measure_consumer(store: EitherStore, plan: ConsumerPlan) -> StoreLag | None:
+    error = None
     try:
-        info = await result_of(store.subscription_info(plan.name))
-    except SubscriptionNotFound:
-        lag = await _lag_before_start(store, plan)
-        return StoreLag(store.id, plan.name, lag) if lag else None
-    lag, error = info.lag + info.in_flight, None
-    for first in await _read_first_parked(store, plan.name) if info.parked else ():
-        error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
+        info = await inspect_subscription(plan, store)
+    except SubscriptionAlreadyExists as refusal:
+        error, info = describe_error(refusal), await find_subscription(store, plan.name)
+    lag = await _lag_before_start(store, plan) if info is None else info.lag + info.in_flight
+    if info is not None and info.parked and error is None:
+        for first in await _read_first_parked(store, info.name):
+            error = f"{info.parked:,} parked, the first at {first.event.position}: {first.reason}"
     return StoreLag(store.id, plan.name, lag, error=error) if lag or error else None
 
 

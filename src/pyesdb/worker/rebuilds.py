@@ -4,11 +4,13 @@ from pyesdb.api.for_workers import EitherDatabase, EitherStore
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
+from pyesdb.projections import ProjectionStatus, ProjectionSuperseded
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.blocking import result_of
+from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.all_stores import OnProgress, StoreWalk, to_summary
 from pyesdb.worker.declaration import Declaration, ProjectionPlan
-from pyesdb.worker.lag import is_outdated
+from pyesdb.worker.lag import list_frozen, needs_rebuild, to_store_lag
 
 
 async def rebuild_stores(
@@ -32,7 +34,11 @@ async def rebuild_stores(
         StoreWalk(worker, database, plan),
         await _served_stores(worker, database, only),
     )
-    selected = await _select_outdated(walk, plan, store_ids) if outdated else store_ids
+    frozen = await list_frozen(worker, database) if only is None else []
+    left_out, unchecked = await _find_unprojected(walk, plan, frozen, keep_going=keep_going)
+    selected = [one for one in store_ids if one not in left_out and one not in unchecked]
+    if outdated:
+        selected = await _select_outdated(walk, plan, selected)
     checkpoints = set[str]()
     set_up: Target = None
     """The read model of the previous store, if its rebuild has succeeded."""
@@ -50,28 +56,73 @@ async def rebuild_stores(
     errors = await walk.run(
         selected, rebuild, keep_going=keep_going, what="The rebuild", on_progress=on_progress
     )
-    if errors:
-        raise to_summary(f"The rebuild of projection {name!r}", errors, len(selected))
+    if errors := dict(sorted((unchecked | errors).items())):
+        total = len(selected) + len(unchecked)
+        raise to_summary(f"The rebuild of projection {name!r}", errors, total)
     if others := checkpoints.difference(store_ids):
         others.difference_update(await result_of(database.list_stores(prefix=worker.prefix)))
     return sorted(store_id for store_id in others if store_id.startswith(worker.prefix))
 
 
+async def _find_unprojected(
+    walk: StoreWalk, plan: ProjectionPlan, frozen: list[str], *, keep_going: bool
+) -> tuple[set[str], dict[str, Exception]]:
+    """Return the frozen stores without a checkpoint, and the errors of this search.
+
+    Such a store is usually a restored copy, whose rows would count its tenant twice.
+    """
+    projected, unprojected = set[str](), set[str]()
+    listed: Target = None
+    """The read model whose checkpoints are in `projected`."""
+
+    async def check(store: EitherStore) -> None:
+        nonlocal listed, projected
+        target = plan.into(store.id)
+        if listed is None or target != listed:
+            listed, projected = target, set[str](await result_of(plan.projection.stores(target)))
+        if store.id not in projected:
+            unprojected.add(store.id)
+
+    errors = await walk.run(frozen, check, keep_going=keep_going, what="The check of frozen stores")
+    if unprojected:
+        logger.warning(
+            "The rebuild of %r leaves out these frozen stores, which have no checkpoint and may be "
+            "copies of other stores: %s. To include one, rebuild it by its id.",
+            plan.name,
+            ", ".join(sorted(unprojected)),
+        )
+    return unprojected, errors
+
+
 async def _select_outdated(
     walk: StoreWalk, plan: ProjectionPlan, store_ids: list[str]
 ) -> list[str]:
-    """Leave out the stores that are known to be up to date.
+    """Leave out the stores that are known to be up to date. Raises ProjectionSuperseded.
 
     A store whose status cannot be read stays in. Its rebuild repairs it, or reports the error.
     """
-    current = set[str]()
+    current, superseded, version = set[str](), dict[str, int](), plan.projection.version
 
     async def check(store: EitherStore) -> None:
-        status = await result_of(plan.projection.status(store, plan.into(store.id)))
-        if status.built is not None and not is_outdated(status, plan.projection.version):
+        status: ProjectionStatus = await result_of(
+            plan.projection.status(store, plan.into(store.id))
+        )
+        if status.superseded_by is not None:
+            superseded[store.id] = status.superseded_by
+        entry = to_store_lag(status, version, is_frozen=False)
+        if entry is None or not needs_rebuild(entry):
             current.add(store.id)
 
     await walk.run(store_ids, check, keep_going=True, what="The search for outdated stores")
+    for store_id, higher in superseded.items():
+        raise ProjectionSuperseded(
+            f"Projection {plan.name!r} has version {version}, but version {higher} has run for "
+            f"store {store_id!r}. Nothing was rebuilt. Rebuild with the newer release. To go back, "
+            "stop that release, then rebuild all stores, not only the outdated ones.",
+            projection=plan.name,
+            store=store_id,
+            version=higher,
+        )
     return [store_id for store_id in store_ids if store_id not in current]
 
 

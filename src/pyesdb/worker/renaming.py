@@ -15,14 +15,14 @@ from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.declaration import ConsumerPlan
 
 
-async def follow_renaming(plan: ConsumerPlan, store: EitherStore, info: SubscriptionInfo) -> bool:
-    """Widen a subscription by the names that its classes have gained. False if more has changed.
+def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: SubscriptionInfo) -> set[str]:
+    """Return the names that the selected classes have gained, or none if more has changed.
 
-    Raises SubscriptionAlreadyExists if a later release has widened it.
+    Raises SubscriptionAlreadyExists if a later release has widened the subscription.
     """
     types = store_types(store)
     if not isinstance(plan.declared, ClassSelector) or types is None:
-        return False
+        return set()
     unknown = added_types(plan.select.clauses, info.select.clauses)
     if unknown and not any(map(types.has_name, unknown)):
         raise SubscriptionAlreadyExists(
@@ -33,13 +33,15 @@ async def follow_renaming(plan: ConsumerPlan, store: EitherStore, info: Subscrip
             replaced_by=plan.name,
         )
     gained = added_types(info.select.clauses, plan.select.clauses)
-    if not gained or not _has_same_classes(plan.declared, types, info.select):
-        return False
+    return gained if gained and _has_same_classes(plan.declared, types, info.select) else set()
+
+
+async def follow_renaming(plan: ConsumerPlan, store: EitherStore, gained: set[str]) -> None:
+    """Widen a subscription by the names that its classes have gained."""
     backend = await result_of(store_backend(store))
     outcome = await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
     # not `info.position`, because the previous release has continued since it was read
     await _warn_if_skipped(plan, store, gained, cast(Done, outcome).value)
-    return True
 
 
 def _has_same_classes(declared: ClassSelector, types: Types, stored: Selector) -> bool:

@@ -38,7 +38,7 @@ class StoreLag:
     `lag`: as in `Worker.lag`, or None if it cannot be measured. `version`: the projection's version
     that built the store's rows, or None if that is unknown. `outdated`: whether the rows need a
     rebuild, because a lower version built them, they lack skipped events, or the store's history
-    has changed. `error`: why the projection is stuck, or why a consumer's event is parked.
+    has changed. `error`: why the projection or the consumer cannot run, or why an event is parked.
     """
 
     store_id: str

@@ -15,7 +15,7 @@ from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.worker.all_stores import OnProgress
 from pyesdb.worker.base import BaseWorker
-from pyesdb.worker.lag import list_behind, total_lag
+from pyesdb.worker.lag import list_behind, list_frozen, total_lag
 from pyesdb.worker.rebuilds import rebuild_stores
 from pyesdb.worker.retiring import remove_subscriptions
 from pyesdb.worker.status import StoreLag
@@ -98,8 +98,9 @@ class Worker(BaseWorker):
         stores stay unchanged, and SomeStoresFailed names them at the end. An unreachable server
         that stores share still ends the rebuild.
 
-        With `outdated`, a store is skipped if this or a higher version has built its rows, and they
-        lack no event.
+        With `outdated`, only the stores are rebuilt that `behind` lists as outdated or without a
+        version. That raises ProjectionSuperseded if a higher version has run. A frozen store
+        without a checkpoint is left out, and named in a warning, unless it is `store_id`.
 
         With `store_id`, only that store is rebuilt. Otherwise the result lists the stores that are
         gone, but still have a checkpoint in a rebuilt read model; see `Projection.forget`.
@@ -133,28 +134,46 @@ class Worker(BaseWorker):
     ) -> list[StoreLag]:
         """List the stores in which the consumer or projection `name` is not up to date, by id.
 
-        Such a store has a lag, an error, or rows that a lower or an unknown version has built. A
-        frozen store is listed only if its rows may need a rebuild. Like `lag`, this reads every
-        store, and needs no running worker. `on_progress(done, total)` counts stores. It raises an
-        error only if the database is missing, or a server that stores share is unreachable.
+        Such a store has a lag, an error, or rows that a lower or an unknown version has built. It
+        is an error if a consumer does not fit its subscription. A frozen store is listed only for a
+        projection's error or version. Like `lag`, this reads every store, and needs no running
+        worker. `on_progress(done, total)` counts stores. It raises an error only if the database is
+        missing, or a server that stores share is unreachable.
         """
-        with self._open_database(database, create=False) as db:
+        with self._open_database(database) as db:
             return finish(list_behind(self.resolved(db), name, db, on_progress))
 
+    def frozen_stores(self, database: Source = None) -> list[str]:
+        """List the frozen stores with this worker's prefix and tags. Their lag is not measured."""
+        with self._open_database(database) as db:
+            return finish(list_frozen(self, db))
+
     def remove_consumer(
-        self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
+        self,
+        name: str,
+        database: Source = None,
+        *,
+        on_progress: OnProgress | None = None,
+        discard_pending: bool = False,
     ) -> list[str]:
         """Remove a deleted consumer's subscription from all stores. Returns the ids that had it.
 
-        Its parked and deferred events are dropped. First stop all workers that still have the
-        consumer, because they would create it again. Raises RequestError if this worker declares or
-        replaces `name`, and SomeStoresFailed after the other stores are done.
+        First stop all workers that still have the consumer, because they would create it again.
+        Nothing is removed if this worker declares or replaces `name` (RequestError), or no store
+        has it (SubscriptionNotFound). ConflictError is raised if a worker that the server knows
+        declares it, if events are in flight, or, without `discard_pending`, if events are deferred
+        or parked. Frozen stores keep the subscription, and are named in a warning. SomeStoresFailed
+        is raised after the other stores are done.
         """
-        with self._open_database(database, create=False) as db:
-            return finish(remove_subscriptions(self.resolved(db), name, db, on_progress))
+        with self._open_database(database) as db:
+            return finish(
+                remove_subscriptions(
+                    self.resolved(db), name, db, on_progress, discard_pending=discard_pending
+                )
+            )
 
     def _open_database(
-        self, database: Source, *, create: bool = True
+        self, database: Source, *, create: bool = False
     ) -> AbstractContextManager[pyesdb.Database]:
         source = (
             self._database if database is None else self._check_database(database, pyesdb.Database)
@@ -164,5 +183,8 @@ class Worker(BaseWorker):
         return pyesdb.open(source, create=create)
 
     def _run_loops(self, database: Source, timeout_s: float | None) -> None:
-        with self._open_database(database) as db, self._start_run(db, SyncWaiter, timeout_s) as run:
+        with (
+            self._open_database(database, create=True) as db,
+            self._start_run(db, SyncWaiter, timeout_s) as run,
+        ):
             run_threads([partial(finish, loop) for loop in run.loops()], run.stop)

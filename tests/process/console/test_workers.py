@@ -70,7 +70,8 @@ class Site(Harness):
     def metrics(self, token: str = "") -> dict[tuple[str, ...], float]:
         with http_client(self.server.port, token or self.token, path="") as client:
             series = samples(client.get("/metrics").text)
-        names = "pyesdb_workers", "pyesdb_unserved_stores", "pyesdb_projection_stores"
+        names = {"pyesdb_workers", "pyesdb_unserved_stores", "pyesdb_projection_stores"}
+        names.add("pyesdb_failing_consumer_stores")
         return {key: value for key, value in series.items() if key[0] in names and value}
 
 
@@ -157,6 +158,22 @@ def test_a_worker_counts_as_a_consumer_until_it_ends(site: Site) -> None:
         refused = "/stores/t-2/subscriptions"  # the subscription has another selector
         until(lambda: site.user.get(refused).one("[data-row]").all("td")[-1].text == "0")
     assert consumers() == ["0", "0", "0"]
+
+
+def test_a_consumer_that_cannot_run_is_a_problem_until_it_runs(site: Site) -> None:
+    def failing() -> list[tuple[int, dict[str, int]]]:
+        workers = site.api.get("/workers").json()["workers"]
+        return [(one["failing"], one["failing_consumers"]) for one in workers]
+
+    site.db.store("t-2").save_subscription("notes", select.event_type("Other"))
+    with site.running(site.billing()):
+        until(lambda: failing() == [(1, {"notes": 1})])
+        assert "billing cannot run notes in 1 store" in site.problems()[0]
+        assert "1 failing" in site.user.get("/workers").text
+        assert site.metrics()["pyesdb_failing_consumer_stores", "notes"] == 1
+        site.db.store("t-2").remove_subscription("notes")
+        until(lambda: failing() == [(0, {})])
+        assert site.problems() == []
 
 
 def test_a_stopped_worker_is_a_problem_until_another_takes_over(

@@ -107,6 +107,10 @@ ALERTS = {
         {"pyesdb_projection_stores behind": "0"},
         {"pyesdb_projection_stores behind": "1"},
     ),
+    "ConsumerCannotRun": (
+        {"pyesdb_failing_consumer_stores": "0"},
+        {"pyesdb_failing_consumer_stores": "1"},
+    ),
     "WorkerGone": ({"pyesdb_unserved_stores": "0"}, {"pyesdb_unserved_stores": "1"}),
     "AppendsSlow": (
         {"0.5": "0+1000", "1.0": "0+1005", "+Inf": "0+1005"},

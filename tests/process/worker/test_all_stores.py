@@ -7,7 +7,8 @@ import inspect
 import sqlite3
 import sys
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,8 +18,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.projections import HandlerFailed
+from pyesdb.projections import HandlerFailed, ProjectionSuperseded
+from pyesdb.testing import frozen_clock
 from pyesdb.worker import SomeStoresFailed, StoreLag
+from pyesdb.worker.selector_text import format_selector
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
 from tests.support.worker.harness import Harness, counted, result_of
@@ -205,6 +208,153 @@ def test_only_a_shared_postgresql_that_is_down_ends_the_walk(
         release(local, 0, into=down).behind("counts")
 
 
+def consuming(rig: Harness, name: str, selected: Any = select.everything, **options: Any) -> Any:
+    worker = rig.worker(prefix=options.pop("prefix", "t-"), name="shop")
+    worker.consumer(name, selected, **options)(fail if "max_retries" in options else ignore)
+    return worker
+
+
+def test_behind_lists_a_consumer_that_cannot_run(rig: Harness, command: Command) -> None:
+    def errors(name: str, selected: Any = select.everything, **options: Any) -> str:
+        entries = result_of(consuming(rig, name, selected, **options).behind(name))
+        return "".join(entry.error for entry in entries)
+
+    fill(rig, a="E")
+    result_of(consuming(rig, "mails").run_until_idle())
+    paid = select.event_type("Paid")
+    assert "select.everything, but the worker's consumer has select.event_type('Paid')" in errors(
+        "mails", paid
+    )
+    assert command(consuming(rig, "mails", paid), "--status").code == 1
+    assert errors("mails-2", paid, replaces="mails") == ""
+    result_of(consuming(rig, "mails-2", paid, replaces="mails").run_until_idle())
+    assert "was replaced by 'mails-2'" in errors("mails", after="end")
+    assert "was replaced by 'mails-2'" in errors("mails-3", replaces="mails")
+    assert errors("mails-2", paid, replaces="mails") == ""
+    assert errors("mails-3", replaces=["mails", "mails-2"]) == ""
+    rig.db.store("t-a").save_subscription("mails-3", select.everything, after="end")
+    assert "can continue only one" in errors("mails-3", replaces="mails-2")
+
+
+def test_a_formatted_selector_is_the_expression_that_creates_it() -> None:
+    first = select.event_type("A", "B") & select.tags("x") & select.payload({"n": 1, "s": "1"})
+    selector = first | select.stream("s") & select.pattern(stream="s*", type="*d")
+    assert eval(format_selector(selector)) == selector
+
+
+def test_status_says_what_it_knows_of_frozen_stores(local: Harness, command: Command) -> None:
+    def two_lines(*_: object) -> None:
+        raise ValueError("no\ncurrency")
+
+    fill(local, a="E", b="E")
+    worker = release(local, 0, Bad=two_lines)
+    worker.run_until_idle()
+    local.db.store("t-b").append("s", NewEvent("Bad"))
+    local.db.freeze_store("t-b")
+    answer = command(worker, "--status")
+    assert (answer.code, answer.out) == (0, "all stores that are not frozen are up to date\n")
+    assert "1 frozen store was not checked" in answer.err
+    local.db.thaw_store("t-b")
+    with pytest.raises(HandlerFailed):
+        worker.run_until_idle()
+    local.db.freeze_store("t-b")
+    answer = command(worker, "--status")
+    assert (answer.code, "no currency" in answer.out) == (1, True)
+
+
+@pytest.mark.parametrize(("version", "count"), [(0, 1), (2, 4)])
+def test_outdated_rebuilds_the_stores_that_status_lists(
+    local: Harness, command: Command, version: int, count: int
+) -> None:
+    fill(local, frozen="E", old="E", unknown="E")
+    release(local, 0).run_until_idle()
+    change_checkpoint(local, "built = NULL", "t-unknown")
+    fill(local, copy="E", unstarted="E")
+    local.db.create_store("t-empty")
+    for store_id in "t-copy", "t-frozen":
+        local.db.freeze_store(store_id)
+    worker = release(local, version)
+    assert len(worker.behind("counts")) == count
+    assert (f"rebuilds {count} stores" in command(worker, "--status").err) == bool(version)
+    assert f"for {count} store" in command(worker, "--rebuild", "counts", "--outdated").out
+    assert worker.behind("counts") == []
+
+
+def test_an_older_release_does_not_rebuild_outdated_stores(
+    local: Harness, command: Command
+) -> None:
+    fill(local, a="E")
+    for version in 1, 3:
+        release(local, version).run_until_idle()
+    assert command(release(local, 1), "--rebuild", "counts", "--outdated").code == 4
+    with pytest.raises(ProjectionSuperseded, match="Nothing was rebuilt"):
+        release(local, 2).rebuild("counts", outdated=True)
+    assert [entry.version for entry in release(local, 3).behind("counts")] == [1]
+
+
+def test_a_rebuild_leaves_out_a_frozen_copy_unless_it_is_named(
+    rig: Harness, command: Command
+) -> None:
+    fill(rig, a="E", copy="E")
+    rig.db.freeze_store("t-copy")
+    worker, shared = release(rig, 0), rig.into("all")
+    answer = command(worker, "--rebuild", "counts")
+    assert (answer.code, answer.err.count("other stores: t-copy.")) == (0, 1)
+    assert (counted(shared, "t-a"), counted(shared, "t-copy")) == ((1, 1), (0, 0))
+    result_of(worker.rebuild("counts", store_id="t-copy"))
+    assert counted(shared, "t-copy") == (1, 1)
+    assert command(worker, "--rebuild", "counts").err == ""
+
+
+def test_a_consumer_is_not_removed_while_another_worker_declares_it(rig: Harness) -> None:
+    fill(rig, a="E", b="E")
+    store, other = rig.db.store("t-a"), consuming(rig, "billing", prefix="t-a")
+    rig.db.store("t-b").save_subscription("billing", select.everything)
+
+    def removes_elsewhere() -> bool:
+        try:
+            return result_of(rig.worker(prefix="t-b").remove_consumer("billing")) == ["t-b"]
+        except pyesdb.ConflictError:  # the worker has not reported its stores yet
+            return False
+
+    with rig.running(other):
+        rig.until(lambda: [(one.lag, one.in_flight) for one in store.subscriptions()] == [(0, 0)])
+        with pytest.raises(pyesdb.ConflictError, match=r"worker 'shop' .*Nothing was removed"):
+            result_of(rig.worker().remove_consumer("billing"))
+        rig.until(removes_elsewhere)
+    assert result_of(rig.worker().remove_consumer("billing")) == ["t-a"]
+
+
+def test_a_consumer_is_not_removed_until_its_leases_end(local: Harness) -> None:
+    with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
+        fill(local, a="E", b="E")
+        for store_id in "t-a", "t-b":
+            local.db.store(store_id).save_subscription("mails", select.everything, ack_timeout=60)
+        with suppress(pyesdb.SubscriptionRemoved), local.db.store("t-b").consume("mails") as held:
+            assert held.get(30)
+            with pytest.raises(pyesdb.ConflictError, match="'t-b' has 1 event in flight"):
+                local.worker().remove_consumer("mails")
+            clock.move(seconds=61)
+            assert local.worker().remove_consumer("mails") == ["t-a", "t-b"]
+
+
+@pytest.mark.parametrize(
+    ("options", "pending"),
+    [({"delay": timedelta(days=1)}, "1 deferred and 0"), ({"max_retries": 0}, "0 deferred and 1")],
+)
+def test_pending_events_are_dropped_only_on_request(
+    local: Harness, command: Command, options: dict[str, Any], pending: str
+) -> None:
+    fill(local, a="E")
+    store = local.db.store("t-a")
+    with local.running(consuming(local, "mails", **options)):
+        local.until(lambda: any(one.deferred or one.parked for one in store.subscriptions()))
+    answer = command(local.worker(), "--remove-consumer", "mails", "--yes")
+    assert (answer.code, pending in answer.err, len(store.subscriptions())) == (4, True, 1)
+    assert command(local.worker(), "--remove-consumer", "mails", "--discard-pending").code == 0
+    assert not store.subscriptions()
+
+
 def test_removing_a_deleted_consumer_lets_a_scavenge_erase(rig: Harness) -> None:
     fill(rig, a="E", frozen="E", never="E", z="E")
     rig.db.create_store("other")
@@ -221,8 +371,7 @@ def test_removing_a_deleted_consumer_lets_a_scavenge_erase(rig: Harness) -> None
         worker.consumer(name, select.everything, replaces=replaces)(ignore)
         with pytest.raises(pyesdb.RequestError, match="Nothing was removed"):
             result_of(worker.remove_consumer("mails"))
-    with pytest.raises(SomeStoresFailed, match=r"1 of 4 stores: t-frozen\..*StoreFrozen"):
-        result_of(rig.worker().remove_consumer("mails"))
+    assert result_of(rig.worker().remove_consumer("mails")) == ["t-a", "t-z"]
     rig.db.thaw_store("t-frozen")
     assert result_of(rig.worker().remove_consumer("mails")) == ["t-frozen"]
     assert store.scavenge().events == 1
@@ -254,9 +403,12 @@ def test_the_commands_do_not_approve_of_the_wrong_database(
     local.is_async, typo = is_async, tmp_path / "typo"
     worker = release(local, 0)
     assert command(worker, "--status").out == "this worker has no stores\n"
-    for task in ["--status"], ["--remove-consumer", "mails"]:
+    for task in ["--status"], ["--remove-consumer", "mails"], ["--rebuild", "counts"]:
         answer = command(worker, *task, "--data", str(typo))
         assert (answer.code, "DatabaseNotFound" in answer.err, typo.exists()) == (3, True, False)
+    with pytest.raises(pyesdb.DatabaseNotFound):
+        result_of(worker.lag("counts", typo))
+    assert command(worker, "--rebuild", "counts").out == "rebuilt counts for 0 stores\n"
 
 
 def test_the_command_reports_any_error_of_a_store(local: Harness, command: Command) -> None:
@@ -273,15 +425,24 @@ def test_the_command_removes_a_consumer(local: Harness, command: Command) -> Non
     local.db.freeze_store("t-a")
     worker = release(local, 0)
     answer = command(worker, "--remove-consumer", "mails")
-    assert (answer.code != 0, "StoreFrozen: t-a" in answer.err) == (True, True)
+    assert (answer.code, "keep subscription 'mails': t-a. Leave" in answer.err) == (0, True)
     local.db.thaw_store("t-a")
     assert command(worker, "--remove-consumer", "mails").out == "removed mails from 1 store\n"
-    assert "no store" in command(worker, "--remove-consumer", "mails", "--yes").out
+    answer = command(worker, "--remove-consumer", "mials", "--yes")
+    assert (answer.code, "Check the name" in answer.err) == (3, True)
 
 
 @pytest.mark.parametrize(
     "options",
-    ["--outdated", "--store t-a", "--yes", "--json", "--status --rebuild x", "--status --listen 1"],
+    [
+        "--outdated",
+        "--store t-a",
+        "--yes",
+        "--discard-pending",
+        "--json",
+        "--status --rebuild x",
+        "--status --listen 1",
+    ],
 )
 def test_an_option_without_effect_is_refused(command: Command, options: str) -> None:
     answer = command(None, *options.split())

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes, NewEvent, select
-from pyesdb.projections import AsyncProjection, Projection
+from pyesdb.projections import AsyncProjection, Projection, ProjectionGap
 from pyesdb.worker import Worker, deploys, polling
 from tests.support.worker.harness import Harness, result_of
 
@@ -160,6 +160,49 @@ def test_a_workers_projection_gets_all_names_of_a_class(rig: Harness) -> None:
     store.append("s", NewEvent("Old"))
     result_of(worker.rebuild("ledger"))
     assert rows(rig) == ["Issued"] * 3
+
+
+@pytest.mark.parametrize("by", ["handler", "selector"])
+def test_a_projection_reports_a_skipped_name_without_a_higher_version(
+    local: Harness, by: str
+) -> None:
+    def worker_with(*names: str) -> Any:
+        worker, projection = local.worker(types=named(*names)), ledger(local, Issued)
+        if by == "selector":
+            projection = Projection("ledger", select.event_type(Issued))
+            projection.reset(lambda _: None)
+            projection.on()(lambda *_: None)
+        worker.projection(projection, into=local.into)
+        return worker
+
+    local.db.create_store("t-1").append("s", [NewEvent(name) for name in ("Old", "New", "Old")])
+    local.db.create_store("t-2").append("s", NewEvent("Old"))
+    worker_with("Old").run_until_idle()
+    new = worker_with("New", "Old")
+    assert [(e.store_id, e.lag, e.outdated) for e in new.behind("ledger")] == [("t-1", 2, True)]
+    with pytest.raises(ProjectionGap, match="event 2"):
+        new.run_until_idle()
+    new.rebuild("ledger", outdated=True)
+    new.run_until_idle()
+    assert new.behind("ledger") == []
+
+
+def test_a_projection_that_handles_another_class_accepts_the_past(local: Harness) -> None:
+    local.db.create_store("t-1").append("s", [NewEvent("Paid"), NewEvent("Old")])
+    for classes in [Issued], [Issued, Paid]:
+        worker = local.worker(types=named("Old"))
+        worker.projection(ledger(local, *classes), into=local.into)
+        worker.run_until_idle()
+    assert rows(local) == ["Issued"]
+
+
+def test_behind_tells_a_widening_from_a_rollback(local: Harness) -> None:
+    local.db.create_store("t-1")
+    (old, _), (new, _) = release(local, Issued, "Old"), release(local, Issued, "New", "Old")
+    old.run_until_idle()
+    assert (new.behind("mails"), old.behind("mails")) == ([], [])
+    new.run_until_idle()
+    assert "also selects 'New'" in old.behind("mails")[0].error
 
 
 def test_a_projection_of_one_name_warns(local: Harness, caplog: pytest.LogCaptureFixture) -> None:

@@ -13,6 +13,8 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.projections import HandlerFailed, Projection
 from pyesdb.worker import Worker
+from tests.support.docs.examples import BLOCK, ROOT
+from tests.support.projections.fixtures import Server
 from tests.support.projections.kits import Kit
 
 ADD = "INSERT INTO totals VALUES (:stream, :store, 1, 1)"
@@ -48,6 +50,25 @@ def test_a_list_has_the_events_of_a_transaction(kit: Kit) -> None:
     kit.call(projection.rebuild, kit.store, kit.target)
     assert calls == [[1, 2, 3, 4], [5, 6]] * 2
     assert kit.totals() == dict.fromkeys("abcdef", (1, 1))
+
+
+@pytest.mark.slow
+def test_the_manuals_copy_works_for_many_calls_in_one_transaction(postgres: Server) -> None:
+    import psycopg
+
+    page = (ROOT / "docs/howto/projections.md").read_text("utf-8")
+    [example] = [block for block in BLOCK.findall(page) if "COPY staged" in block]
+    names: dict[str, Any] = {"Projection": Projection}
+    exec(example, names)
+    totals, url = names["totals"], postgres.url(postgres.schema())
+    totals.batch = 2
+    with pyesdb.open(":memory:") as db:
+        store = db.store()
+        store.append("a", [NewEvent("FlightArrived", {"delay": 10**n}) for n in range(5)])
+        for run in totals.catch_up, totals.rebuild:
+            run(store, url)
+            with psycopg.connect(url) as connection:
+                assert connection.execute("TABLE delay_totals").fetchall() == [("a", 11111)]
 
 
 def test_a_failed_list_names_its_bad_event(kit: Kit) -> None:

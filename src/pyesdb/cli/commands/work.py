@@ -6,6 +6,7 @@ import os
 import re
 import signal
 import sys
+from collections import Counter
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING
@@ -24,9 +25,11 @@ if TYPE_CHECKING:
     from pyesdb.worker import AsyncWorker, Worker
 
 _TASKS = "--listen", "--status", "--rebuild", "--remove-consumer"
+_NAMED_MAX = 10
 _TASK_OF_OPTION = {
     "--store": "--rebuild",
     "--outdated": "--rebuild",
+    "--discard-pending": "--remove-consumer",
     "--yes": "--remove-consumer",
     "--json": "--status",
 }
@@ -49,12 +52,17 @@ class StoreLag(Document):
 @click.option("--rebuild", metavar="PROJECTION", help="Rebuild it for all stores, then exit.")
 @click.option("--store", "store_id", metavar="ID", help="With --rebuild: only this store.")
 @click.option(
-    "--outdated", is_flag=True, help="With --rebuild: skip the stores that this version has built."
+    "--outdated", is_flag=True, help="With --rebuild: only the stores that --status advises."
 )
 @click.option(
     "--remove-consumer",
     metavar="CONSUMER",
     help="Remove a deleted consumer's subscription from all stores, then exit.",
+)
+@click.option(
+    "--discard-pending",
+    is_flag=True,
+    help="With --remove-consumer: also drop its deferred and parked events.",
 )
 @click.option("--yes", is_flag=True, help="With --remove-consumer: do not ask for confirmation.")
 @click.option(
@@ -73,6 +81,7 @@ def work(
     store_id: str | None,
     outdated: bool,
     remove_consumer: str | None,
+    discard_pending: bool,
     yes: bool,
     listen: str | None,
 ) -> int:
@@ -97,6 +106,7 @@ def work(
             "--remove-consumer": remove_consumer is not None,
             "--store": store_id is not None,
             "--outdated": outdated,
+            "--discard-pending": discard_pending,
             "--yes": yes,
             "--json": current().json,
         }
@@ -112,7 +122,7 @@ def work(
     if rebuild is not None:
         _rebuild(worker, target, rebuild, store_id, outdated=outdated)
     elif remove_consumer is not None:
-        _remove_consumer(worker, target, remove_consumer, yes=yes)
+        _remove_consumer(worker, target, remove_consumer, discard_pending=discard_pending, yes=yes)
     else:
         probes = nullcontext() if listen is None else _serving_probes(worker, listen)
         with probes, stop_on_signal(signal.SIGINT, worker.stop):
@@ -132,6 +142,7 @@ def _check_options(is_given: Mapping[str, bool]) -> None:
 def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.declaration import ProjectionPlan
+    from pyesdb.worker.lag import needs_rebuild
 
     count = 0
 
@@ -143,22 +154,41 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
     with _reporting_outages(), progress("checking") as bar:
         calls = (worker.behind(name, target, on_progress=on_progress) for name in worker.plans)
         entries = [entry for call in calls for entry in run_in_loop(call)]
+        frozen = run_in_loop(worker.frozen_stores(target))
     if current().json:
         for entry in entries:
             show.line(StoreLag.of(entry, store=entry.store_id))
     elif not entries:
-        click.echo("all stores are up to date" if count else "this worker has no stores")
+        if not count:
+            click.echo("this worker has no stores")
+        elif len(frozen) < count:
+            click.echo(f"all stores {'that are not frozen ' * bool(frozen)}are up to date")
     else:
         rows: list[tuple[object, ...]] = []
+        rebuilds = Counter[str]()
         for entry in entries:
             version = "unknown" if entry.version is None else str(entry.version)
-            if not isinstance(worker.plans[entry.name], ProjectionPlan):
+            if isinstance(worker.plans[entry.name], ProjectionPlan):
+                rebuilds[entry.name] += needs_rebuild(entry)
+            else:
                 version = ""
             version += ", outdated" * entry.outdated
-            rows.append((entry.name, entry.store_id, entry.lag, version, entry.error or ""))
+            error = " ".join((entry.error or "").split())
+            rows.append((entry.name, entry.store_id, entry.lag, version, error))
         show.print_table(("name", "store", "lag", "version", "error"), rows)
         for name in dict.fromkeys(entry.name for entry in entries if entry.outdated):
-            click.echo(f"Rebuild the outdated stores with --rebuild {name} --outdated", err=True)
+            click.echo(
+                f"--rebuild {name} --outdated rebuilds {_count_stores(rebuilds[name])}, whose rows "
+                "are outdated or have an unknown version.",
+                err=True,
+            )
+    if frozen:
+        more = ", ..." * (len(frozen) > _NAMED_MAX)
+        note = (
+            f"The lag of {text.plural(len(frozen), 'frozen store')} was not checked, because no "
+            f"worker serves a frozen store: {', '.join(frozen[:_NAMED_MAX])}{more}"
+        )
+        failures.print_warnings([note])
     return exits.FAILED if any(entry.error or entry.outdated for entry in entries) else exits.OK
 
 
@@ -182,7 +212,12 @@ def _rebuild(
     advice = (
         "Correct that, then rebuild them with --store ID, or with --outdated for a new version."
     )
-    with _reporting_stores(advice), _reporting_outages(), progress(f"rebuilding {name}") as bar:
+    with (
+        _printing_warnings(),
+        _reporting_stores(advice),
+        _reporting_outages(),
+        progress(f"rebuilding {name}") as bar,
+    ):
         call = worker.rebuild(
             name,
             target,
@@ -192,7 +227,8 @@ def _rebuild(
             outdated=outdated,
         )
         gone = run_in_loop(call)
-    click.echo(f"rebuilt {name} for {_count_stores(count)}" if outdated else f"rebuilt {name}")
+    has_count = outdated or not count  # a wrong prefix or database must not look like a rebuild
+    click.echo(f"rebuilt {name} for {_count_stores(count)}" if has_count else f"rebuilt {name}")
     if gone:
         click.echo(
             f"These stores are gone, but still have a checkpoint: {', '.join(gone)}. "
@@ -202,24 +238,42 @@ def _rebuild(
 
 
 def _remove_consumer(
-    worker: "Worker | AsyncWorker", target: str | None, name: str, *, yes: bool
+    worker: "Worker | AsyncWorker",
+    target: str | None,
+    name: str,
+    *,
+    discard_pending: bool,
+    yes: bool,
 ) -> None:
     from pyesdb.worker.aio import run_in_loop
     from pyesdb.worker.retiring import check_retired
 
     check_retired(worker, name)
     show.confirm(
-        f"Remove subscription {name} from all stores, with its parked and deferred events? A "
-        "worker that still has this consumer would create it again, and repeat its effects.",
+        f"Remove subscription {name} from all stores"
+        f"{', with its parked and deferred events' * discard_pending}? A worker that still has "
+        "this consumer would create it again, and repeat its effects.",
         yes=yes,
     )
     advice = "Correct that, then repeat the command."
-    with _reporting_stores(advice), progress(f"removing {name}") as bar:
-        removed = run_in_loop(worker.remove_consumer(name, target, on_progress=bar.at))
-    if removed:
-        click.echo(f"removed {name} from {_count_stores(len(removed))}")
-    else:
-        click.echo(f"no store of this worker has the subscription {name}")
+    with _printing_warnings(), _reporting_stores(advice), progress(f"removing {name}") as bar:
+        call = worker.remove_consumer(
+            name, target, on_progress=bar.at, discard_pending=discard_pending
+        )
+        removed = run_in_loop(call)
+    click.echo(f"removed {name} from {_count_stores(len(removed))}")
+
+
+@contextmanager
+def _printing_warnings() -> Generator[None]:
+    """Print the library's warnings once, wherever the application sends its log."""
+    logger = logging.getLogger("pyesdb")
+    propagates, logger.propagate = logger.propagate, False
+    try:
+        with failures.print_log_warnings():
+            yield
+    finally:
+        logger.propagate = propagates
 
 
 def _count_stores(count: int) -> str:

@@ -12,7 +12,7 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.commands import SaveSubscription
 from pyesdb.model.outcomes import Refused
 
-_RETIRED = "retired subscription "
+RETIRED = "retired subscription "
 _CONFLICT = "subscription_already_exists"
 
 
@@ -34,18 +34,18 @@ def find_previous(tx: Tx, command: SaveSubscription) -> Subscription | Refused |
 
 
 def _find_successor(tx: Tx, name: str) -> str | None:
-    row_id = tx.meta.get(_RETIRED + name)
+    row_id = tx.meta.get(RETIRED + name)
     return None if row_id is None else tx.all("subscription_name", row_id)[0][0]
 
 
 def retire(tx: Tx, names: Iterable[str], row_id: int) -> None:
     """Record that a subscription has replaced these names."""
     for name in names:
-        tx.set_meta(_RETIRED + name, row_id)
+        tx.set_meta(RETIRED + name, row_id)
 
 
 def release_names(tx: Tx, row_id: int) -> None:
     """Make the previous names of a removed subscription available again."""
     for key in sorted(tx.meta):
-        if key.startswith(_RETIRED) and tx.meta[key] == row_id:
+        if key.startswith(RETIRED) and tx.meta[key] == row_id:
             tx.drop_meta(key)

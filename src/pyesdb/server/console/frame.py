@@ -59,7 +59,8 @@ async def _count_troubled_work(visit: Visit, view: View) -> int:
         work = await attempt(visit.handle.administer(m.DescribeWorkers(show="attention", limit=1)))
     if isinstance(work, PyesdbError):
         return 0
-    return work.troubled + len({worker.name for worker in work.workers if worker.unserved})
+    names = {worker.name for worker in work.workers if worker.unserved or worker.failing_consumers}
+    return work.troubled + len(names)
 
 
 async def load_store_work(visit: Visit) -> m.WorkerOverview | PyesdbError:

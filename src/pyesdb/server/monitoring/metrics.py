@@ -383,7 +383,14 @@ def _worker_metrics(view: WorkerView) -> Iterator[Metric]:
     for name, states in summaries[:NAMES_MAX]:
         for state, count in states.items():
             projections.add_metric([name, state], count)
-    yield from (workers, stores, projections)
+    help_text = "Stores in which a running worker's consumer cannot use its subscription."
+    consumers = GaugeMetricFamily("pyesdb_failing_consumer_stores", help_text, labels=["consumer"])
+    failing = Counter[str]()
+    for row in rows:
+        failing |= Counter(row.failing_consumers)
+    for name, count in failing.most_common(NAMES_MAX):
+        consumers.add_metric([name], count)
+    yield from (workers, stores, projections, consumers)
 
 
 def _open_store_metrics(budget: ResourceBudget) -> Iterator[Metric]:

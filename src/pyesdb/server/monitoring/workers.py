@@ -37,13 +37,23 @@ _RANKS: dict[m.ProjectionState, int] = {
 class _Worker:
     """A worker, and counts of the stores that the client may see."""
 
-    __slots__ = ("failing", "key", "node", "plans", "record", "stores", "unserved")
+    __slots__ = (
+        "failing",
+        "failing_consumers",
+        "key",
+        "node",
+        "plans",
+        "record",
+        "stores",
+        "unserved",
+    )
 
     def __init__(self, record: WorkerRecord, node: str) -> None:
         self.record, self.node = record, node
         self.key = record.token, record.identity.name
         self.plans = {*record.identity.consumers, *dict(record.identity.projections)}
         self.stores = self.failing = self.unserved = 0
+        self.failing_consumers = Counter[str]()
 
     def is_same_program(self, other: _Worker) -> bool:
         """The name alone is not enough, because different workers may have one default name."""
@@ -133,6 +143,7 @@ class WorkerView:
             projections=dict(identity.projections),
             stores=worker.stores,
             failing=worker.failing,
+            failing_consumers=dict(worker.failing_consumers),
             unserved=worker.unserved,
             is_partial=record.is_partial,
         )
@@ -217,7 +228,9 @@ def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
                 ranks[name], is_needed = rank, True
             is_failing = is_failing or (state == "failing" and not is_superseded)
         if is_running:
-            worker.failing += is_failing
+            paused = {name for at, name in enumerate(identity.consumers) if at in store.paused}
+            worker.failing += is_failing or bool(paused)
+            worker.failing_consumers.update(paused)
         elif is_needed or not _running_consumers(served).keys() >= set(identity.consumers):
             worker.unserved += 1
     return list(combined.values())

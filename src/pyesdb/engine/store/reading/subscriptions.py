@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+from pyesdb.engine.machine.retired_names import RETIRED
 from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import head
@@ -18,10 +19,14 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
     """A subscription's row; raises SubscriptionNotFound."""
     rows = reader.all("subscription", name)
     if not rows:
-        raise SubscriptionNotFound(
+        error = SubscriptionNotFound(
             f"There is no subscription {name!r:.300}"
             + advice(": check the name or create it with save_subscription().", "save_subscription")
         )
+        if (number := dict(reader.all("meta")).get(RETIRED + name)) is not None:
+            for (successor,) in reader.all("subscription_name", number):
+                error.replaced_by = successor
+        raise error
     number, clauses, settings, cursor = rows[0]
     select = Selector(decode_clauses(clauses))
     return q.SubscriptionRow(number, select, decode_rules(settings), cursor)

@@ -50,7 +50,13 @@ class Worker(msgspec.Struct):
     consumers: list[str]
     projections: Annotated[dict[str, int], doc("The version of each projection.")]
     stores: int
-    failing: Annotated[int, doc("The stores in which one of its projections fails, while it runs.")]
+    failing: Annotated[
+        int, doc("The stores in which one of its projections or consumers fails, while it runs.")
+    ]
+    failing_consumers: Annotated[
+        dict[str, int],
+        doc("For each consumer that cannot use its subscription: in how many stores."),
+    ]
     unserved: Annotated[int, doc("Its stores that no running worker has taken over.")]
     partial: Annotated[bool, doc("True if the server lacked the memory for some of its stores.")]
 
@@ -81,6 +87,7 @@ def _to_api_worker(row: m.WorkerRow) -> Worker:
         projections=row.projections,
         stores=row.stores,
         failing=row.failing,
+        failing_consumers=row.failing_consumers,
         unserved=row.unserved,
         partial=row.is_partial,
     )
