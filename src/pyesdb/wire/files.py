@@ -6,7 +6,6 @@ steps declare no right. The server checks the right on a restored store once it 
 """
 
 from hashlib import sha256
-from typing import ClassVar
 
 import msgspec
 
@@ -92,7 +91,6 @@ class RestoreSent(Request[str], frozen=True):
     LONG = True
     RIGHT = None
     ROUTE = "this node"
-    FROZEN: ClassVar[bool] = False
 
     transfer: bytes
     as_: str | None
@@ -114,4 +112,12 @@ class EndTransfer(Request[None], frozen=True):
     transfer: bytes
 
 
-TransferRequest = WriteBackup | WriteTrashBackup | FetchPart | SendPart | RestoreSent | EndTransfer
+TransferRequest = (
+    WriteBackup
+    | WriteTrashBackup
+    | FetchPart
+    | SendPart
+    | RestoreSent
+    | RestoreSentFrozen
+    | EndTransfer
+)

@@ -41,7 +41,9 @@ def test_every_landed_ratio_is_guarded() -> None:
     assert {change.outcome for change in same} == {Outcome.HELD}
     assert not regression.fails(same)
     slow = compare(landed, {row: worsened(found, 0.7) for row, found in landed.items()})
-    ours_alone = [c for c in slow if _is_ours(c.goal.ours) and _is_ours(c.goal.theirs)]
+    ours_alone = [
+        c for c in slow if _is_ours(c.goal.ours) and _is_ours(c.goal.theirs or c.goal.beside)
+    ]
     assert {c.goal.key for c in slow if c.outcome is Outcome.HELD} == {
         c.goal.key for c in ours_alone
     }

@@ -63,4 +63,4 @@ def test_the_listed_end_includes_the_last_change(site: Site) -> None:
     for text in "ab":
         site.write("acme", text)
     *_, day, time = run_here("backup", "list", "acme", "--from", site.url).lines[1].split()
-    assert site.restored("acme", datetime.fromisoformat(f"{day}T{time}Z")) == ["a", "b"]
+    assert site.restored("acme", datetime.fromisoformat(f"{day}T{time}")) == ["a", "b"]
