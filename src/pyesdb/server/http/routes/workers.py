@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from pyesdb.model import monitoring as m
+from pyesdb.model.names import check_store_id
 from pyesdb.model.worker_reports import LABEL_MAX, WorkerState
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
@@ -99,7 +100,7 @@ async def list_workers(request: Request, query: WorkersQuery) -> WorkerList:
 
     A worker that has ended stays listed for an hour, or until its node restarts.
     """
-    store_ids = None if query.store is None else (query.store,)
+    store_ids = None if query.store is None else (check_store_id(query.store),)
     overview = await request.handle.administer(m.DescribeWorkers(store_ids, limit=1))
     by_key = {f"{row.name[:64]} {row.id}": _to_api_worker(row) for row in overview.workers}
     workers, next_page = paging.CursorCodec("workers", query.store).cut(by_key, query)
@@ -181,7 +182,7 @@ async def list_projections(request: Request, query: ProjectionsQuery) -> Project
     """List the projections that workers run in your stores. Workers report about once a second."""
     pages = paging.CursorCodec("projections", query.store, query.name, query.state)
     wanted = m.DescribeWorkers(
-        store_ids=None if query.store is None else (query.store,),
+        store_ids=None if query.store is None else (check_store_id(query.store),),
         name=query.name,
         show=query.state or "all",
         sort="store",
