@@ -226,6 +226,26 @@ def test_no_retries_is_one_try(own_store: Any, rival: Any) -> None:
         own_store.handle(SEATS, "s", meddling(rival, 1), retries=0)
 
 
+@pytest.mark.parametrize("during", [False, True])
+def test_a_decision_during_a_recovery_ends_like_one_before_it(
+    own_store: Any, rival: Any, during: bool
+) -> None:
+    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
+    own_store.append("s", [NewEvent("Booked") for _ in range(4)])
+    own_store.truncate_stream("s", before_version=2)
+
+    def decide(count: int) -> NewEvent:
+        if during:
+            rival.recover_stream("s")
+        return NewEvent("Booked", {"saw": count})
+
+    own_store.handle(counter, "s", decide, snapshot_every=1)
+    if not during:
+        rival.recover_stream("s")
+    assert list(own_store.read("s"))[-1].json() == {"saw": 2}
+    assert (own_store.state(counter, "s").state, own_store.list_snapshots()) == (5, [])
+
+
 def test_nothing_is_decided_on_an_old_state_either(own_store: Any, rival: Any) -> None:
     seen: list[int] = []
 

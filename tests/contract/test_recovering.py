@@ -118,23 +118,6 @@ def test_a_state_without_the_truncated_events_is_not_loaded_again(
     assert shop.state(counter, "s").state == 5
 
 
-@pytest.mark.parametrize("during", [False, True])
-def test_a_decision_during_a_recovery_ends_like_one_before_it(shop: Any, during: bool) -> None:
-    counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
-    shop.truncate_stream("s", before_version=2)
-
-    def decide(count: int) -> NewEvent:
-        if during:
-            shop.recover_stream("s")
-        return NewEvent("Booked", {"saw": count})
-
-    shop.handle(counter, "s", decide, snapshot_every=1)
-    if not during:
-        shop.recover_stream("s")
-    assert list(shop.read("s"))[-1].json() == {"saw": 2}
-    assert (shop.state(counter, "s").state, shop.list_snapshots()) == (5, [])
-
-
 def test_the_refusal_says_where_the_events_are_that_retention_has_hidden(shop: Any) -> None:
     shop.set_stream_metadata("s", max_count=1)
     shop.set_stream_metadata("s", max_count=None)

@@ -86,7 +86,10 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_failure_shows_everywhere_until_it_ends(site: Site, *, is_async: bool) -> None:
+def test_a_failure_shows_everywhere_until_it_ends(
+    site: Site, caplog: pytest.LogCaptureFixture, *, is_async: bool
+) -> None:
+    caplog.set_level("CRITICAL", "pyesdb")  # a parallel run cannot send a log with a surrogate
     site.is_async, site.error = is_async, HOSTILE
     with site.running(site.billing(version=2, release="1.4")):
         site.wait_for("current", "current")
