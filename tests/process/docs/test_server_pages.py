@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -17,12 +18,15 @@ from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
 from pyesdb.engine.node.periods.census import RaftGroupCensus
 from pyesdb.model.results import CertificateState
+from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.app import app
 from pyesdb.server.monitoring import metrics
+from pyesdb.worker import Worker
 from tests.support.deploy.files import DEPLOY
 from tests.support.docs.commands import HOWTO, typed
 from tests.support.server.monitoring import get, samples
+from tests.support.waiting import until
 
 PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy.md"])
 PAGES += [HOWTO / "console.md", HOWTO.parent / "coming-from" / "kurrentdb.md"]
@@ -65,12 +69,27 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         meter.backups = {"default": 1.0}
         meter.unreachable = 0  # as on a node of a cluster
         meter.certificate = lambda: CertificateState(datetime(2100, 1, 1, tzinfo=UTC))
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(metrics, "take_census", lambda *_: RaftGroupCensus({}, 0, 0))
+        worker, counts = Worker(db), Projection("counts")
+        counts.on("E")(lambda *_: None)
+        worker.projection(counts, into=tmp_path / "counts.db")
+        worker.consumer("s", pyesdb.select.event_type("Other"))(lambda *_: None)  # it cannot run
+
+        def missing() -> set[str]:
             _, answer = asyncio.run(get(application, "/metrics"))
+            return named - {name for name, *_ in samples(answer)}
+
+        with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(1) as pool:
+            patch.setattr(metrics, "take_census", lambda *_: RaftGroupCensus({}, 0, 0))
+            pool.submit(worker.run)
+            try:
+                until(lambda: "pyesdb_failing_consumer_stores" not in missing())
+                until(lambda: "pyesdb_projection_stores" not in missing())
+                absent = missing()
+            finally:
+                worker.stop()
         application.close()
-    assert named
-    assert named - {name for name, *_ in samples(answer)} == set()
+    assert "pyesdb_failing_consumer_stores" in named
+    assert absent == set()
 
 
 def test_settings_for_backups_are_ones(tmp_path: Path) -> None:

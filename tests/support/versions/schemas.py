@@ -41,7 +41,7 @@ class _Schemas:
 
     def _compare_variant(self, old: Json, new: Json, where: str) -> Iterator[str]:
         sent, accepted = (old, new) if self._is_request else (new, old)
-        types = sent.get("type"), accepted.get("type")
+        types = _type_of(sent), _type_of(accepted)
         if types[1] not in (None, types[0]) and types != ("integer", "number"):
             yield f"{where}: the type has changed"
         for name in sorted({*accepted.get("required", ())} - {*sent.get("required", ())}):
@@ -59,6 +59,12 @@ class _Schemas:
                 yield from self.compare(before, now, f"{where}[]")
         if self._is_request:
             yield from (f"{where}: {key} has changed" for key in _restrictions(old, new))
+
+
+def _type_of(schema: Json) -> object:
+    """The declared type, or else the type that an enum of strings implies."""
+    is_text = {type(value) for value in schema.get("enum", ())} == {str}
+    return schema.get("type", "string" if is_text else None)
 
 
 def _variants(schema: Json, document: Json) -> list[Json]:

@@ -36,8 +36,9 @@ routes = Routes("Subscriptions")
 PATH = f"{STORE}/subscription"
 _MISSING: list[Failure] = [e.SubscriptionNotFound]
 _Name = Annotated[Label, doc("The name of the subscription.")]
+_TIME_TEXT = {"type": "string", "pattern": "^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ][0-9].*$"}
 _After = Annotated[
-    Number | Annotated[str, rule(pattern="^(end|[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ][0-9].*)$")],
+    Number | Annotated[str, rule(anyOf=[{"enum": ["end"]}, _TIME_TEXT])],
     doc("Deliver the events after this position or past time. `end`: only new events."),
 ]
 _Retries = Annotated[
