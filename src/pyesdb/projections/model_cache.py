@@ -15,7 +15,7 @@ from typing import Any, Literal, NamedTuple, TypeVar
 
 from pyesdb.model.mutexes import new_lock
 from pyesdb.platform.forks import leak
-from pyesdb.platform.resources import descriptor_limit, memory_limit
+from pyesdb.platform.resources import descriptor_limit, memory_limit, return_free_memory
 from pyesdb.projections import sqlite
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.open_model import OpenModel
@@ -47,6 +47,8 @@ TRANSACTIONS_MAX = 4
 """More concurrent transactions in PostgreSQL would only make the batches smaller."""
 CLOSING_S = 0.1
 """One call of `close_idle` ends after this time, so that its thread is free for other work."""
+RETURN_MEMORY_AFTER = 64
+"""After this many idle read models have closed, their memory is returned to the system."""
 CLOSING_THREADS = 16
 _THREADS_MAX = 1_000
 """Never reached: the worker's `concurrency` limits the transactions."""
@@ -130,6 +132,7 @@ class ModelCache:
         self._files, self._connections = _IdleEntries(files_max()), _IdleEntries(CONNECTIONS_MAX)
         self._threads = ShrinkingPool(_THREADS_MAX, "pyesdb-projection")
         self._early_not_before = 0.0
+        self._closed_count = 0
 
     def _idle(self, key: ModelKey) -> _IdleEntries:
         return self._connections if key.kind == "postgres" else self._files
@@ -266,6 +269,9 @@ class ModelCache:
         now = time.monotonic()
         while entry := self._remove_first(lambda close_time: close_time <= now):
             await self._close(entry)
+            self._closed_count += 1
+            if self._closed_count % RETURN_MEMORY_AFTER == 0:
+                return_free_memory()
             if time.monotonic() >= now + CLOSING_S:
                 return
         await self._close_early()

@@ -56,6 +56,21 @@ def test_a_file_closes_when_it_is_idle_or_its_store_is_removed(
     assert (opened("abc"), worker.turns.next_close_time()) == ("", inf)
 
 
+@on("sqlite")
+def test_memory_is_returned_after_many_idle_files_have_closed(
+    workers: Workers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    still_open: list[str] = []
+    monkeypatch.setattr(model_cache, "IDLE_S", 0.0)
+    monkeypatch.setattr(model_cache, "RETURN_MEMORY_AFTER", 2)
+    monkeypatch.setattr(model_cache, "return_free_memory", lambda: still_open.append(opened("abc")))
+    worker, opened = file_per_store(workers)
+    worker.start("abc")
+    while opened("abc"):
+        worker.call(worker.turns.close_idle)
+    assert [len(ids) for ids in still_open] == [1]
+
+
 def test_a_store_that_is_removed_during_its_turn_is_closed_afterwards(workers: Workers) -> None:
     worker = workers.new(workers.calling(lambda *_: worker.call(worker.turns.drop_store, "a")))
     worker.start("a")
