@@ -16,7 +16,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from uuid import UUID
 
-import psycopg
 from eventsourcing.application import Application
 from eventsourcing.domain import Aggregate, event
 from eventsourcing.persistence import Tracking
@@ -29,7 +28,6 @@ from benchmarks.work import BODIES, Body
 
 THREADS = 4
 """The library has no asyncio API. More threads wait for its lock on the table."""
-WAKE_S = 0.25
 
 
 class Order(Aggregate):
@@ -92,14 +90,6 @@ class Callers:
         self.ledger, self._tenants = ledger.Ledger(), tenants
         self._shop, self._mutex = Shop(), threading.Lock()
 
-    def wake_runners(self) -> None:
-        """Notify the runners regularly. Otherwise they can miss the last events of a round."""
-        recorder: Any = self._shop.recorder
-        with psycopg.connect(os.environ[ledger.POSTGRES], autocommit=True) as connection:
-            while True:
-                connection.execute("SELECT pg_notify(%s, '')", (recorder.channel_name,))
-                time.sleep(WAKE_S)
-
     def handle(self, tenant: str) -> ledger.Order:
         """Load an order unless it is new, and store its next event."""
         with self._mutex:
@@ -138,7 +128,6 @@ def call(count: int) -> None:
     """Answer requests until the input ends."""
     tenants = [f"tenant-{number}" for number in range(count)]
     callers = Callers(tenants)
-    threading.Thread(target=callers.wake_runners, daemon=True).start()
     ledger.answer_requests(
         {
             "journey": callers.run,
@@ -156,7 +145,8 @@ if __name__ == "__main__":
         "PERSISTENCE_MODULE": "eventsourcing.postgres",
         "POSTGRES_PASSWORD": "unused",
         "POSTGRES_POOL_SIZE": str(THREADS),
-        "POSTGRES_ENABLE_DB_FUNCTIONS": "yes",
+        # Its database functions insert without the table's lock, so the runners can skip events.
+        "POSTGRES_ENABLE_DB_FUNCTIONS": "no",
     }
     if sys.argv[1] == "worker":
         work()
