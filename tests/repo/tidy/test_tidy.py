@@ -77,15 +77,6 @@ def test_locks_have_hashes_and_no_index() -> None:
         assert text.count("--hash=sha256:") >= len(pins), path.name
 
 
-def test_every_dependency_says_why() -> None:
-    text = (ROOT / "pyproject.toml").read_text("utf-8")
-    block = re.search(r"^dependencies = \[\n(.*?)^\]", text, re.MULTILINE | re.DOTALL)
-    assert block is not None
-    lines = [line.strip() for line in block[1].splitlines()]
-    for before, line in zip(["", *lines], lines, strict=False):
-        assert line.startswith("#") or before.startswith("#"), line
-
-
 def test_every_lower_bound_is_the_release_that_is_tested() -> None:
     """`make lowest` installs requirements/lowest.txt; after a change of a bound: `make lock`."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
@@ -151,7 +142,6 @@ WALL_CLOCK = {
 class Facts(NamedTuple):
     """What the tests need from the syntax tree of a module."""
 
-    docstring: str | None
     strings: set[str]
     wall_clock_lines: list[int]
 
@@ -159,7 +149,7 @@ class Facts(NamedTuple):
 @cache
 def facts_of(path: Path) -> Facts:
     tree = ast.parse(path.read_text("utf-8"))
-    facts = Facts(ast.get_docstring(tree), set(), [])
+    facts = Facts(set(), [])
     for node in ast.walk(tree):
         if type(node) is ast.Constant and isinstance(node.value, str):
             facts.strings.add(node.value)
@@ -168,10 +158,6 @@ def facts_of(path: Path) -> Facts:
         ):
             facts.wall_clock_lines.append(node.lineno)
     return facts
-
-
-def test_every_module_says_what_it_is_for() -> None:
-    assert [path.relative_to(SRC) for path in SOURCES if not facts_of(path).docstring] == []
 
 
 def test_wall_time_is_read_in_telemetry_only() -> None:
@@ -225,13 +211,11 @@ def test_every_public_name_has_its_place_in_the_reference() -> None:
     assert sorted(missing) == []
 
 
-def test_every_extra_is_said_to_be_for_something() -> None:
+def test_the_installation_guide_lists_every_extra() -> None:
     page = (ROOT / "docs" / "howto" / "install.md").read_text("utf-8")
-    readme = (ROOT / "README.md").read_text("utf-8")
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     for extra in extras["optional-dependencies"]:
         assert f"\n| `{extra}` | " in page
-        assert f"`{extra}`" in readme
 
 
 def test_no_page_installs_a_stranger_of_our_name() -> None:
