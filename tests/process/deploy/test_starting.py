@@ -230,7 +230,7 @@ def start_node_pod(
 
 
 def test_the_manifest_of_three_nodes(network: Network, image: Image, tmp_path: Path) -> None:
-    lines = {line[1]: line for line in typed(HOWTO / "deploy.md") if line[0] == "cluster"}
+    lines = {line[1]: line for line in typed(HOWTO / "deploy-server.md") if line[0] == "cluster"}
     variables = init_cluster(network, lines["init"])
     stateful = read_stateful_set("cluster.yaml")
     spec, pod = stateful["spec"], stateful["spec"]["template"]["spec"]

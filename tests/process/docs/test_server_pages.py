@@ -28,7 +28,7 @@ from tests.support.docs.commands import HOWTO, typed
 from tests.support.server.monitoring import get, samples
 from tests.support.waiting import until
 
-PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy.md"])
+PAGES = sorted([*HOWTO.glob("server*.md"), *HOWTO.glob("cluster*.md"), HOWTO / "deploy-server.md"])
 PAGES += [HOWTO / "console.md", HOWTO.parent / "coming-from" / "kurrentdb.md"]
 PAGES += sorted(HOWTO.glob("backup*.md"))
 

@@ -45,7 +45,7 @@ class Proxy(NamedTuple):
 
 
 def read_recipe(first_line: str, upstream: int, folder: Path) -> str:
-    manual = (HOWTO / "deploy.md").read_text("utf-8")
+    manual = (HOWTO / "deploy-server.md").read_text("utf-8")
     [recipe] = re.findall(rf"\n({re.escape(first_line)}\n.*?)```", manual, re.DOTALL)
     return recipe.replace(":2115", f":{upstream}").replace("/etc/ssl", str(folder))
 
