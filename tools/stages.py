@@ -1,23 +1,74 @@
-"""Runs targets of the Makefile as the stages of a long check, two at a time.
+"""Runs one stage of tools/stages.toml, or all stages of a run, two at a time.
 
-A failure does not stop the other stages. The folder keeps the log and the result of each stage.
+In a run, a failure does not stop the other stages. build/<run> keeps the log and the result of each
+stage. The Makefile calls this program from the repository's root.
 """
 
 import argparse
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
 import time
+import tomllib
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 GRACE_S = 20
 """How long an interrupted stage may take to stop its servers."""
 
 TAIL_LINES = 150
+
+INSTALL = "install"
+"""The first stage of each run. It runs alone, so that no two stages install the same thing."""
+
+_VARIABLE = re.compile(r"\{(\w+)(?::([^}]*))?\}")
+
+
+class Table:
+    """The stages as one run has them, or as they are outside any run."""
+
+    def __init__(self, run: str | None = None) -> None:
+        table = tomllib.loads(Path("tools/stages.toml").read_text("utf-8"))
+        self.runs: dict[str, dict[str, Any]] = table["runs"]
+        self.stages: dict[str, dict[str, Any]] = table["stages"]
+        self._templates = table.get("templates", {})
+        self._variables = table["variables"] | self.runs.get(run or "", {})
+
+    def words(self, variable: str) -> list[str]:
+        """The words of one of the run's variables."""
+        return _expand(str(self._variables.get(variable, "")), self._variables).split()
+
+    def commands(self, name: str) -> list[str]:
+        """The shell commands of a stage."""
+        if name == INSTALL:
+            return [_expand(line, self._variables) for line in self._variables[INSTALL]]
+        stage = self._inherit(self.stages[name])
+        needs = ["make --no-print-directory {needs}"] if "needs" in stage else []
+        return [_expand(line, self._variables | stage) for line in needs + stage.get("run", [])]
+
+    def _inherit(self, stage: dict[str, Any]) -> dict[str, Any]:
+        return self._inherit(self._templates[stage["like"]]) | stage if "like" in stage else stage
+
+
+def _expand(text: str, variables: dict[str, Any]) -> str:
+    """Replaces the variables in the text, and joins its lines."""
+
+    def replace(match: re.Match[str]) -> str:
+        name, pattern = match[1], match[2] or "%"
+        value = os.environ[name] if name.isupper() and name in os.environ else variables[name]
+        words = _expand(str(value), variables).split()
+        return " ".join(pattern.replace("%", word) for word in words)
+
+    return " ".join(_VARIABLE.sub(replace, text).split())
+
+
+def _shell(commands: list[str]) -> list[str]:
+    """The arguments of a shell that prints each command, and stops at the first failure."""
+    return ["sh", "-exc", "\n".join(commands)]
 
 
 class Result(NamedTuple):
@@ -44,16 +95,16 @@ def _children_cpu_seconds() -> float:
 
 
 class Stage:
-    """A running target, in a process group of its own."""
+    """A running stage, in a process group of its own."""
 
-    def __init__(self, folder: Path, name: str) -> None:
+    def __init__(self, folder: Path, name: str, commands: list[str]) -> None:
         self.name = name
         self._log = folder / f"{name}.log"
         self._start = time.monotonic()
         self._commit = subprocess.getoutput("git describe --always --dirty 2>/dev/null")
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
-                ["make", "--no-print-directory", name],
+                _shell(commands),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -91,8 +142,9 @@ _signals: list[int] = []
 """The signals that end the run. An exception could arrive before a started stage is recorded."""
 
 
-def run(folder: Path, names: list[str], waiting: list[str], limit_s: float, slots: int) -> None:
-    """Runs the stages in order, but only one of the `waiting` stages at a time."""
+def run_stages(table: Table, folder: Path, names: list[str], slots: int) -> None:
+    """Runs the stages in order, but only one of the waiting stages at a time."""
+    waiting, limit_s = table.words("waiting"), float(*table.words("limit_s"))
     pending = list(names)
     running: list[Stage] = []
     try:
@@ -101,7 +153,7 @@ def run(folder: Path, names: list[str], waiting: list[str], limit_s: float, slot
             ready = [name for name in pending if name not in blocked]
             if ready and len(running) < slots:
                 pending.remove(ready[0])
-                running.append(Stage(folder, ready[0]))
+                running.append(Stage(folder, ready[0], table.commands(ready[0])))
             else:
                 time.sleep(0.05)
                 running = [stage for stage in running if stage.poll(limit_s) is None]
@@ -118,45 +170,67 @@ def print_table(folder: Path, names: list[str]) -> None:
         print(f"{name:<24}{outcome:<8}{seconds:8.0f}{cpu_seconds:6.0f}{flaky:6}  {commit}")
 
 
-def main() -> int:
-    """Returns 0 if all selected stages have passed."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    add = parser.add_argument
-    add("folder", type=Path, help="for the logs and results")
-    add("setup", help="the stage that always runs first, alone")
-    add("stages", nargs="+")
-    add("--waiting", nargs="*", default=[], help="more stages, which mostly wait: one at a time")
-    add("--only", action="append", default=[], help="run only this stage; may be repeated")
-    add("--resume", action="store_true", help="skip the stages that have passed")
-    add("--slots", type=int, choices=range(1, 9), default=2, help="how many stages run at a time")
-    add("--limit", type=float, default=1800, help="stop a stage after so many seconds")
-    options = parser.parse_args()
-    folder, setup = options.folder, options.setup
-    names = [setup, *options.waiting, *options.stages]
-    if unknown := [name for name in options.only if name not in names]:
-        parser.error(f"No such stage: {' '.join(unknown)}. The stages are: {' '.join(names)}")
+def run_all(run: str, names: list[str], only: list[str], *, resume: bool, slots: int) -> int:
+    """Runs the selected stages of a run. Returns 0 if all of them have passed."""
+    table, folder = Table(run), Path("build", run)
 
     def has_passed(name: str) -> bool:
         return read_result(folder, name).outcome == "passed"
 
-    selected = [name for name in names[1:] if name in (options.only or names)]
-    if options.resume:
+    selected = [name for name in names if name != INSTALL and name in (only or names)]
+    if resume:
         selected = [name for name in selected if not has_passed(name)]
     folder.mkdir(parents=True, exist_ok=True)
-    for name in (setup, *selected):
+    for name in (INSTALL, *selected):
         (folder / f"{name}.json").unlink(missing_ok=True)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, _: _signals.append(number))
     start = time.monotonic()
     print(f"The logs are in {folder}.", flush=True)
-    run(folder, [setup], [], options.limit, 1)
-    # After a failed setup, two stages could install into the same environment at once.
-    slots = options.slots if has_passed(setup) else 1
-    run(folder, selected, options.waiting, options.limit, slots)
+    run_stages(table, folder, [INSTALL], 1)
+    # After a failed installation, two stages could install into the same environment at once.
+    run_stages(table, folder, selected, slots if has_passed(INSTALL) else 1)
     print_table(folder, names)
     passed, minutes = sum(map(has_passed, names)), (time.monotonic() - start) / 60
     print(f"{passed} of {len(names)} stages have passed. This run took {minutes:.1f} minutes.")
-    return 0 if all(map(has_passed, [setup, *selected])) else 1
+    return 0 if all(map(has_passed, [INSTALL, *selected])) else 1
+
+
+def main() -> int:
+    """Returns the exit code."""
+    table = Table()
+    entries = table.runs | table.stages
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("name", nargs="?", choices=entries, metavar="NAME", help="a run or a stage")
+    add("--as", dest="run", choices=table.runs, help="run a stage with the variables of this run")
+    add("--only", action="append", default=[], help="run only this stage; may be repeated")
+    add("--resume", action="store_true", help="skip the stages that have passed")
+    add("--slots", type=int, choices=range(1, 9), default=2, help="how many stages run at a time")
+    add("--dry-run", action="store_true", help="print the commands, and run nothing")
+    add("--names", action="store_true", help="print the names of all runs and stages")
+    options = parser.parse_args()
+    if options.names:
+        print(*entries)
+        return 0
+    if not options.name:
+        for name, entry in entries.items():
+            if "help" in entry:
+                print(f"  make {name:<16} {entry['help']}")
+        return 0
+    is_run = options.name in table.runs
+    table = Table(options.name if is_run else options.run)
+    names = [INSTALL, *table.words("waiting"), *table.words("stages")] if is_run else [options.name]
+    only = options.only if is_run else []
+    if unknown := [name for name in only if name not in names]:
+        parser.error(f"No such stage: {' '.join(unknown)}. The stages are: {' '.join(names)}")
+    if options.dry_run:
+        for name in only or names:
+            print(f"# {name}", *table.commands(name), sep="\n")
+        return 0
+    if is_run:
+        return run_all(options.name, names, only, resume=options.resume, slots=options.slots)
+    return os.execvp("sh", _shell(table.commands(options.name)))
 
 
 if __name__ == "__main__":

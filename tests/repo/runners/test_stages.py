@@ -10,27 +10,49 @@ import pytest
 
 from tests.support.waiting import until
 
-RUNNER = [sys.executable, str(Path(__file__).parents[3] / "tools" / "stages.py"), "logs", "setup"]
-MAKEFILE = """
-setup good: ; @echo $@ >>ran; echo FLAKY $@
-bad: ; @echo $@ >>ran; echo the reason; test -e repaired
-endless: ; @echo $$$$ >pid.new; mv pid.new pid; exec sleep 1000
-first: ; @until test -e ran && grep good ran; do sleep 0.01; done; echo $@ >>ran
-second: ; @echo $@ >>ran
+RUNNER = [sys.executable, str(Path(__file__).parents[3] / "tools" / "stages.py")]
+TABLE = """
+[runs.check]
+install = ["echo install >>ran"]
+stages = "{LIST}"
+waiting = "{WAITING}"
+limit_s = "{LIMIT_S}"
+WORD = "run"
+
+[variables]
+WAITING = ""
+LIMIT_S = 100
+WORD = "default"
+
+[templates.echo]
+run = ["echo {WORD:x-%} >>ran"]
+
+[stages]
+good.run = ["echo good >>ran", "echo FLAKY good"]
+bad.run = ["echo bad >>ran", "echo the reason", "test -e repaired", "true"]
+endless.run = ["echo $$ >pid.new", "mv pid.new pid", "exec sleep 1000"]
+first.run = ["until grep good ran; do sleep 0.01; done", "echo first >>ran"]
+second.run = ["echo second >>ran"]
+plain = { like = "echo" }
+own = { like = "echo", WORD = "a b" }
 """
 
 
 @pytest.fixture(autouse=True)
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "Makefile").write_text(MAKEFILE)
+    (tmp_path / "tools").mkdir()
+    (tmp_path / "tools" / "stages.toml").write_text(TABLE)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("MAKEFLAGS", raising=False)
 
 
-def run(arguments: str, code: int) -> str:
+def run(arguments: str, code: int, **variables: str) -> str:
     Path("ran").write_text("")
     done = subprocess.run(
-        [*RUNNER, *arguments.split()], capture_output=True, text=True, check=False
+        [*RUNNER, *arguments.split()],
+        env=os.environ | variables,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode == code, done
     return done.stdout + done.stderr
@@ -41,39 +63,60 @@ def ran() -> list[str]:
 
 
 def test_it_continues_after_a_failure_and_resumes_with_failed_and_missing_stages() -> None:
-    output = run("bad good --slots 1", 1)
-    assert ran() == ["setup", "bad", "good"]
+    output = run("check --slots 1", 1, LIST="bad good")
+    assert ran() == ["install", "bad", "good"]
     assert re.search(r"\nbad +FAILED.*\ngood +passed +\d+ +\d+ +1 ", output)
     assert "the reason" in output
-    assert "the reason" in Path("logs/bad.log").read_text()
+    assert "the reason" in Path("build/check/bad.log").read_text()
     Path("repaired").touch()
-    assert "4 of 4 stages" in run("bad good second --slots 1 --resume", 0)
-    assert ran() == ["setup", "bad", "second"]
+    assert "4 of 4 stages" in run("check --slots 1 --resume", 0, LIST="bad good second")
+    assert ran() == ["install", "bad", "second"]
 
 
 def test_only_named_stages_run() -> None:
-    assert re.search(r"\nbad +not run", run("bad good --only good", 0))
-    assert ran() == ["setup", "good"]
-    assert "No such stage: goood" in run("bad good --only goood", 2)
+    assert re.search(r"\nbad +not run", run("check --only good", 0, LIST="bad good"))
+    assert ran() == ["install", "good"]
+    assert "No such stage: goood" in run("check --only goood", 2, LIST="bad good")
     assert ran() == []
 
 
 def test_a_waiting_stage_overlaps_only_with_other_kinds() -> None:
-    run("good --waiting first second", 0)
-    assert ran() == ["setup", "good", "first", "second"]
+    run("check", 0, LIST="good", WAITING="first second")
+    assert ran() == ["install", "good", "first", "second"]
 
 
 def test_a_stage_that_hangs_is_stopped() -> None:
-    assert re.search(r"\nendless +TIMEOUT", run("endless --limit 0.3", 1))
+    assert re.search(r"\nendless +TIMEOUT", run("check", 1, LIST="endless", LIMIT_S="0.3"))
 
 
 def test_an_interrupted_run_stops_its_stages_and_keeps_no_earlier_result() -> None:
-    run("good", 0)
-    command = [*RUNNER, "endless", "good", "--slots=1"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as runner:
+    run("check", 0, LIST="good")
+    command, variables = [*RUNNER, "check", "--slots=1"], os.environ | {"LIST": "endless good"}
+    with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, text=True) as runner:
         until(Path("pid").exists)
         runner.terminate()
         assert re.search(r"\ngood +not run", runner.communicate()[0])
     assert runner.returncode == 1
     with pytest.raises(ProcessLookupError):
         os.kill(int(Path("pid").read_text()), 0)
+
+
+def test_a_single_stage_returns_its_exit_code() -> None:
+    assert "the reason" in run("bad", 1)
+    assert ran() == ["bad"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "variables", "words"),
+    [
+        ("plain", {}, ["x-default"]),
+        ("plain --as check", {}, ["x-run"]),
+        ("own --as check", {}, ["x-a", "x-b"]),
+        ("own --as check", {"WORD": "user"}, ["x-user"]),
+    ],
+)
+def test_the_user_overrides_the_stage_and_the_stage_overrides_the_run(
+    arguments: str, variables: dict[str, str], words: list[str]
+) -> None:
+    run(arguments, 0, **variables)
+    assert ran() == words

@@ -36,7 +36,7 @@ RELEASES = *OLDER, LATEST
 
 
 def slow(*values: str) -> Any:
-    """Parameters of a test that `make versions` leaves to `make slow`."""
+    """Parameters of a test that `make versions` leaves to `make check`."""
     return pytest.param(*values, marks=pytest.mark.slow)
 
 

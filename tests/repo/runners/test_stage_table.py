@@ -1,0 +1,66 @@
+"""No test falls out of the long checks when files or stages are added."""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+FILES = sorted(path.relative_to(ROOT) for path in ROOT.glob("tests/**/test_*.py"))
+VARIANTS = "-k", "--target", "--kind", "--seaweedfs"
+"""With these options, a stage repeats some tests against another database or server."""
+
+
+def output_of(*command: str) -> str:
+    return subprocess.check_output(command, cwd=ROOT, env={"PATH": os.environ["PATH"]}, text=True)
+
+
+def list_commands(name: str) -> list[str]:
+    return output_of(sys.executable, "tools/stages.py", "--dry-run", name).splitlines()
+
+
+def list_files(command: list[str]) -> list[Path]:
+    paths = {
+        path.relative_to(ROOT)
+        for word in command
+        if word.startswith("tests/")
+        for path in ROOT.glob(word)
+    }
+    ignored = {Path(word.partition("=")[2]) for word in command if word.startswith("--ignore=")}
+    return [
+        file
+        for file in FILES
+        if paths & (places := {file, *file.parents}) and ignored.isdisjoint(places)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("run", "marks"), [("check", "not stress and not release"), ("release-check", "not stress")]
+)
+def test_each_test_file_is_in_one_unfiltered_stage(run: str, marks: str) -> None:
+    runs: Counter[Path] = Counter()
+    for command in map(shlex.split, list_commands(run)):
+        is_filtered = any(word.startswith(VARIANTS) for word in command)
+        if marks in command and not is_filtered:
+            runs.update(list_files(command))
+    assert {file: runs[file] for file in FILES if runs[file] != 1} == {}
+
+
+@pytest.mark.parametrize("name", ["test", "ci", "check", "release-check", "lowest"])
+def test_the_stages_name_only_files_and_tests_that_exist(name: str) -> None:
+    named = set(re.findall(r"[ =](tests/[^\s:]+)(?:::(\w+))?", "\n".join(list_commands(name))))
+    assert named
+    assert [path for path, _ in named if not any(ROOT.glob(path))] == []
+    tests = [(path, test) for path, test in named if test]
+    assert [test for path, test in tests if f"def {test}(" not in (ROOT / path).read_text()] == []
+
+
+def test_the_makefile_has_every_target_that_a_stage_needs() -> None:
+    commands = [line.split() for line in list_commands("release-check") if line.startswith("make ")]
+    targets = {word for command in commands for word in command[1:] if not word.startswith("-")}
+    output_of("make", "--dry-run", f"PYTHON={sys.executable}", *sorted(targets))
