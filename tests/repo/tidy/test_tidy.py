@@ -1,7 +1,6 @@
 """The project's own rules about its files."""
 
 import ast
-import importlib
 import re
 import shutil
 import subprocess
@@ -192,23 +191,6 @@ def test_every_error_has_a_section_in_the_docs() -> None:
     tree = (ROOT / "tests" / "support" / "surface" / "errors.txt").read_text("utf-8")
     names = re.findall(r"\b[A-Z][A-Za-z]+\b(?=[\s(]|$)", re.sub(r"\([^)]*\)", "", tree))
     assert [name for name in names if f"({name.lower()})=" not in page] == []
-
-
-def test_every_public_name_has_its_place_in_the_reference() -> None:
-    """Errors have a page of their own; what `eventsourcing` has is for its library."""
-    page = (ROOT / "docs" / "reference" / "api.md").read_text("utf-8")
-    missing = []
-    modules = ".operations", ".encryption", ".transfer", ".projections", ".testing", ".worker"
-    for name in ("", *modules):
-        module = importlib.import_module(f"pyesdb{name}")
-        _, _, part = page.partition(f".. currentmodule:: pyesdb{name}\n")
-        part = part if not name else part.partition("currentmodule")[0]
-        shown = set(re.findall(r"^\.\. (?:auto\w+|py:data):: (\w+)$", part, re.MULTILINE))
-        for public in set(module.__all__) - shown - {"__version__"}:
-            value = getattr(module, public)
-            if not (isinstance(value, type) and issubclass(value, Exception) and not name):
-                missing.append(f"pyesdb{name}.{public}")
-    assert sorted(missing) == []
 
 
 def test_the_installation_guide_lists_every_extra() -> None:

@@ -1,0 +1,131 @@
+"""Turns the public names in docstrings and annotations into links to the Python reference.
+
+Docstrings have no Sphinx roles, so that they read well in `help()` and in editors.
+"""
+
+import inspect
+import re
+from functools import cache
+from importlib import import_module
+
+from docutils import nodes
+
+MODULES = (
+    "pyesdb",
+    "pyesdb.projections",
+    "pyesdb.worker",
+    "pyesdb.testing",
+    "pyesdb.transfer",
+    "pyesdb.operations",
+    "pyesdb.encryption",
+    "pyesdb.eventsourcing",
+)
+ERRORS_PAGE = "reference/errors"
+
+CODE_OR_CLASS = re.compile(r'`(?P<code>[^`]+)`|"[^"]*"|\b(?P<word>(?:[A-Z][a-z]+){2,})\b')
+FIELD = re.compile(r":(?:param|raises|returns)[^:]*:")
+
+
+@cache
+def public_names():
+    """Map each public name to its path and its object. The first module that has a name wins."""
+    return {
+        name: (f"{module.__name__}.{name}", getattr(module, name))
+        for module in map(import_module, reversed(MODULES))
+        for name in module.__all__
+    }
+
+
+def is_method(owner, name):
+    """Whether `name` is a public method of a class of PyESDB."""
+    member = getattr(owner, name, None)
+    is_ours = inspect.isroutine(member) and str(getattr(member, "__module__", "")).startswith(
+        "pyesdb"
+    )
+    return is_ours and not name.startswith("_")
+
+
+def resolve(code, owner, local_names):
+    """Return the path of the object that `code` names, or None if it names no public object.
+
+    `owner` is the name of the class that is being described. `local_names` are the parameters and
+    fields there, which hide all other names.
+    """
+    name = code.removesuffix("()").removeprefix("pyesdb.").removeprefix("operations.")
+    if code in local_names:
+        return None
+    names = public_names()
+    if owner in names and is_method(names[owner][1], name):
+        return f"{names[owner][0]}.{name}"
+    head, _, member = name.partition(".")
+    if head not in names:
+        return None
+    path, value = names[head]
+    if member:
+        return f"{path}.{member}" if hasattr(value, member) else None
+    return path
+
+
+def parameters_of(value):
+    """Return the parameters of a function or of a class's constructor."""
+    try:
+        return inspect.signature(value).parameters
+    except (TypeError, ValueError):
+        return {}
+
+
+def link_docstring(app, what, name, value, options, lines):
+    """Link the public names in a docstring, and escape what reStructuredText would misread."""
+    owner = next((part for part in name.split(".") if part[0].isupper()), None)
+    local_names = {*parameters_of(value), name.rpartition(".")[2]}
+    if owner in public_names():
+        local_names |= set(getattr(public_names()[owner][1], "__annotations__", ()))
+
+    def link(match):
+        text = match["code"] or match["word"]
+        path = text and resolve(text, owner, local_names)
+        return f":py:obj:`{text} <{path}>`" if path else match[0]
+
+    for index, line in enumerate(lines):
+        field = match[0] if (match := FIELD.match(line)) else ""
+        pieces = re.split(r"(`[^`]+`)", line.removeprefix(field))
+        pieces[::2] = [re.sub(r"([|*]|_\b)", r"\\\1", prose) for prose in pieces[::2]]
+        lines[index] = field + CODE_OR_CLASS.sub(link, "".join(pieces))
+
+
+def register_errors(app, doctree):
+    """Make each error's section in the error reference the target of links to its class."""
+    if app.env.docname == ERRORS_PAGE:
+        for section in doctree.findall(nodes.section):
+            if (name := section[0].astext()) in public_names():
+                path = public_names()[name][0]
+                app.env.domains["py"].note_object(path, "exception", name.lower())
+
+
+def is_from_docstring(node):
+    """Whether a reference is part of a signature or of a list of parameters, results or errors."""
+    while (node := node.parent) is not None:
+        if node.tagname in ("desc_signature", "field_list"):
+            return True
+    return False
+
+
+def link_annotation(app, env, node, text):
+    """Link an annotation or a raised error to its public path. Other types stay plain text."""
+    if node.get("refdomain") != "py" or node["reftype"] == "any" or not is_from_docstring(node):
+        return None
+    name = node["reftarget"].rpartition(".")[2]
+    if name not in public_names():
+        return text
+    path = public_names()[name][0]
+    return env.domains["py"].resolve_xref(
+        env, node.get("refdoc", env.docname), app.builder, "obj", path, node, text
+    )
+
+
+def setup(app):
+    """Connect the handlers. Docstrings are linked after Napoleon has converted their sections."""
+    app.connect("autodoc-process-docstring", link_docstring, priority=600)
+    app.connect("doctree-read", register_errors)
+    app.connect("missing-reference", link_annotation)
+    return {"parallel_read_safe": True}
