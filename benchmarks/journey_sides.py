@@ -23,7 +23,7 @@ from benchmarks.served import server_process
 from benchmarks.sides import Missing
 from benchmarks.tenants import limit_of_descriptors
 from pyesdb.api.sync.database import backend_of
-from pyesdb.model.administration import ListClients
+from pyesdb.model.calls.administration import ListClients
 
 CALLERS, SERVER, WORKER, READ_MODEL = "callers", "server", "worker", "read model"
 JOURNEY, HANDLE, APPEND = "journey", "handle", "append"

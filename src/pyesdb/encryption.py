@@ -6,9 +6,9 @@ never stores or shows a key.
 
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node.backups import rekey
+from pyesdb.engine.node import key_rotation
 from pyesdb.engine.sqlite.cipher import available, read_check, remedy
-from pyesdb.model.administration import DescribeServer
+from pyesdb.model.calls.administration import DescribeServer
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.keys import new_key
@@ -40,4 +40,4 @@ def rekey_store(db: Database, store_id: str, *, timeout: Duration = 60.0) -> boo
     """
     if backend_of(db).administer(DescribeServer()).raft_group:  # only a node reports one
         raise RequestError(_IN_CLUSTER)
-    return rekey.rekey_store(node_of(db), store_id, timeout_s(timeout))
+    return key_rotation.rekey_store(node_of(db), store_id, timeout_s(timeout))

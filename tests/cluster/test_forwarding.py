@@ -20,10 +20,10 @@ from pyesdb.client.address import Address
 from pyesdb.client.database import open_server
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.model import administration as a
 from pyesdb.model import limits
-from pyesdb.model import queries as q
 from pyesdb.model.access import Secret
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import queries as q
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import forwarding
 from pyesdb.server.calls.forwarding import ForwardedCall, Forwarder, PeerTracker

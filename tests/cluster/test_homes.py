@@ -16,7 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.client import homes, moving, reconnecting, websocket
+from pyesdb.client import failover, reconnecting, routing, websocket
 from pyesdb.embedded.database import node_of
 from pyesdb.server.calls import forwarding
 from pyesdb.wire import messages as m
@@ -123,7 +123,7 @@ def test_a_new_store_of_an_old_id_gets_its_own_home(served: Served) -> None:
 def test_only_the_homes_of_stores_in_use_are_remembered_for_ever(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(homes, "STORES_MAX", 2)
+    monkeypatch.setattr(routing, "STORES_MAX", 2)
     with pyesdb.open(address(served)) as db:
         store, home = away_from_the_first(served, db)
         assert append(served, store) == [home]
@@ -137,7 +137,7 @@ def test_only_the_homes_of_stores_in_use_are_remembered_for_ever(
 def test_a_client_leaves_a_home_that_stops_and_comes_back(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(moving, "HOME_S", 0.01)
+    monkeypatch.setattr(failover, "HOME_S", 0.01)
     with pyesdb.open(address(served), timeout=LONGEST_S) as db:
         store, home = away_from_the_first(served, db)
         followed: list[int] = []
@@ -253,7 +253,7 @@ def test_reads_do_not_go_back_with_a_new_handle_on_a_late_node(served: Served) -
 def test_a_store_without_handles_follows_a_change_of_the_nodes(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(homes, "ASK_AGAIN_S", 0)
+    monkeypatch.setattr(routing, "ASK_AGAIN_S", 0)
     with pyesdb.open(address(served)) as db:
         store = db.create_store("shop")
         home, second, _ = keepers(served, "shop")

@@ -16,7 +16,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.store.reading import answers
-from pyesdb.model.administration import RecoverStore
+from pyesdb.model.calls.administration import RecoverStore
 from tests.support.cluster.copies import are_equal, last_entry
 from tests.support.cluster.nodes import Nodes
 from tests.support.server.tools import serving

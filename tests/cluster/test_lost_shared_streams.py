@@ -19,11 +19,11 @@ from pyesdb.cluster.admin.lost_logs import LostLogRecovery
 from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.upkeep import log_scrubbing
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
-from pyesdb.engine.node.periods.periods import log_of
+from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.node.replicas import reconciler
-from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream
+from pyesdb.engine.node.replicas.abandoned_streams import abandon_shared_stream
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.model.administration import AbandonSharedStream, ListCopies
+from pyesdb.model.calls.administration import AbandonSharedStream, ListCopies
 from pyesdb.model.errors import RequestError
 from tests.support.cluster.copies import are_equal, truncate
 from tests.support.cluster.nodes import Nodes, log_servers

@@ -18,7 +18,7 @@ from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.remedies import replacement_advice
 from pyesdb.embedded.database import node_of
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here

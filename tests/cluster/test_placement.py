@@ -16,8 +16,8 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.model.browsing import Previews
-from pyesdb.model.monitoring import ListStoreRows, SumUpStores
+from pyesdb.model.calls.browsing import Previews
+from pyesdb.model.calls.monitoring import ListStoreRows, SumUpStores
 from pyesdb.operations.activity import sample
 from tests.support.cluster.copies import are_equal, truncate
 from tests.support.cluster.nodes import Nodes

@@ -19,7 +19,7 @@ from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.embedded.database import node_of
 from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity
-from pyesdb.server.calls import shares
+from pyesdb.server.calls import quotas
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import wait_for_followers
 from tests.support.server import tools
@@ -129,7 +129,7 @@ def test_a_read_that_gets_no_confirmation_has_no_unknown_outcome(
 def test_reads_that_wait_for_the_log_delay_no_others(
     urls: list[str], nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    count = 2 * shares.THREADS
+    count = 2 * quotas.THREADS
     wait_for_followers(nodes, "default")  # their entries would be counted below
     nodes.databases[0].store().append("s", NewEvent("E"))
     queue: Any = node_of(nodes.databases[0]).runtime("default").queue

@@ -26,12 +26,12 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.log_generation import GenerationWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import directory, reconcile
-from pyesdb.engine.node.log_records import ONLY_FIRST
+from pyesdb.engine.node.cluster.log_records import ONLY_FIRST
 from pyesdb.engine.node.replicas.catalog import renew_catalog
 from pyesdb.engine.node.replicas.files import list_copies, set_aside
 from pyesdb.engine.store.offline.commit import commit_into, last_entry
-from pyesdb.model.administration import ListCopies
-from pyesdb.model.commands import append_events, stream_append
+from pyesdb.model.calls.administration import ListCopies
+from pyesdb.model.calls.commands import append_events, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState

@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb import InvalidConfig, NewEvent
 from pyesdb.cluster import join
 from pyesdb.cluster.members import cluster_of
-from pyesdb.engine.sqlite import archive, cipher
+from pyesdb.engine.sqlite import backup_format, cipher
 from pyesdb.model.keys import Key
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes
@@ -34,9 +34,9 @@ def test_an_encrypted_backup_is_not_restored_before_the_upgrade(
 ) -> None:
     db = nodes.databases[0]
     db.backup_store("default", tmp_path / "backup")
-    manifest = archive.read_manifest(tmp_path / "backup")
+    manifest = backup_format.read_manifest(tmp_path / "backup")
     encrypted = replace(manifest, key=cipher.new_key_check(Key(KEY)))  # this needs no ciphers
-    monkeypatch.setattr(archive, "read_manifest", lambda _: encrypted)
+    monkeypatch.setattr(backup_format, "read_manifest", lambda _: encrypted)
     with pytest.raises(pyesdb.NewerFormat, match=r"would be encrypted.*`pyesdb cluster upgrade`"):
         db.restore_backup(tmp_path / "backup", as_="shop")
     assert "shop" not in db.list_stores()

@@ -32,7 +32,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.commit import commit_into
-from pyesdb.model.commands import RaiseMachine, append_events, catalog_command, stream_append
+from pyesdb.model.calls.commands import RaiseMachine, append_events, catalog_command, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState
@@ -108,7 +108,7 @@ FOLLOWED = {
 """The test that does what each remedy says, and then reads the events."""
 
 WRITERS = {
-    "cli/commands/cluster_state.py": (
+    "cli/commands/cluster_status.py": (
         "_print_status _format_status _upgrade_notes _problem_lines _replica_notes "
         "_summarize_health"
     ),

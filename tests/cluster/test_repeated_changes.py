@@ -8,10 +8,10 @@ from __future__ import annotations
 import pytest
 
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.cluster.replication import StoreElsewhere
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.reconciler import Reconciler
-from pyesdb.engine.node.replication import StoreElsewhere
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.restored_store import shop
 from tests.support.server.repeated_requests import answer, begin, carrying_out

@@ -16,7 +16,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import waiting
 from pyesdb.engine.store.reading import answers
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import having, hosts
 from tests.support.cluster.restored_store import shop

@@ -21,8 +21,8 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.lifecycle.nodes import set_drained
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
-from pyesdb.engine.sqlite import archive
-from pyesdb.model.administration import CreateStore
+from pyesdb.engine.sqlite import backup_format
+from pyesdb.model.calls.administration import CreateStore
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.moving import moving
 from tests.support.cluster.nodes import Nodes
@@ -188,15 +188,17 @@ def test_three_nodes(
 
     db.update_store("shop", replicas=1)
     db.backup_store("shop", tmp_path / "backup")
-    manifest = archive.read_manifest(tmp_path / "backup")
+    manifest = backup_format.read_manifest(tmp_path / "backup")
     assert (manifest.settings, manifest.template_settings) == ({}, {})
     with pyesdb.open(tmp_path / "local") as local:
         assert local.restore_backup(tmp_path / "backup").read("s").first()
         assert local.get_store_config("shop").origin("replicas") == "default"
     assert "restored without its setting replicas" in caplog.text
     assert manifest.replicas == {"settings": 1, "template_settings": 3}
-    real, five = archive.read_manifest, {"settings": 5}
-    monkeypatch.setattr(archive, "read_manifest", lambda path: replace(real(path), replicas=five))
+    real, five = backup_format.read_manifest, {"settings": 5}
+    monkeypatch.setattr(
+        backup_format, "read_manifest", lambda path: replace(real(path), replicas=five)
+    )
     db.restore_backup(tmp_path / "backup", as_="five")
     assert db.get_store_config("five").replicas == 5
     (warning,) = overview(nodes, nodes.names.index(home)).describe("").warnings

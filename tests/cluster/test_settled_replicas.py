@@ -13,7 +13,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.node.statistics import StoreSampler
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls.administration import ListCopies
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until

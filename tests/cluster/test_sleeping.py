@@ -18,14 +18,14 @@ from pyesdb.cluster.logs.new_streams import new_stream_key
 from pyesdb.cluster.upkeep import sleeping, unused_streams
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.cluster.file_states import FileStates
+from pyesdb.engine.node.cluster.period_source import call_later
 from pyesdb.engine.node.lifecycle.listing import status_of
-from pyesdb.engine.node.periods.source import call_later
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.node.upkeep.file_states import FileStates
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite.connection import Connection
 from pyesdb.engine.store.offline.commit import commit_into, last_entry
-from pyesdb.model.commands import Barrier, with_digest
+from pyesdb.model.calls.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.operations.cluster import describe
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule

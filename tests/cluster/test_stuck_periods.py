@@ -18,9 +18,9 @@ from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep import stuck_periods
 from pyesdb.cluster.upkeep.trash import TrashScrubber
 from pyesdb.embedded.database import node_of
+from pyesdb.engine.node.cluster.saved_periods import SavedPeriod
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.engine.node.saved_periods import SavedPeriod
-from pyesdb.model.administration import ListCopies, SavePeriod
+from pyesdb.model.calls.administration import ListCopies, SavePeriod
 from pyesdb.model.results import CopyState
 from tests.support.cluster import status
 from tests.support.cluster.copies import are_equal

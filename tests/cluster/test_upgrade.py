@@ -32,9 +32,8 @@ from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.sqlite import formats
 from pyesdb.engine.store.reading import answers
-from pyesdb.model.administration import RestoreExpiringTokens
-from pyesdb.model.catalog_summary import TokenDigest
-from pyesdb.model.commands import (
+from pyesdb.model.calls.administration import RestoreExpiringTokens
+from pyesdb.model.calls.commands import (
     EventKeys,
     Nack,
     RaiseMachine,
@@ -44,6 +43,7 @@ from pyesdb.model.commands import (
     with_digest,
     with_keys,
 )
+from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.server.calls.shared import ServiceOptions
 from tests.support.cli.command_tree import ANSWERS

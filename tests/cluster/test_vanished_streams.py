@@ -27,10 +27,10 @@ from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.periods.periods import log_of
-from pyesdb.engine.node.replicas import abandoning
+from pyesdb.engine.node.cluster.periods import log_of
+from pyesdb.engine.node.replicas import abandoned_streams
 from pyesdb.engine.node.replicas.files import check_replica, create_replica
-from pyesdb.model.administration import AbandonStream
+from pyesdb.model.calls.administration import AbandonStream
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CopyState
 from tests.support.cluster.copies import are_equal
@@ -123,7 +123,7 @@ class Shop:
 
     def abandon(self, number: int) -> Any:
         request = AbandonStream("shop", self.incarnation, self.stream)
-        return abandoning.abandon_stream(self.nodes[number], request)
+        return abandoned_streams.abandon_stream(self.nodes[number], request)
 
 
 @pytest.mark.slow
@@ -183,13 +183,13 @@ def test_a_file_that_cannot_be_read_counts_with_the_entries_that_it_was_given(
 ) -> None:
     shop = Shop(nodes)
     last = shop.abandon(1).entry
-    monkeypatch.setattr(abandoning, "running_state", lambda *_: copy(0, is_readable=False))
+    monkeypatch.setattr(abandoned_streams, "running_state", lambda *_: copy(0, is_readable=False))
     found = shop.abandon(1)
     assert (found.entry, found.chain) == (last, "")
 
     monkeypatch.setattr(log_of(shop.nodes[1].runtime("shop")), "last_offered", lambda: None)
     assert shop.abandon(1) == found  # from the cache, or the file
-    monkeypatch.setattr(abandoning, "idle_state", lambda *_: None)
+    monkeypatch.setattr(abandoned_streams, "idle_state", lambda *_: None)
     with pytest.raises(Unavailable, match="cannot be read"):
         shop.abandon(1)
 
@@ -214,10 +214,10 @@ def test_a_file_that_is_leaving_the_trash_does_not_count_as_no_replica(
         periods=shop.nodes[1].periods, catalog=shop.nodes[1].catalog, running=lambda _: None
     )
     shop.nodes[1] = node
-    monkeypatch.setattr(abandoning, "is_here", lambda *_: False)
-    monkeypatch.setattr(abandoning, "list_copies", Mock(return_value=[]))
-    monkeypatch.setattr(abandoning, "idle_state", lambda *_: None)
-    monkeypatch.setattr(abandoning, "trash_folder", lambda *_: tmp_path / "trashed")
+    monkeypatch.setattr(abandoned_streams, "is_here", lambda *_: False)
+    monkeypatch.setattr(abandoned_streams, "list_copies", Mock(return_value=[]))
+    monkeypatch.setattr(abandoned_streams, "idle_state", lambda *_: None)
+    monkeypatch.setattr(abandoned_streams, "trash_folder", lambda *_: tmp_path / "trashed")
     assert shop.abandon(1) is None
     (tmp_path / "trashed").mkdir()
     with pytest.raises(Unavailable, match="cannot be read"):
@@ -233,7 +233,7 @@ def test_a_file_that_has_moved_to_a_newer_id_does_not_count_as_no_replica(nodes:
     [removed] = node.catalog.trash("shop")
     nodes.databases[0].recover_store("shop", as_="market")
     assert node.layout.file("market").exists()
-    assert abandoning.has_replica(node, removed)
+    assert abandoned_streams.has_replica(node, removed)
 
 
 @pytest.mark.slow

@@ -29,7 +29,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.sharing import is_shared, replicas_of, shared_key
 from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.engine.node.replicas import reconciler
-from pyesdb.model.administration import CreateStore, DrainNode
+from pyesdb.model.calls.administration import CreateStore, DrainNode
 from tests.support.cli.fixtures import run_here
 from tests.support.cluster.answers import Answers
 from tests.support.cluster.copies import are_equal

@@ -16,7 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, RequestError
-from pyesdb.engine.sqlite import archive, backup, files
+from pyesdb.engine.sqlite import backup, backup_format, files
 from pyesdb.platform import files as system_files
 from pyesdb.transfer import export_events
 from tests.support.contract.tools import new_events, output_of
@@ -70,7 +70,7 @@ def test_progress_ends_at_the_total(db: Any, target: Path) -> None:
     db.backup_store("default", target, on_progress=lambda *step: seen.append(step))
     assert len(seen) >= 3
     assert seen == sorted(seen)
-    assert seen[-1][0] == seen[-1][1] == archive.read_manifest(target).bytes
+    assert seen[-1][0] == seen[-1][1] == backup_format.read_manifest(target).bytes
 
 
 def test_what_progress_raises_ends_the_backup(db: Any, target: Path) -> None:
@@ -123,7 +123,7 @@ def test_a_path_that_is_taken_meanwhile_is_not_overwritten(
     if not links:
         monkeypatch.setattr(os, "link", no_links)
         db.backup_store("default", target.with_name("first"))
-        assert archive.read_manifest(target.with_name("first")).store_id == "default"
+        assert backup_format.read_manifest(target.with_name("first")).store_id == "default"
     with pytest.raises(RequestError, match="exists"):
         db.backup_store("default", target, on_progress=lambda *_: target.write_bytes(b"mine"))
     assert target.read_bytes() == b"mine"
@@ -153,7 +153,7 @@ def test_a_full_disk_leaves_nothing(db: Any, target: Path, monkeypatch: pytest.M
     def full(descriptor: int) -> None:
         raise OSError(errno.ENOSPC, "no space left on device")
 
-    monkeypatch.setattr(archive.os, "fsync", full)
+    monkeypatch.setattr(backup_format.os, "fsync", full)
     with pytest.raises(pyesdb.DiskFull, match=r"store\.backup"):
         db.backup_store("default", target)
     monkeypatch.undo()
@@ -235,4 +235,4 @@ def test_read_only_and_other_threads(db: Any, data_dir: Path, target: Path) -> N
         assert reading.backup_store("default", target).position == 2
     assert len(left(target.parent)) == 4
     shutil.rmtree(target.parent / "data")
-    assert archive.read_manifest(target).position == 2
+    assert backup_format.read_manifest(target).position == 2

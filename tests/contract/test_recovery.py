@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import StoreStatus
-from pyesdb.engine.node.recovery import purging
+from pyesdb.engine.node import trash
 from tests.support.contract.other import other
 from tests.support.contract.store_life import core, life
 from tests.support.contract.tools import everything, new_events, one, types
@@ -392,7 +392,7 @@ def test_the_time_is_looked_at_again_when_somebody_was_faster(
     """It was recovered and removed again while the duty was about to erase it."""
     made(db, trash_keep=60)
     clock.move(seconds=60)
-    real = purging.reconcile.erase
+    real = trash.reconcile.erase
 
     def late(*args: Any) -> None:
         monkeypatch.undo()
@@ -400,7 +400,7 @@ def test_the_time_is_looked_at_again_when_somebody_was_faster(
         db.remove_store("a")
         real(*args)
 
-    monkeypatch.setattr(purging.reconcile, "erase", late)
+    monkeypatch.setattr(trash.reconcile, "erase", late)
     core(db).expire_trash()
     assert life(db)[-1] == "StoreRemoved"
     assert db.recover_store("a").version("s") == 0
@@ -454,7 +454,7 @@ def test_recovery_and_erasure_have_one_winner(data_dir: Path) -> None:
                 pool.submit(racing, lambda: db.recover_store("a")),
                 pool.submit(racing, lambda n=n: db.recover_store("a", as_=f"b{n}")),
             ]
-            erasing = pool.submit(racing, lambda: purging.purge(core(db), "a"))
+            erasing = pool.submit(racing, lambda: trash.purge(core(db), "a"))
             won = [future.result(60) for future in recovered]
             assert erasing.result(60)
             assert sum(won) + life(db).count("StoreErased") <= n + 1
@@ -479,7 +479,7 @@ def test_two_processes_one_winner(data_dir: Path) -> None:
         for _ in range(ROUNDS):
             made(db)
             theirs = pool.submit(say, "db.recover_store('a').append('s', one()).version")
-            purging.purge(core(db), "a")
+            trash.purge(core(db), "a")
             said = theirs.result(60)
             if life(db)[-1] == "StoreErased":
                 assert said in ("StoreNotFound", "StoreRemoved")
@@ -519,7 +519,7 @@ def test_a_process_that_writes_while_it_comes_back_may_try_again(
         assert say("store.version('s')") == "0"
         db.remove_store("a")
         with monkeypatch.context() as patch:
-            patch.setattr(purging.reconcile, "reconcile", lambda *_: None)
+            patch.setattr(trash.reconcile, "reconcile", lambda *_: None)
             db.recover_store("a")
         assert db.get_store_status("a") is StoreStatus.STARTING
         assert say("store.version('s')") == "StoreStarting"
@@ -536,7 +536,7 @@ def half_removed(db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> An
     """Store "a", whose removal was cut short between its event and the move."""
     db.create_store("a", trash_keep=60).append("s", one("First"))
     with monkeypatch.context() as patch:
-        patch.setattr(purging.reconcile, "reconcile", lambda *_: None)
+        patch.setattr(trash.reconcile, "reconcile", lambda *_: None)
         db.remove_store("a")
     assert (data_dir / "stores" / "a").exists()
     return db

@@ -16,10 +16,10 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, RequestError, Token
-from pyesdb.engine.node.recovery import drafts
-from pyesdb.engine.sqlite import archive
+from pyesdb.engine.node import staging
+from pyesdb.engine.sqlite import backup_format
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.commands import Seal, catalog_command
+from pyesdb.model.calls.commands import Seal, catalog_command
 from tests.support.contract.tools import everything, new_events, positions, versions
 
 TRAILER = Struct(">8sIQ32s")
@@ -30,14 +30,14 @@ def target(tmp_path: Path) -> Path:
     return tmp_path / "store.backup"
 
 
-def remade(path: Path, version: int = archive.VERSION, **changes: Any) -> None:
+def remade(path: Path, version: int = backup_format.VERSION, **changes: Any) -> None:
     """Change the manifest of a backup, with the right proof."""
     content = path.read_bytes()
     length = TRAILER.unpack(content[-TRAILER.size :])[2]
     manifest = json.loads(content[-TRAILER.size - length : -TRAILER.size])
     encoded = json.dumps({**manifest, **changes}).encode()
     trailer = TRAILER.pack(
-        archive.MAGIC, version, len(encoded), archive._trailer_hash(version, encoded)
+        backup_format.MAGIC, version, len(encoded), backup_format._trailer_hash(version, encoded)
     )
     path.write_bytes(content[: -TRAILER.size - length] + encoded + trailer)
 
@@ -275,7 +275,7 @@ def test_many_restore_one_id_at_once(db: Any, target: Path, data_dir: Path) -> N
         thread.join()
     assert sorted(map(str, outcomes)) == ["2"] + ["exists"] * 5
     assert stores(db, data_dir) == ["default", "one"]
-    assert not drafts._own_locks
+    assert not staging._own_locks
 
 
 def test_memory_stays_durable_by_os(db: Any, open_db: Any, target: Path) -> None:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.operations.catalog_record import identity_of
+from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.clock import Clock
 from tests.support.shipping import bucket_content, files_in, texts_in

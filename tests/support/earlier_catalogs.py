@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from pyesdb.engine.node.recovery import system_store
+from pyesdb.engine.node.startup import system_store
 
 
 @contextmanager

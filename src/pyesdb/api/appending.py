@@ -9,9 +9,11 @@ from uuid import UUID
 from msgspec import UNSET
 
 from pyesdb.api.typed import Types, resolve_selector
-from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.appends import Append, EventEncoder, limit_error, part_of, target_of
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended, Outcome
+from pyesdb.model.calls.queries import Recorded
 from pyesdb.model.checks import check_int, check_uuid
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.event_classes import to_event_list
@@ -19,8 +21,6 @@ from pyesdb.model.event_ids import assign_ids, derive_ids, record_failure
 from pyesdb.model.events import NewEvent, Place, Store
 from pyesdb.model.ids import is_effect_id, uuid7_bytes
 from pyesdb.model.names import check_label, valid_stream
-from pyesdb.model.outcomes import Appended, Outcome
-from pyesdb.model.queries import Recorded
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
 from pyesdb.model.states import StreamState

@@ -13,7 +13,7 @@ from msgspec import UNSET, UnsetType
 
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.server_outage import OutageLogger
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import Selector

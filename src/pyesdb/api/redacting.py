@@ -7,11 +7,11 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from pyesdb.model import limits, redaction
-from pyesdb.model.administration import Redaction
+from pyesdb.model.calls.administration import Redaction
 from pyesdb.model.checks import check_bool
-from pyesdb.model.encoding import encode, encode_data
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.events import RecordedEvent, raw_metadata
+from pyesdb.model.formats.encoding import encode, encode_data
 from pyesdb.model.redaction import DATA, METADATA, Replacements
 from pyesdb.model.selectors import Selector
 

@@ -7,20 +7,21 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from pyesdb.model import commands as c
-from pyesdb.model import encoding, limits
-from pyesdb.model import queries as q
-from pyesdb.model.administration import RecoverStream
+from pyesdb.model import limits
 from pyesdb.model.appends import limit_error
-from pyesdb.model.browsing import PositionsAt
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.administration import RecoverStream
+from pyesdb.model.calls.browsing import PositionsAt
+from pyesdb.model.calls.outcomes import Done, Outcome
 from pyesdb.model.checks import check_bool, check_int, check_one_of, check_optional_int
 from pyesdb.model.durations import seconds, to_datetime, to_us
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import DeadlineExceeded, HistoryChanged, InvalidConfig, RequestError
+from pyesdb.model.formats import encoding
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.names import check_label, check_retention_target, check_stream, check_target
-from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import Snapshot, StreamInfo, snapshot_of
 from pyesdb.model.selectors import Selector, check_selector, restriction

@@ -22,6 +22,7 @@ from pyesdb.cli.commands.completion import completion
 from pyesdb.cli.commands.config import config
 from pyesdb.cli.commands.console import console
 from pyesdb.cli.commands.doctor import doctor
+from pyesdb.cli.commands.export_import import export, import_, kurrent_position
 from pyesdb.cli.commands.key import key, rekey
 from pyesdb.cli.commands.mcp import mcp
 from pyesdb.cli.commands.read import read, streams
@@ -30,7 +31,7 @@ from pyesdb.cli.commands.schema import schema
 from pyesdb.cli.commands.serve import serve
 from pyesdb.cli.commands.snapshot import snapshot
 from pyesdb.cli.commands.sql import sql
-from pyesdb.cli.commands.store import copies, lifecycle
+from pyesdb.cli.commands.store import backup_and_copy, lifecycle
 from pyesdb.cli.commands.store.stats import stats
 from pyesdb.cli.commands.store.stores import store
 from pyesdb.cli.commands.store.template import template
@@ -40,7 +41,6 @@ from pyesdb.cli.commands.sub import sub
 from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.commands.tail import tail
 from pyesdb.cli.commands.top import top
-from pyesdb.cli.commands.transfer import export, import_, kurrent_position
 from pyesdb.cli.commands.work import work
 from pyesdb.cli.demo.command import demo
 from pyesdb.cli.options.settings import NO_DATABASE, common_options, json_option, refuse_url
@@ -152,7 +152,7 @@ def version() -> None:
     show.print_result(f"pyesdb {pyesdb.__version__}", Version(version=pyesdb.__version__))
 
 
-for _command in (*lifecycle.COMMANDS, *copies.COMMANDS, stats, template, verify, rekey):
+for _command in (*lifecycle.COMMANDS, *backup_and_copy.COMMANDS, stats, template, verify, rekey):
     store.add_command(_command)
 sub.add_command(push)
 for _command in (

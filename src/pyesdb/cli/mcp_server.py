@@ -17,13 +17,13 @@ from mcp.types import CallToolResult, InputRequiredResult, ToolAnnotations
 import pyesdb
 from pyesdb.cli.output.documents import Subscription
 from pyesdb.cli.output.show import fields_of, to_base64
-from pyesdb.model import browsing as b
 from pyesdb.model.access import mask_secrets
-from pyesdb.model.encoding import is_json
+from pyesdb.model.calls import browsing as b
+from pyesdb.model.calls.queries import Query
 from pyesdb.model.error_text import message_of
 from pyesdb.model.filters import filter_selector
-from pyesdb.model.json_text import escape_separators
-from pyesdb.model.queries import Query
+from pyesdb.model.formats.encoding import is_json
+from pyesdb.model.formats.json_text import escape_separators
 from pyesdb.model.sql import VIEWS, json_rows
 
 T = TypeVar("T")

@@ -19,9 +19,9 @@ from uuid import uuid4
 from msgspec.structs import replace
 
 from pyesdb.engine.sqlite import new_file
-from pyesdb.engine.sqlite.archive import read_manifest
+from pyesdb.engine.sqlite.backup_format import read_manifest
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.model.administration import BackUpStore
+from pyesdb.model.calls.administration import BackUpStore
 from pyesdb.model.errors import Corrupt, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.platform.files import CREATE_NEW, flush, remove_file
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from typing import Protocol
 
     from pyesdb.api.backend import OnProgress
-    from pyesdb.model.administration import Request, RestoreBackup
+    from pyesdb.model.calls.administration import Request, RestoreBackup
     from pyesdb.model.results import BackupInfo
 
     T = TypeVar("T")

@@ -25,7 +25,7 @@ from websockets.uri import parse_uri
 from pyesdb.client.link import GRACE_S, Link, OutgoingCall
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m

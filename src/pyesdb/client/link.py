@@ -22,7 +22,7 @@ from uuid import UUID
 
 import msgspec
 
-from pyesdb.client.moving import LinkMover
+from pyesdb.client.failover import LinkMover
 from pyesdb.client.reconnecting import MakeReconnector, Reconnector
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
@@ -35,8 +35,8 @@ from pyesdb.model.errors import (
     PyesdbError,
     Unavailable,
 )
-from pyesdb.model.mutexes import new_lock
 from pyesdb.platform.forks import fork_mark
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m

@@ -16,9 +16,9 @@ from math import inf
 
 from pyesdb.client.connection import OnDone, RemoteConnection
 from pyesdb.client.link import OutgoingCall
+from pyesdb.model.calls.queries import ReadState
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.mutexes import new_lock
-from pyesdb.model.queries import ReadState
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.wire import codec
 
 AFTER_PAGES = 3

@@ -14,13 +14,13 @@ from pyesdb.client.calls import Value, call, call_async
 from pyesdb.client.connection import RemoteConnection, StoreHistory
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
-from pyesdb.model import queries as q
-from pyesdb.model.administration import Job
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.administration import Job
+from pyesdb.model.calls.commands import AppendEvents, Command
+from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused, error_of
 from pyesdb.model.checks import check_progress
-from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import ConnectionLost, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
-from pyesdb.model.outcomes import Appended, Done, Outcome, Refused, error_of
 from pyesdb.model.results import ScavengeResult
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import Token

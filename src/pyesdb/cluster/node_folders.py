@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from pyesdb.cluster import authority as ca
+from pyesdb.cluster import certificate_authority as ca
 from pyesdb.cluster.members import Member, cluster_of, even_size_warning, parse_members, url_host
 from pyesdb.cluster.private_files import DRAFT_PREFIX, write_private
 from pyesdb.config.serve_table import SERVE

@@ -19,10 +19,10 @@ from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.access import Secret
-from pyesdb.model.administration import ListCopies, Request
+from pyesdb.model.calls.administration import ListCopies, Request
+from pyesdb.model.calls.queries import Progress
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
-from pyesdb.model.queries import Progress
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.concurrency.threads import start_thread
@@ -106,7 +106,7 @@ class Peers:
         self._fetch(self._nodes_with_replica(store_id, incarnation), store_id, path)
 
     def confirm(self, store_id: str, incarnation: int, timeout_s: float) -> int | None:
-        """See `node.replication.ConfirmElsewhere`."""
+        """See `node.cluster.replication.ConfirmElsewhere`."""
         for member in self._nodes_with_replica(store_id, incarnation):
             try:
                 store = self.database(member).find(store_id, None, timeout_s)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.engine.node.replication import PlacementRules
+from pyesdb.engine.node.catalog.nodes import PlacementRules
 from pyesdb.model.members import MemberList
 
 _RANKINGS_MAX = 100_000

@@ -15,7 +15,7 @@ from pyesdb.model.config import ServerSettings
 from pyesdb.model.durations import Duration, to_datetime
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig, RequestError
-from pyesdb.model.timestamps import parse_timestamp
+from pyesdb.model.formats.timestamps import parse_timestamp
 from pyesdb.model.token_expiry import Expiry, check_expiry
 from pyesdb.runtime.telemetry.clock import now_us
 

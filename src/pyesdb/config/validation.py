@@ -1,4 +1,4 @@
-"""Runs the checks that the fields of a request declare; see `model.administration`."""
+"""Runs the checks that the fields of a request declare; see `model.calls.administration`."""
 
 from collections.abc import Callable, Mapping
 from functools import cache
@@ -8,7 +8,7 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from pyesdb.config.settings import check_settings
-from pyesdb.model.administration import Request
+from pyesdb.model.calls.administration import Request
 from pyesdb.model.names import check_template_name
 
 R = TypeVar("R", bound=Request[Any])

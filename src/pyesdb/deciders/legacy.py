@@ -14,9 +14,9 @@ from typing import Any, cast
 import msgspec
 
 from pyesdb.deciders.legacy_schema import legacy_schema
-from pyesdb.model import encoding
 from pyesdb.model.event_classes import name_of
 from pyesdb.model.fingerprints import bytecode
+from pyesdb.model.formats import encoding
 
 _NAME_MAX = 120
 _SchemaOf = Callable[[Any], dict[str, Any]]

@@ -14,10 +14,10 @@ from typing import Any, Generic, Protocol, TypeVar, Union, get_args, get_origin,
 import msgspec
 
 from pyesdb.deciders.legacy import function_of, legacy_sources
-from pyesdb.model import encoding
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
 from pyesdb.model.fingerprints import digest, of_shape, of_value
+from pyesdb.model.formats import encoding
 from pyesdb.model.results import Snapshot
 
 S = TypeVar("S")

@@ -16,12 +16,12 @@ from pyesdb.embedded.store import EmbeddedStore, LocalStore
 from pyesdb.engine.node.full_disk import FREEING
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading.read import Read
-from pyesdb.model.administration import Job, Request
-from pyesdb.model.commands import AppendEvents, Command
+from pyesdb.model.calls.administration import Job, Request
+from pyesdb.model.calls.commands import AppendEvents, Command
+from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.calls.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.errors import DiskFull
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.outcomes import Outcome
-from pyesdb.model.queries import Query, ReadAll, ReadStream, Sql
 from pyesdb.model.states import StreamVersion
 from pyesdb.runtime.concurrency.loops import BoundLoop, Cancellable, on_thread
 from pyesdb.runtime.telemetry.tracing import trace_context

@@ -3,21 +3,21 @@
 from typing import Any, NoReturn
 
 from pyesdb.engine.machine.state import MACHINE_VERSION
-from pyesdb.engine.node.backups import backup, copy, restore
-from pyesdb.engine.node.lifecycle import listing, settings, stores, summary, tokens
+from pyesdb.engine.node.backups import backup, catalog_summary, copy, restore
+from pyesdb.engine.node.lifecycle import listing, settings, stores, tokens
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.recovery.system_store import verify_system
-from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream, abandon_stream
+from pyesdb.engine.node.replicas.abandoned_streams import abandon_shared_stream, abandon_stream
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.engine.node.replicas.saving import save_period
+from pyesdb.engine.node.replicas.stuck import save_period
+from pyesdb.engine.node.startup.system_store import verify_system
 from pyesdb.engine.shipping import handlers as shipping
-from pyesdb.model import administration as a
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import monitoring as m
+from pyesdb.model.calls.worker_reports import NodeWorkers
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import CopyState, ServerState
-from pyesdb.model.worker_reports import NodeWorkers
 from pyesdb.runtime.telemetry.clock import now_us
 
 
@@ -71,7 +71,7 @@ def _save_period(context: RequestContext, request: a.SavePeriod) -> None:
     save_period(context.node, request)
 
 
-_MODULES = stores, settings, listing, tokens, summary, backup, copy, restore, shipping
+_MODULES = stores, settings, listing, tokens, catalog_summary, backup, copy, restore, shipping
 _SAMPLED: tuple[Any, ...] = (
     m.ListStoreRows, m.SumUpStores, m.ListSubscriptionRows, m.MeasureServer, m.DescribeWorkers,
 )  # fmt: skip

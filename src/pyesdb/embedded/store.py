@@ -16,21 +16,21 @@ from pyesdb.engine.store.reading.answers import BRIEF, answer
 from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, create_read
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
-from pyesdb.model.administration import Job, RecoverStream, Redaction, Scavenge, Verify
-from pyesdb.model.commands import (
+from pyesdb.model.calls.administration import Job, RecoverStream, Redaction, Scavenge, Verify
+from pyesdb.model.calls.commands import (
     TRACES_SINCE,
     TRACESTATE_SINCE,
     AppendEvents,
     Command,
     SetStreamMetadata,
 )
+from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.calls.queries import Poll, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
-from pyesdb.model.outcomes import Outcome
-from pyesdb.model.queries import Poll, Query, ReadAll, ReadStream, Sql
+from pyesdb.model.formats.traceparents import is_trace_context
 from pyesdb.model.results import RedactionResult, ScavengeResult, VerifyResult
 from pyesdb.model.sql import SqlResult
-from pyesdb.model.traceparents import is_trace_context
 from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.changes import StoreSignals
 from pyesdb.runtime.telemetry.tracing import trace_context

@@ -13,11 +13,11 @@ from pyesdb.config.load import Config, LoadedConfig, load
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, check_settings
 from pyesdb.engine.node import file_systems
+from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.node.lifecycle.settings import check_cluster_setting
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.registry import open_memory, open_node
-from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.node.upkeep.budget import STORES_MAX, default_memory
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.checks import check_bool

@@ -15,8 +15,8 @@ from uuid import UUID
 
 from pyesdb.model.events import NewEvent, Place, Record
 from pyesdb.model.ids import derived_id, uuid7_bytes
-from pyesdb.model.mutexes import new_rlock
 from pyesdb.platform.forks import on_fork
+from pyesdb.platform.mutexes import new_rlock
 
 _PLACES_MAX = 1000
 """An event remembers at most this many streams. After that, any other stream gets a new id."""

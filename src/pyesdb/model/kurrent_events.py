@@ -8,10 +8,11 @@ from binascii import a2b_base64, b2a_base64
 from datetime import datetime
 from uuid import UUID
 
-from pyesdb.model import encoding, limits
-from pyesdb.model.encoding import JSON, OCTETS
+from pyesdb.model import limits
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import NewEvent, with_metadata
+from pyesdb.model.formats import encoding
+from pyesdb.model.formats.encoding import JSON, OCTETS
 from pyesdb.model.redaction import MARK
 from pyesdb.model.refusals import over_limit
 

@@ -14,10 +14,10 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from pyesdb.model.encoding import decode_json, payload_key, payload_value, scalar_of_key
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import RecordedEvent, raw_metadata
-from pyesdb.model.json_paths import find_values
+from pyesdb.model.formats.encoding import decode_json, payload_key, payload_value, scalar_of_key
+from pyesdb.model.formats.json_paths import find_values
 from pyesdb.model.redaction import DATA
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, glob_to_regex
 from pyesdb.model.wording import plural

@@ -10,9 +10,9 @@ from typing import NamedTuple
 import msgspec
 
 from pyesdb.model import limits
-from pyesdb.model.encoding import encode_metadata, json_problem
 from pyesdb.model.errors import LimitExceeded, RequestError
-from pyesdb.model.json_paths import Span, find_values
+from pyesdb.model.formats.encoding import encode_metadata, json_problem
+from pyesdb.model.formats.json_paths import Span, find_values
 from pyesdb.model.refusals import over_limit
 
 REDACTION_SINCE = 4

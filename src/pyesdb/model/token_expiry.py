@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import Literal
 
-from pyesdb.model import administration as a
 from pyesdb.model.access import AccessToken
+from pyesdb.model.calls import administration as a
 from pyesdb.model.durations import Duration, next_second, to_datetime, to_us
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import TOKEN_LIFETIME_MAX_S, TOKEN_WARNING_S

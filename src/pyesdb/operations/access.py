@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from pyesdb.api.aio.database import async_backend_of
 from pyesdb.api.sync.database import backend_of
-from pyesdb.model import administration as a
 from pyesdb.model import token_expiry
 from pyesdb.model.access import AccessToken, check_grant, check_token_name, digest_of, new_secret
+from pyesdb.model.calls import administration as a
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.token_expiry import Expiry, with_expiry
 from pyesdb.operations.diagnosis import Finding

@@ -6,7 +6,7 @@ from time import monotonic
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
-from pyesdb.model.administration import ListClients, ListFigures
+from pyesdb.model.calls.administration import ListClients, ListFigures
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import ClientFigures, StoreFigures
 from pyesdb.runtime.telemetry.clock import now_us

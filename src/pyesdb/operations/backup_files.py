@@ -3,7 +3,7 @@
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb           a backup
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.erased    its mark (`erased_backups`)
 DIRECTORY/<store id>/<store id>.<UTC time>.pyesdb.stale     another mark (`stale_backups`)
-DIRECTORY/catalog.<database id>.json                        see `catalog_record`
+DIRECTORY/catalog.<database id>.json                        see `backup_catalog`
 """
 
 import re
@@ -13,7 +13,7 @@ from os import PathLike
 from pathlib import Path
 
 import pyesdb
-from pyesdb.engine.sqlite.archive import Manifest, read_manifest
+from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.names import check_store_id
 from pyesdb.runtime.telemetry.clock import now_us

@@ -13,7 +13,7 @@ from pathlib import Path
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.sqlite.archive import read_manifest
+from pyesdb.engine.sqlite.backup_format import read_manifest
 from pyesdb.operations import stale_backups
 from pyesdb.operations.backup_files import backups_in, parse_start_time
 from pyesdb.operations.backups import back_up_one, record_catalog, rotate_erased

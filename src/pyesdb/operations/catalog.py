@@ -14,8 +14,8 @@ from pyesdb.embedded.target import resolve_unopened
 from pyesdb.engine.node.rebuild import rebuild
 from pyesdb.engine.node.rebuild.rebuild import Rebuilt
 from pyesdb.engine.shipping.report import Report, read_report_in
-from pyesdb.model.administration import VerifyCatalog
 from pyesdb.model.backup_folders import BackupFolder
+from pyesdb.model.calls.administration import VerifyCatalog
 
 
 def verify_catalog(

@@ -12,8 +12,8 @@ from typing import Literal
 
 import pyesdb
 from pyesdb.engine.node.catalog.actor import with_reason
+from pyesdb.model.calls.queries import LastChange
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.queries import LastChange
 from pyesdb.runtime.telemetry.clock import now_us
 
 

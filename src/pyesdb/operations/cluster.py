@@ -8,7 +8,7 @@ import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.config.load import Config
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.model.administration import (
+from pyesdb.model.calls.administration import (
     AddNodes,
     DescribeCluster,
     DescribeMembers,

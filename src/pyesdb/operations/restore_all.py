@@ -16,15 +16,15 @@ from pyesdb.config.settings import CLUSTER_SINCE
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.backups.backup import is_same_template
 from pyesdb.engine.node.backups.restore import unlinked_warning
-from pyesdb.engine.sqlite.archive import Manifest, read_manifest
-from pyesdb.model.administration import RestoreCatalog, RestoreExpiringTokens
+from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
+from pyesdb.model.calls.administration import RestoreCatalog, RestoreExpiringTokens
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest, any_expires
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.token_expiry import has_expired
-from pyesdb.operations import catalog_record
+from pyesdb.operations import backup_catalog
 from pyesdb.operations.access import ALL_EXPIRED
+from pyesdb.operations.backup_catalog import CatalogRecord
 from pyesdb.operations.backup_files import backups_in, ids_in, try_read_manifest
-from pyesdb.operations.catalog_record import CatalogRecord
 from pyesdb.operations.erased_backups import is_erased
 from pyesdb.operations.taken_ids import ExistingStore, WantedStore, describe_existing, find_existing
 from pyesdb.runtime.telemetry.clock import now_us
@@ -48,7 +48,7 @@ class CatalogRestore:
     def __init__(self, db: pyesdb.Database) -> None:
         self._db = db
         self._backend = backend_of(db)
-        self._target = catalog_record.summarize(db)
+        self._target = backup_catalog.summarize(db)
         self.outcome = Outcome()
         self.record: CatalogRecord | None = None
         self._linkable: dict[str, dict[str, Any]] = {}
@@ -111,7 +111,7 @@ class CatalogRestore:
         try:
             for batch in batches:
                 self._send_tokens(batch)
-            current = catalog_record.summarize(self._db)
+            current = backup_catalog.summarize(self._db)
             after = set(current.tokens or ()) if current else before
         except pyesdb.Unauthenticated:
             if not self._tokens_last:
@@ -148,7 +148,7 @@ class CatalogRestore:
             else:
                 self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
         except pyesdb.OutcomeUnknown:  # such a server may end the connection before it answers
-            current = catalog_record.summarize(self._db) if self._tokens_last else None
+            current = backup_catalog.summarize(self._db) if self._tokens_last else None
             if current is None or not (current.guarded and set(batch) <= set(current.tokens or ())):
                 raise
 
@@ -261,7 +261,7 @@ class Restore(CatalogRestore):
         The target's own record, and one without content, count only if there is no other.
         """
         databases = sorted({manifest.database for manifest in self._manifests.values()})
-        records = [record for id_ in databases if (record := catalog_record.read(directory, id_))]
+        records = [record for id_ in databases if (record := backup_catalog.read(directory, id_))]
         if not records:
             return None
 

@@ -19,8 +19,8 @@ from pyesdb.engine.shipping import replay
 from pyesdb.engine.shipping.databases import choose_database
 from pyesdb.engine.shipping.parallel import map_ahead
 from pyesdb.engine.sqlite import cipher
-from pyesdb.engine.sqlite.archive import read_manifest
-from pyesdb.model import administration as a
+from pyesdb.engine.sqlite.backup_format import read_manifest
+from pyesdb.model.calls import administration as a
 from pyesdb.model.continuous_backup import PlannedStore
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.operations import bucket_restore

@@ -8,7 +8,7 @@ Invariant: a marked backup displaces only other marked backups.
 
 from pathlib import Path
 
-from pyesdb.engine.sqlite.archive import read_manifest
+from pyesdb.engine.sqlite.backup_format import read_manifest
 from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, try_read_manifest
 from pyesdb.platform.files import remove_file
 

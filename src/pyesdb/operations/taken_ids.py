@@ -13,7 +13,7 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.node.backups.backup import settings_in
 from pyesdb.engine.node.backups.restore import ORIGIN
 from pyesdb.engine.node.catalog.catalog import CREATED, UPDATED
-from pyesdb.engine.sqlite.archive import Manifest
+from pyesdb.engine.sqlite.backup_format import Manifest
 
 _COMPLETE = pyesdb.StoreStatus.RUNNING, pyesdb.StoreStatus.FROZEN
 

@@ -18,8 +18,8 @@ import msgspec
 from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, exact_cloudevent, raw_metadata
-from pyesdb.model.traceparents import trace_context_in, trace_headers
-from pyesdb.operations.http_connection import ERRORS, HttpConnection, Response
+from pyesdb.model.formats.traceparents import trace_context_in, trace_headers
+from pyesdb.operations.webhook_connection import ERRORS, HttpConnection, Response
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.spans import webhook_span
 from pyesdb.runtime.telemetry.tracing import trace_context

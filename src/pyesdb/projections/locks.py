@@ -12,9 +12,9 @@ import os
 from contextlib import suppress
 from functools import lru_cache
 
-from pyesdb.model.mutexes import new_lock
 from pyesdb.platform import locks
 from pyesdb.platform.files import OPEN_OR_CREATE, copy_permissions
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections import inherited
 
 SUFFIX = "-pyesdb"

@@ -13,8 +13,8 @@ from contextlib import AsyncExitStack
 from math import inf
 from typing import Any, Literal, NamedTuple, TypeVar
 
-from pyesdb.model.mutexes import new_lock
 from pyesdb.platform.forks import leak
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import descriptor_limit, memory_limit, return_free_memory
 from pyesdb.projections import sqlite
 from pyesdb.projections.declaration import Stoppable

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.projections import inherited
 from pyesdb.runtime.concurrency.blocking import resolve
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyesdb.model.traceparents import is_traceparent, trace_context_of
+from pyesdb.model.formats.traceparents import is_traceparent, trace_context_of
 from pyesdb.runtime.telemetry.tracing import relaying, trace_context
 from pyesdb.server.console.app import Console
 from pyesdb.server.gateway.cors import with_cors

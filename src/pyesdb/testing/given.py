@@ -15,9 +15,9 @@ from typing import Any, Generic, NoReturn, TypeVar
 
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
 from pyesdb.model.durations import to_us
-from pyesdb.model.encoding import is_json
 from pyesdb.model.event_classes import to_events
 from pyesdb.model.events import Origin, body_or_event, to_recorded, with_types
+from pyesdb.model.formats.encoding import is_json
 from pyesdb.testing.clock import START
 from pyesdb.types.registry import resolve
 

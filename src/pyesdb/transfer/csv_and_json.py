@@ -14,7 +14,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
-from pyesdb.model.json_text import explain_malformed
+from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import (
     Cells,

@@ -13,7 +13,7 @@ from uuid import UUID
 import msgspec
 
 import pyesdb
-from pyesdb.model.json_text import escape_separators
+from pyesdb.model.formats.json_text import escape_separators
 
 VERSION = 1
 LINE_BYTES_MAX = 4 << 20

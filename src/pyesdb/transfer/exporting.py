@@ -7,7 +7,7 @@ from typing import Literal
 import msgspec
 
 import pyesdb
-from pyesdb.model.json_text import escape_separators
+from pyesdb.model.formats.json_text import escape_separators
 from pyesdb.transfer import export_format
 from pyesdb.transfer.files import PathOrFile, open_for_writing
 from pyesdb.transfer.results import ExportResult

@@ -4,7 +4,7 @@ import re
 from datetime import UTC, datetime, timedelta
 
 import pyesdb
-from pyesdb.model.timestamps import parse_timestamp
+from pyesdb.model.formats.timestamps import parse_timestamp
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _YEAR_2100 = 4_102_444_800

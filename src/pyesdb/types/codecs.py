@@ -9,12 +9,12 @@ from typing import Any
 
 import msgspec
 
-from pyesdb.model import encoding
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of
 from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
 from pyesdb.model.fingerprints import digest, of_shape, of_value
-from pyesdb.model.pydantic_models import build_decoder, supports_by_name
+from pyesdb.model.formats import encoding
+from pyesdb.model.formats.pydantic_models import build_decoder, supports_by_name
 from pyesdb.types.comparing import find_difference
 from pyesdb.types.numbers import ExactNumberCodec
 

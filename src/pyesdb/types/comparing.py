@@ -15,10 +15,14 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from pyesdb.model import encoding
-from pyesdb.model.all_fields import fields_of, is_encodable, with_omitted_fields
 from pyesdb.model.event_classes import kind_of
-from pyesdb.model.pydantic_models import dump_with_subclasses, has_dataclasses, is_discriminated
+from pyesdb.model.formats import encoding
+from pyesdb.model.formats.all_fields import fields_of, is_encodable, with_omitted_fields
+from pyesdb.model.formats.pydantic_models import (
+    dump_with_subclasses,
+    has_dataclasses,
+    is_discriminated,
+)
 
 Path = tuple[Any, ...]
 """The names of fields, keys and list indexes that lead to a value."""

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import msgspec
 
-from pyesdb.model import encoding
+from pyesdb.model.formats import encoding
 
 _SCALARS = (str, int, type(None), msgspec.Raw)
 

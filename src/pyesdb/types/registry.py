@@ -14,8 +14,8 @@ from pyesdb.model.checks import check_int
 from pyesdb.model.errors import RequestError
 from pyesdb.model.event_classes import KINDS, kind_of, name_of
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.mutexes import new_rlock
 from pyesdb.model.names import check_type
+from pyesdb.platform.mutexes import new_rlock
 from pyesdb.types.codecs import Codec, NoCodec, Upcaster, function_name
 from pyesdb.types.renaming import Name, complete_chain, warn_of_skipped_names
 from pyesdb.types.resolved import ResolvedTypes, Tagger

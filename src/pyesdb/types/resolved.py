@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterable
 from typing import Any
 from uuid import UUID
 
-from pyesdb.model import encoding
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import InvalidEvent, InvalidSelector
 from pyesdb.model.event_classes import kind_of, name_of, not_an_event, to_event_list
@@ -17,6 +16,7 @@ from pyesdb.model.events import (
     with_metadata,
     with_tags,
 )
+from pyesdb.model.formats import encoding
 from pyesdb.model.ids import derived_id
 from pyesdb.model.names import check_tags
 from pyesdb.model.selectors import ClassSelector, Selector, glob_to_regex

@@ -8,9 +8,9 @@ from struct import error as StructError  # noqa: N812
 
 import msgspec
 
+from pyesdb.model.calls.queries import Columns
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import Origin, RecordedEvent
-from pyesdb.model.queries import Columns
 
 _list = msgspec.json.Decoder(list[int]).decode
 _times = msgspec.json.Decoder(dict[int, int]).decode

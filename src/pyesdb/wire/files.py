@@ -9,7 +9,7 @@ from hashlib import sha256
 
 import msgspec
 
-from pyesdb.model.administration import Request
+from pyesdb.model.calls.administration import Request
 from pyesdb.model.errors import Corrupt
 from pyesdb.model.results import BackupInfo
 

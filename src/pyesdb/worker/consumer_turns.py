@@ -13,7 +13,7 @@ from math import inf
 from typing import cast
 
 from pyesdb.api.sync.consumer import retry_after_s, settle_after_handler
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import time_us, to_datetime, to_us
 from pyesdb.model.errors import DeadlineExceeded, PyesdbError, RequestError
 from pyesdb.model.subscriptions import DeliveredEvent
@@ -29,8 +29,8 @@ from pyesdb.worker.deploys import has_subscription
 from pyesdb.worker.detaching import SlowCallDetacher
 from pyesdb.worker.fed_claims import FedClaims
 from pyesdb.worker.jobs import ActiveTurn, ConsumerJob, Source, record_failure
-from pyesdb.worker.lanes import Lanes, next_check_time
 from pyesdb.worker.metrics import RunCounters
+from pyesdb.worker.parallel_turns import Lanes, next_check_time
 from pyesdb.worker.polling import Poller
 from pyesdb.worker.projecting import BUSY_S
 from pyesdb.worker.status import Failure

@@ -8,8 +8,8 @@ import time
 from collections.abc import Callable, Sequence
 
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.mutexes import new_lock
 from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.worker.jobs import ActiveTurn, ConsumerJob
 from pyesdb.worker.schedule import Schedule

@@ -2,7 +2,7 @@
 
 from datetime import datetime
 
-from pyesdb.model import worker_reports as w
+from pyesdb.model.calls import worker_reports as w
 from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 
 

@@ -19,10 +19,8 @@ from typing import NamedTuple
 
 from pyesdb.api.consuming.consumer import WARN_EVERY_S, warn_of_slow_handler
 from pyesdb.api.consuming.in_flight import Choice
-from pyesdb.model import commands as c
-from pyesdb.model.durations import delay_us, time_us
-from pyesdb.model.events import Origin
-from pyesdb.model.feeds import (
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.feeds import (
     ACK_DELAY_MAX_S,
     DATA,
     METADATA,
@@ -32,10 +30,12 @@ from pyesdb.model.feeds import (
     FedSubscription,
     Settlement,
 )
+from pyesdb.model.calls.queries import SubscriptionRow
+from pyesdb.model.durations import delay_us, time_us
+from pyesdb.model.events import Origin
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.mutexes import new_lock
-from pyesdb.model.queries import SubscriptionRow
 from pyesdb.model.subscriptions import DeliveredEvent, Lease
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
 
 BATCH_MAX = 200

@@ -6,10 +6,10 @@ from math import inf
 
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.for_workers import EitherStore
+from pyesdb.model.calls.queries import Reached, SubscriptionRow
+from pyesdb.model.calls.worker_reports import ProjectionFailure
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.queries import Reached, SubscriptionRow
 from pyesdb.model.subscriptions import DeliveredEvent
-from pyesdb.model.worker_reports import ProjectionFailure
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.batching import BatchHistory

@@ -4,9 +4,9 @@ from datetime import datetime
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, store_backend, watched_backend
 from pyesdb.api.sync.store import Store
-from pyesdb.model import queries as q
-from pyesdb.model.administration import ChangedStores
-from pyesdb.model.browsing import PositionsAt
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.administration import ChangedStores
+from pyesdb.model.calls.browsing import PositionsAt
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import HistoryChanged, RequestError, SubscriptionAlreadyExists

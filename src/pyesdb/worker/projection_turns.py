@@ -6,7 +6,7 @@ from math import inf
 from typing import NamedTuple
 
 from pyesdb.model.errors import DatabaseClosed, Forked
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.spans import bookkeeping
 from pyesdb.worker import schedule
 from pyesdb.worker.fed_claims import FeedState

@@ -6,8 +6,8 @@ from pyesdb.api import requests
 from pyesdb.api.for_workers import EitherStore, store_backend
 from pyesdb.api.handles import store_types
 from pyesdb.api.typed import Types
+from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.errors import SubscriptionAlreadyExists
-from pyesdb.model.outcomes import Done
 from pyesdb.model.selectors import ClassSelector, Selector, added_types, select
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.runtime.concurrency.blocking import result_of

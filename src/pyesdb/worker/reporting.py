@@ -14,7 +14,7 @@ from itertools import islice
 from math import inf
 from pathlib import PurePath
 
-from pyesdb.model import worker_reports as w
+from pyesdb.model.calls import worker_reports as w
 from pyesdb.model.durations import to_datetime
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.wire.messages import package_version

@@ -5,11 +5,11 @@ from datetime import timedelta
 
 from pyesdb.api import requests
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
-from pyesdb.model.browsing import ROWS_MAX
+from pyesdb.model.calls.browsing import ROWS_MAX
+from pyesdb.model.calls.monitoring import DescribeWorkers, ListNodeWorkers
 from pyesdb.model.checks import check_progress
 from pyesdb.model.durations import seconds, to_datetime
 from pyesdb.model.errors import ConflictError, NewerFormat, RequestError, SubscriptionNotFound
-from pyesdb.model.monitoring import DescribeWorkers, ListNodeWorkers
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.model.wording import plural
 from pyesdb.runtime.concurrency.blocking import result_of

@@ -1,6 +1,6 @@
 """Formats a selector for a message, as the Python expression that creates it."""
 
-from pyesdb.model.encoding import scalar_of_key
+from pyesdb.model.formats.encoding import scalar_of_key
 from pyesdb.model.selectors import Clause, Selector
 
 

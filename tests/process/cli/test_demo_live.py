@@ -17,7 +17,7 @@ import pytest
 import pyesdb
 from pyesdb.cli.demo import flights, live, source
 from pyesdb.cli.demo.replay import DAY, Replay
-from pyesdb.model.browsing import Related
+from pyesdb.model.calls.browsing import Related
 from tests.support.cli.fixtures import run_here
 from tests.support.server.serve_command import COMMAND
 from tests.support.waiting import until

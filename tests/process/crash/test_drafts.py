@@ -15,8 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.engine.node import reconcile
-from pyesdb.engine.node.recovery import drafts
+from pyesdb.engine.node import reconcile, staging
 from tests.support.contract.tools import everything, output_of
 from tests.support.crash.killed_steps import disk, dying
 from tests.support.stress.tools import environment
@@ -290,7 +289,7 @@ def test_a_race_with_create_store_has_one_winner(
             db.copy_store("kept", "x")
         assert [e.stream for e in db.store("x").read_all()] == ["mine"]
     assert left_over(data_dir) == []
-    assert not drafts._own_locks
+    assert not staging._own_locks
 
 
 def test_a_lock_that_a_sweep_has_taken_away_is_no_lock(
@@ -298,7 +297,7 @@ def test_a_lock_that_a_sweep_has_taken_away_is_no_lock(
 ) -> None:
     """Between a draft's lock file and its lock a sweep may come: another name is taken."""
     begin(data_dir)
-    real, taken = drafts.LockFile.try_acquire, []
+    real, taken = staging.LockFile.try_acquire, []
 
     def swept_before(self: Any, owner: object) -> bool:
         if len(taken) < 2 and self.path.parent.name == "drafts":
@@ -308,7 +307,7 @@ def test_a_lock_that_a_sweep_has_taken_away_is_no_lock(
             return done
         return real(self, owner)
 
-    monkeypatch.setattr(drafts.LockFile, "try_acquire", swept_before)
+    monkeypatch.setattr(staging.LockFile, "try_acquire", swept_before)
     with pyesdb.open(data_dir, durability="os") as db:
         db.copy_store("kept", "x")
     assert len(set(taken)) == 2

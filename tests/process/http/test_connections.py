@@ -18,7 +18,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.model import limits
 from pyesdb.server.calls.shared import ServiceOptions
 from pyesdb.server.gateway import bodies, connection, exchange
-from pyesdb.server.gateway.traffic import Traffic
+from pyesdb.server.gateway.throttling import Traffic
 from tests.support.server.fixtures import database, own_state
 from tests.support.server.http import head, http_client, raw_request, read_to_end
 from tests.support.server.small_site import SmallSite

@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb.api import requests
 from pyesdb.engine.node.lifecycle import stores
-from pyesdb.server.http import repetitions
+from pyesdb.server.http import idempotency
 from pyesdb.server.http.routing import Route
 from tests.support.programs import library
 from tests.support.server.api import Api, Shop, api, messages, ok, positions, problem, shop
@@ -186,7 +186,7 @@ def test_concurrent_repetitions_share_a_result(shop: Shop, monkeypatch: pytest.M
         body = {"to": f"{shop.id}-copy"}
         copies = [pool.submit(shop.send, "POST", "/copy", body, KEY) for _ in range(4)]
         assert [copy.result().status_code for copy in copies] == [201] * 4
-    monkeypatch.setattr(repetitions, "BYTES_MAX", 4000)  # room for one result
+    monkeypatch.setattr(idempotency, "BYTES_MAX", 4000)  # room for one result
     assert positions(*(claim(shop, key) for key in "bba")) == [2, 2, 3]
 
 

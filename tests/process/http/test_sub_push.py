@@ -25,7 +25,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.api.handler_outage import is_outage
-from pyesdb.operations.pushing import Pusher
+from pyesdb.operations.webhook_consumer import Pusher
 from pyesdb.operations.webhooks import Endpoint, EndpointBusy, EndpointDown, EventRefused
 from tests.support.cli.fixtures import Shell
 from tests.support.server.serve_command import make_certificate
@@ -375,7 +375,7 @@ def test_a_pause_outlasts_an_outage_of_the_server(
         receiver.answer = lambda request: request.reply(204)
         request.reply(429, headers="retry-after: 0.01\r\n")
 
-    monkeypatch.setattr("pyesdb.operations.pushing._RECONNECT_S", 0)
+    monkeypatch.setattr("pyesdb.operations.webhook_consumer._RECONNECT_S", 0)
     consume, receiver.answer = pyesdb.Store.consume, answer
     with pushing(store, endpoint):
         until(lambda: len(receiver.received) == 5)

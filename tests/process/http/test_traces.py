@@ -16,7 +16,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select, transfer
-from pyesdb.operations.pushing import Pusher
+from pyesdb.operations.webhook_consumer import Pusher
 from pyesdb.operations.webhooks import Endpoint
 from pyesdb.projections import Projection
 from pyesdb.runtime.telemetry import spans

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from pyesdb.operations.http_connection import HttpConnection
+from pyesdb.operations.webhook_connection import HttpConnection
 
 
 @pytest.mark.parametrize(

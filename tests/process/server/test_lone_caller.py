@@ -17,7 +17,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.client.blocking import OPEN_AFTER
-from pyesdb.server.calls.shares import LONE_CALLS
+from pyesdb.server.calls.quotas import LONE_CALLS
 from tests.support.server.serve_command import make_certificate, served
 from tests.support.server.waiting_call import Caller
 from tests.support.waiting import until

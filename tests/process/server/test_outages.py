@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.client import blocking, moving, reconnecting
+from pyesdb.client import blocking, failover, reconnecting
 from pyesdb.model.health import NodeHealth
 from pyesdb.server import health, running
 from pyesdb.server.app import app
@@ -124,7 +124,7 @@ def test_http_connections_are_closed_but_local_reads_continue(server: Serving) -
 def test_a_native_client_leaves_through_its_balancer(
     server: Serving, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(moving, "PAUSE_S", 0.01)
+    monkeypatch.setattr(failover, "PAUSE_S", 0.01)
     monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", SOON_S)
     with (
         serving(database, open_to_all=True) as healthy,

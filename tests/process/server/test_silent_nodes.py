@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.client import blocking, moving, reconnecting, websocket
+from pyesdb.client import blocking, failover, reconnecting, websocket
 from pyesdb.client.handshake import Dialer
 from pyesdb.model.health import NodeHealth
 from pyesdb.server.calls.queries import ClientQueries
@@ -115,7 +115,7 @@ def test_a_ping_behind_large_calls_gets_more_time(
 def test_a_client_moves_to_a_node_that_hears_more(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(moving, "PAUSE_S", 0.01)
+    monkeypatch.setattr(failover, "PAUSE_S", 0.01)
     monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", SOON_S)
     with ExitStack() as stack:
         servers = [stack.enter_context(serving(database, open_to_all=True)) for _ in range(3)]
@@ -133,8 +133,8 @@ def test_a_client_moves_to_a_node_that_hears_more(
 def test_a_client_moves_only_when_its_backup_has_arrived(
     database: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(moving, "PAUSE_S", 0.01)
-    monkeypatch.setattr(moving, "PAUSE_MAX_S", 0.01)
+    monkeypatch.setattr(failover, "PAUSE_S", 0.01)
+    monkeypatch.setattr(failover, "PAUSE_MAX_S", 0.01)
     monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", SOON_S)
     with (
         serving(database, open_to_all=True) as first,

@@ -18,10 +18,10 @@ import pytest
 import pyesdb
 from pyesdb import operations
 from pyesdb.api.requests import widen_subscription
-from pyesdb.model.browsing import Previews
+from pyesdb.model.calls.browsing import Previews
+from pyesdb.model.calls.monitoring import SumUpStores
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
-from pyesdb.model.monitoring import SumUpStores
-from pyesdb.operations import catalog_record
+from pyesdb.operations import backup_catalog
 from pyesdb.operations.restore_all import CatalogRestore
 from pyesdb.worker import Worker
 from tests.support.cluster.ports import free_ports
@@ -461,7 +461,7 @@ def test_a_released_server_makes_no_permanent_token_of_an_expiring_one(
         if release == "4356f45f":  # the first that restores tokens
             token = TokenDigest("new", bytes(32), ("*",), ("read",), None, LATER)
             restore = CatalogRestore(db)
-            restore.record = catalog_record.CatalogRecord(
+            restore.record = backup_catalog.CatalogRecord(
                 "", LATER, CatalogSummary(guarded=True, tokens=(token,), templates={})
             )
             with pytest.raises(pyesdb.NewerFormat, match="too old"):
@@ -500,10 +500,10 @@ def test_the_backups_of_a_released_client_make_no_token_permanent(
     client("from pathlib import Path; from pyesdb.operations import back_up, catalog_record")
     with pyesdb.open(server.url(), timeout=60) as db:
         operations.add_token(db, "shop", stores=["*"], may=["read"], expires=LATER)
-        database = catalog_record.identity_of(db)
+        database = backup_catalog.identity_of(db)
         operations.back_up(db, tmp_path / "new")
     assert client(f"[row.error for row in back_up(db, {str(tmp_path / 'old')!r})]") == [""]
-    record = catalog_record.read(tmp_path / "old", database)
+    record = backup_catalog.read(tmp_path / "old", database)
     assert record is not None
     assert [token.name for token in record.catalog.tokens or ()] == ["root"]
     with pytest.raises(Raised, match=r"^NewerFormat:"):

@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.machine.state import MACHINE_VERSION
-from pyesdb.engine.node.upkeep import file_states
+from pyesdb.engine.node.cluster import file_states
 from pyesdb.operations import restore_store
 from pyesdb.operations.cluster import describe
 from tests.support.cli.fixtures import run_here

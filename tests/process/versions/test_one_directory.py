@@ -205,7 +205,7 @@ def test_workers_that_start_together_wait_for_the_one_that_upgrades(
 SLOW = """
 from pathlib import Path
 from time import sleep
-from pyesdb.engine.node.recovery import upgrade
+from pyesdb.engine.node.startup import upgrade
 real = upgrade.set_format
 def set_format(*args):
     Path(BASE + '.upgrading').touch()
@@ -217,7 +217,7 @@ db = open(BASE)
 """
 WAITING = """
 from pathlib import Path
-from pyesdb.engine.node.recovery import upgrade
+from pyesdb.engine.node.startup import upgrade
 real = upgrade.wait_for_upgrade
 def wait_for_upgrade(lock):
     Path(BASE + '.waits').touch()

@@ -18,7 +18,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node.upkeep.detector import CommitDetector
+from pyesdb.engine.node.upkeep.commit_detector import CommitDetector
 from pyesdb.engine.node.watching import feeds
 from pyesdb.engine.store.reading import answers
 from pyesdb.server.access.rights import Identity

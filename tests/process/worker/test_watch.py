@@ -16,11 +16,11 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, Unavailable, select
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.node.upkeep import detector
+from pyesdb.engine.node.upkeep import commit_detector
 from pyesdb.engine.node.watching.store_watch import StoreWatch
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
-from pyesdb.model.administration import ChangedStores
+from pyesdb.model.calls.administration import ChangedStores
 from pyesdb.operations import add_token, remove_token
 from pyesdb.platform.inotify import DirectoryWatcher
 from pyesdb.server.access.rights import Identity
@@ -92,7 +92,7 @@ def test_a_store_is_reported_again_when_its_lock_is_released(
     """A commit becomes visible without a further change of the files."""
     with pyesdb.open(data_dir) as db:
         db.store().append("s", NewEvent("E"))
-        monkeypatch.setattr(detector, "_is_recent", lambda _: False)
+        monkeypatch.setattr(commit_detector, "_is_recent", lambda _: False)
         monkeypatch.setattr(LockFile, "holder", lambda _: 1)
         watch = node_of(db).watch
         watch._watch_files("default")
@@ -127,7 +127,9 @@ def watched(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
 def test_own_commits_are_reported_once_and_cause_no_polls(
     watched: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(detector, "content_stamp", stamps := Mock(wraps=detector.content_stamp))
+    monkeypatch.setattr(
+        commit_detector, "content_stamp", stamps := Mock(wraps=commit_detector.content_stamp)
+    )
     cursor = report(watched)[0]
     watched.store("t-1").append("s", NewEvent("E"))
     cursor, _, stores = report(watched, cursor)
@@ -143,7 +145,7 @@ def test_a_process_that_comes_and_goes_between_two_checks_is_noticed(
 ) -> None:
     watch = node_of(watched).watch
     if not has_store_notices:  # a check polls one store, so the round outlasts the process
-        monkeypatch.setattr(detector, "ROTATION_MAX", 1)
+        monkeypatch.setattr(commit_detector, "ROTATION_MAX", 1)
         watch._detector._notices_above = 100
         for store_id in ("default", "t-1", "t-2"):
             watch._detector._notices.discard(store_id)

@@ -32,7 +32,9 @@ def visited(store: pyesdb.Store, events: Any) -> set[str]:
         store.append("s", events)
     finally:
         sys.setprofile(None)
-    return found - {"model/mutexes.py"}  # since Python 3.14; it stands in for the locks of Python
+    return found - {
+        "platform/mutexes.py"
+    }  # since Python 3.14; it stands in for the locks of Python
 
 
 @pytest.mark.parametrize("listed", [False, True])

@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.store.reading import answers, poll
-from pyesdb.model import queries
+from pyesdb.model.calls import queries
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from tests.support.contract.tools import one
 from tests.support.scale.tools import let_rest, store_files, threads

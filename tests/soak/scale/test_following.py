@@ -22,7 +22,7 @@ from pyesdb.api.following import FollowState
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node.upkeep import poller
 from pyesdb.engine.node.upkeep.stamps import content_stamp
-from pyesdb.model import queries
+from pyesdb.model.calls import queries
 from pyesdb.runtime.concurrency.signals import HeadSignal, Signal, SyncWaiter
 from tests.support.contract.following import taken
 from tests.support.contract.tools import new_events, one, output_of, positions

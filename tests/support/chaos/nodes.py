@@ -26,7 +26,7 @@ from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.engine.log.sharing import is_shared
-from pyesdb.model.administration import ListCopies, Request, VerifyCatalog
+from pyesdb.model.calls.administration import ListCopies, Request, VerifyCatalog
 from pyesdb.model.results import CopyState, Problem, ReplicatedStore
 from pyesdb.operations.cluster import describe
 from tests.support.chaos.history import Broken

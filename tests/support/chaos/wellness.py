@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from pyesdb.cli.commands.cluster_state import _to_document  # pyright: ignore[reportPrivateUsage]
+from pyesdb.cli.commands.cluster_status import _to_document  # pyright: ignore[reportPrivateUsage]
 from pyesdb.cluster.members import REPLICAS
 from pyesdb.model.results import ClusterState
 from tests.support.chaos.history import Broken, Write

@@ -11,7 +11,7 @@ from pyesdb import NewEvent
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.upkeep import truncation
 from pyesdb.embedded.database import node_of
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls.administration import ListCopies
 from tests.support.cluster.nodes import NAMES, Nodes
 from tests.support.waiting import until
 

@@ -15,7 +15,7 @@ LATER = TODAY + 1
 def know_later(assign: Callable[[object, str, int], None]) -> None:
     """Change the version in all modules that have imported it."""
     # A test could not undo the change in a module that is imported later.
-    for name in "embedded.database", "engine.node.recovery.unpacking":
+    for name in "embedded.database", "engine.store.offline.unpacking":
         import_module(f"pyesdb.{name}")
     for name, module in list(sys.modules.items()):
         if name.startswith("pyesdb.") and "MACHINE_VERSION" in vars(module):

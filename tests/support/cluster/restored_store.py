@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyesdb import Database, NewEvent
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from tests.support.cluster.nodes import Nodes
 from tests.support.cluster.placement import hosts
 

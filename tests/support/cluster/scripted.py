@@ -17,15 +17,15 @@ from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers
 from pyesdb.cluster.membership.view import MemberView
 from pyesdb.engine.node.lifecycle.handlers import Handler
-from pyesdb.model.administration import (
+from pyesdb.model.calls.administration import (
     AddNodes,
     DescribeCluster,
     DescribeMembers,
     DrainNode,
     RemoveNodes,
 )
+from pyesdb.model.calls.monitoring import StoreSample
 from pyesdb.model.members import MEMBERS_SINCE, MemberList
-from pyesdb.model.monitoring import StoreSample
 from pyesdb.model.results import ClusterState, NodeCopy, NodeState, ReplicatedStore
 from pyesdb.operations import cluster as operations
 

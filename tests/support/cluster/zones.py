@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from pyesdb.cluster.placement import Placement
-from pyesdb.engine.node.replication import PlacementRules
+from pyesdb.engine.node.catalog.nodes import PlacementRules
 
 
 def placed(zones: str, copies: int = 3, drained: str = "", own: int = 0) -> Placement:

@@ -10,10 +10,10 @@ import msgspec
 
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.events import Record
 from pyesdb.model.limits import EXPIRES_US
-from pyesdb.model.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import ANY
 from tests.support.machine.digest import dump, logical_digest

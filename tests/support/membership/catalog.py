@@ -9,7 +9,7 @@ import msgspec
 
 from pyesdb.engine.node.catalog import nodes as n
 from pyesdb.engine.node.catalog.catalog import Change
-from pyesdb.engine.node.replication import PlacementRules
+from pyesdb.engine.node.catalog.nodes import PlacementRules
 from pyesdb.model.errors import Unavailable, WrongExpectedVersion
 from pyesdb.model.members import MemberList
 

@@ -16,9 +16,9 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.engine.store.writing.proposer import Proposer
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.errors import DatabaseClosed, Internal
-from pyesdb.model.outcomes import Outcome
 from tests.support.replicated.simulated import FaultRates, SharedLog
 
 SECOND = 1_000_000

@@ -12,11 +12,11 @@ from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, State
 from pyesdb.engine.log.periods import FIRST, Period
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node import registry
+from pyesdb.engine.node.cluster.replication import NewStream, OnCreated
 from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replication import NewStream, OnCreated
 from pyesdb.engine.store.offline.commit import incarnation_of, last_entry
-from pyesdb.model.commands import RaiseMachine, catalog_command
+from pyesdb.model.calls.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.runtime.telemetry.clock import now_us
@@ -24,7 +24,7 @@ from tests.support.replicated.simulated import FaultRates, SharedLog, SimulatedL
 
 
 class Replicated:
-    """The logs of one directory, a `node.replication.Replication`. They outlive its nodes."""
+    """The logs of one directory, a `Replication`. They outlive its nodes."""
 
     default_replicas = replicas_max = 1
 

@@ -20,14 +20,14 @@ from pyesdb.cluster.upkeep.sleeping import PeriodCloser
 from pyesdb.config import settings
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.periods import FIRST, Period, PeriodLog
-from pyesdb.engine.node.periods.periods import Periods
-from pyesdb.engine.node.replication import NewStream, OnCreated
+from pyesdb.engine.node.cluster.periods import Periods
+from pyesdb.engine.node.cluster.replication import NewStream, OnCreated
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.applier import Applier, Control
-from pyesdb.model import commands as c
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import DatabaseClosed, Internal, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState

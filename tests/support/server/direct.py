@@ -13,9 +13,9 @@ import msgspec
 from msgspec.structs import replace
 
 import pyesdb
-from pyesdb.model import administration as a
-from pyesdb.model import commands as c
-from pyesdb.model import queries as q
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls import queries as q
 from pyesdb.model.events import Origin
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.versions import ANY

@@ -7,7 +7,7 @@ import pytest
 
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.actor import on_behalf_of
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.server.calls.requests import RecordedRequests
 
 ID = b"1" * 16

@@ -12,8 +12,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from pyesdb import NewEvent, PyesdbError
-from pyesdb.model import administration as a
-from pyesdb.model import queries as q
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import queries as q
 from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.gateway.handles import Handle, HandlePool
 from pyesdb.server.gateway.streamed import StreamedResponse

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.store.reading.browsing import causes, previews
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.durations import to_us
 from pyesdb.wire import codec
 

@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing import bounds, lists
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 
 
 def all_of(ask: Any, query: Any, field: str) -> list[Any]:

@@ -6,7 +6,7 @@ from uuid import UUID
 import pytest
 
 from pyesdb import NewEvent
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 
 ID = UUID("0a1b2c3d-4711-4000-8000-00000000beef")
 

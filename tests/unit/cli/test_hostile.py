@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.model import encoding
+from pyesdb.model.formats import encoding
 from tests.support.cli.fixtures import Shell, run_here
 
 STEERING = "\u009b31m\u202e\u2028"

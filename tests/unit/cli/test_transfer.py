@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.cli.commands import transfer as words
+from pyesdb.cli.commands import export_import as words
 from pyesdb.cli.options.settings import Settings
 from pyesdb.cli.output import progress
 from pyesdb.transfer import exporting

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from pyesdb.engine.node.upkeep.file_states import FILE, FileState, FileStates
+from pyesdb.engine.node.cluster.file_states import FILE, FileState, FileStates
 
 CLOSED = FileState((4096, 1_000, 0, 0), 7, b"chain", is_clean=True)
 WITH_LOG = FileState((4096, 1_000, 8272, 2_000), 9, b"other", is_clean=True)

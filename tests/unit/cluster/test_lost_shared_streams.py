@@ -17,8 +17,8 @@ from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.log.sharing import SharedList, shared_key
-from pyesdb.engine.node.replicas import abandoning
-from pyesdb.model.administration import ListCopies
+from pyesdb.engine.node.replicas import abandoned_streams
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
 
@@ -43,7 +43,7 @@ class World:
         self.streams = self.shared = self
         self.placement = Placement("abc", "a", 3)
         self.nodes: list[Any] = [self._node(name) for name in "abc"]
-        patch.setattr(abandoning, "_state_of", self._state_of)
+        patch.setattr(abandoned_streams, "_state_of", self._state_of)
         patch.setattr(lost_shared_streams, "gather_answers", self._answers_of)
         patch.setattr(lost_shared_streams, "list_copies", lambda *_: ())
         world: Any = self
@@ -81,7 +81,7 @@ class World:
         nodes = [node for node in others if self.random.random() >= self.silence]
         if isinstance(request, ListCopies):
             return {node.name: [] for node in nodes}
-        return {node.name: abandoning.abandon_shared_stream(node, request) for node in nodes}
+        return {node.name: abandoned_streams.abandon_shared_stream(node, request) for node in nodes}
 
     # -- as `LogRecords`
 
@@ -149,7 +149,7 @@ def test_each_period_ends_at_the_last_entry_that_any_node_applies(
 
 
 def test_a_thousand_periods_end_with_five_requests(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(abandoning, "_SYNCING_S", 3600.0)
+    monkeypatch.setattr(abandoned_streams, "_SYNCING_S", 3600.0)
     world = World(monkeypatch, 1000)
     world.run(2)
     assert (world.stores_in(KEY), world.requests) == ({STUCK}, 5)

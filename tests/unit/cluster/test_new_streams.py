@@ -13,7 +13,7 @@ from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, StreamCreator
 from pyesdb.cluster.nats.connection import NO_SERVERS, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared, replicas_of
-from pyesdb.engine.node.replication import NewStream
+from pyesdb.engine.node.cluster.replication import NewStream
 from pyesdb.model.errors import Unavailable
 
 

@@ -17,9 +17,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, trash
 from pyesdb.engine.node.lifecycle import stores
-from pyesdb.engine.node.recovery import purging
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import MovedError
 from pyesdb.engine.sqlite.locks import LockFile
@@ -204,7 +203,7 @@ def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
     db: Any, monkeypatch: pytest.MonkeyPatch, known: bool
 ) -> None:
     """An older incarnation in the trash has its id's version of now, whatever is there now."""
-    find = purging.find_trashed
+    find = trash.find_trashed
 
     def fill() -> None:
         for name in ("Oldest", "Older"):
@@ -222,7 +221,7 @@ def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
             assert go_on.wait(60)  # its directory is not there yet
 
     def late(*args: Any) -> Any:
-        monkeypatch.setattr(purging, "find_trashed", find)
+        monkeypatch.setattr(trash, "find_trashed", find)
         if not known:
             fill()
         monkeypatch.setattr(reconcile, "hook", hook)
@@ -230,7 +229,7 @@ def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
         assert noted.wait(60)
         return find(*args)
 
-    monkeypatch.setattr(purging, "find_trashed", late)
+    monkeypatch.setattr(trash, "find_trashed", late)
     making: list[Future[Any]] = []
     with ThreadPoolExecutor(1) as pool:
         try:

@@ -14,10 +14,10 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.node import full_disk
-from pyesdb.engine.sqlite import files, tail
+from pyesdb.engine.sqlite import files, wal_tail
 from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.commands import Seal, catalog_command
+from pyesdb.model.calls.commands import Seal, catalog_command
 from tests.support.crash.damaged_wal import damage_log, killed, left_with_a_flipped_page
 
 
@@ -36,16 +36,16 @@ def test_a_log_that_begins_anew_during_the_look_is_no_damage(
             if len(looks) > 1:
                 return False
             looking.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-            while tail._frame_count(looking) < end:
+            while wal_tail._frame_count(looking) < end:
                 store.append("s", NewEvent("E"))
-            assert tail._frame_count(looking) == end
+            assert wal_tail._frame_count(looking) == end
             return True
 
         store.append("s", NewEvent("E"))
         looking.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         store.append("s", NewEvent("E"))
-        monkeypatch.setattr(tail, "_is_damaged", damaged)
-        tail.check(looking, path)
+        monkeypatch.setattr(wal_tail, "_is_damaged", damaged)
+        wal_tail.check(looking, path)
         looking.close()
         assert len(looks) == 2
 
@@ -103,7 +103,7 @@ def test_a_log_that_could_not_be_checked_keeps_commits_behind_a_damaged_page(
 
     with pyesdb.open(data_dir) as db:
         with monkeypatch.context() as patch:
-            patch.setattr(tail, step, fails)
+            patch.setattr(wal_tail, step, fails)
             with pytest.raises(pyesdb.Unavailable):
                 db.store("x").append("s", NewEvent("E"))
         assert log.read_bytes() == before
@@ -143,7 +143,9 @@ def test_a_read_only_handle_finds_the_log_of_a_killed_process_whole(
         assert db.store("x").verify().ok
         assert db.backup_store("x", tmp_path / "backup").position == 40
     with closing(files.open_without_checkpoint(path)) as connection:
-        assert tail._recovered_end(Path(f"{path}-wal")) == tail._frame_count(connection) > 40
+        assert (
+            wal_tail._recovered_end(Path(f"{path}-wal")) == wal_tail._frame_count(connection) > 40
+        )
 
 
 @pytest.mark.parametrize("how", [Compactor.truncate_wal_tail, Compactor.empty_wal])
@@ -190,7 +192,7 @@ def test_a_disk_without_room_for_zeros_has_room_for_commits(
     def full(log: str, size: int) -> int:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(tail, "write_zeros", full)
+    monkeypatch.setattr(wal_tail, "write_zeros", full)
     with pyesdb.open(data_dir) as db:
         log = data_dir / "stores" / "x" / "store.db-wal"
         assert len(sizes_of_a_young_log(db.create_store("x"), log)) == 60

@@ -15,7 +15,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.engine.sqlite import files, other_programs, tail
+from pyesdb.engine.sqlite import files, other_programs, wal_tail
 from pyesdb.engine.sqlite.other_programs import PageVerdict
 from pyesdb.engine.store.checking import repair
 
@@ -157,7 +157,7 @@ def test_pages_that_a_power_cut_tore_are_taken_from_the_log(
     """Their checksums are left alone: the next checkpoint writes these pages again."""
     file = file_of(left)
     with closing(files.open_without_checkpoint(file)) as connection:
-        logged = tail.pages_in_wal(connection, file)
+        logged = wal_tail.pages_in_wal(connection, file)
     before = file.read_bytes()
     number = max(n for n in logged if n * PAGE <= len(before) and n > 1)
     torn = bytearray(before)

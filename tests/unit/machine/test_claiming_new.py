@@ -8,8 +8,8 @@ import pytest
 
 from pyesdb import select
 from pyesdb.engine.machine.claiming_new import EVENT_BYTES_MAX, EVENTS_MAX
-from pyesdb.model import commands as c
-from pyesdb.model.feeds import NewClaim
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.feeds import NewClaim
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event, events, refused, value

@@ -6,7 +6,7 @@ import pytest
 
 from pyesdb import Selector, select
 from pyesdb.model import limits
-from pyesdb.model.outcomes import Refused
+from pyesdb.model.calls.outcomes import Refused
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event, events, refused, stored
 
@@ -108,7 +108,7 @@ def test_one_budget_for_all_clauses(lab: Lab, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_condition_passes_over_what_was_scavenged(lab: Lab) -> None:
-    from pyesdb.model import commands as c
+    from pyesdb.model.calls import commands as c
 
     lab.append("s", [event("A", tags=["x"]), event("A")])
     rule = select.tags("x")
@@ -142,7 +142,7 @@ def test_a_tag_without_later_events_answers_a_condition_early(crowded: Lab) -> N
 def test_what_was_scavenged_answers_early_as_well_for_whoever_remembers_it(
     crowded: Lab, known: str
 ) -> None:
-    from pyesdb.model import commands as c
+    from pyesdb.model.calls import commands as c
 
     crowded.append("gone", [event("Common", tags=["rare"])])
     crowded.do(c.DeleteStream, "gone", ANY)

@@ -13,10 +13,10 @@ from pyesdb import NewerFormat
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.pending import PostedCall
-from pyesdb.model import commands as c
-from pyesdb.model.encoding import payload_key
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Refused
+from pyesdb.model.formats.encoding import payload_key
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.outcomes import Refused
 from pyesdb.model.versions import ANY, NO_STREAM
 from tests.support.machine.lab import SECOND, START, Lab, event, events, refused, stored, value
 from tests.support.scale.tools import node_of

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from pyesdb import select
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended, Refused
 from pyesdb.model.limits import EXPIRES_US
-from pyesdb.model.outcomes import Appended, Refused
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 from tests.support.machine.lab import SECOND, Lab, event, events, refused, stored
 

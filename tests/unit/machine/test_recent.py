@@ -15,9 +15,9 @@ from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import fork
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import NewerFormat
-from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import SECOND, Lab, event, events, refused, stored, value
 from tests.support.verify.tools import change_unindexed, told

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.engine.store.checking.verify import verify_file
-from pyesdb.model import commands as c
-from pyesdb.model.admission import admit
-from pyesdb.model.outcomes import Done, Outcome, Refused
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Done, Outcome, Refused
+from pyesdb.model.calls.validation import admit
 from pyesdb.model.results import RecoveryResult
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import SECOND, START, Lab, events, value

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from pyesdb import NewerFormat
-from pyesdb.model import commands as c
-from pyesdb.model.outcomes import Outcome
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.selectors import Clause, Selector, select
 from pyesdb.model.subscriptions import GENERATION
 from pyesdb.model.versions import ANY

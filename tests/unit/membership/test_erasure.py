@@ -9,7 +9,7 @@ import pytest
 from pyesdb import Unavailable
 from pyesdb.cluster.admin.erasure import Erasure
 from pyesdb.cluster.members import cluster_of
-from pyesdb.model.administration import EraseTraces
+from pyesdb.model.calls.administration import EraseTraces
 from tests.support.membership.nodes import SECRET, address_of
 
 REQUEST = EraseTraces("shop-1", 1, 7)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyesdb.cluster.nats.former_servers import GroupState, NodeKnowledge, Server, removable_servers
+from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
 from pyesdb.cluster.upkeep.moving_logs import leaving_server
 
 UNKNOWN = "Server name unknown at this time (peerID: x)"

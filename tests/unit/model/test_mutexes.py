@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.model import mutexes
+from pyesdb.platform import mutexes
 from tests.support.stress.interrupts import at_step, interrupt
 
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 import pyesdb
-from pyesdb.model.outcomes import Refused, decode_outcome, encode_outcome, error_of
+from pyesdb.model.calls.outcomes import Refused, decode_outcome, encode_outcome, error_of
 from pyesdb.model.refusals import text_of
 
 FIELDS = {

@@ -16,7 +16,7 @@ import pyesdb
 from pyesdb.cli import main
 from pyesdb.cli.output.text import when
 from pyesdb.config.text import parse_expiry, parse_time
-from pyesdb.model.timestamps import parse_timestamp
+from pyesdb.model.formats.timestamps import parse_timestamp
 from pyesdb.server.console import formats
 from pyesdb.server.console.visit import InputValues
 from pyesdb.testing import frozen_clock

@@ -9,8 +9,8 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes
-from pyesdb.model.encoding import decode_as
 from pyesdb.model.fingerprints import of_shape
+from pyesdb.model.formats.encoding import decode_as
 from pyesdb.projections import Projection
 from pyesdb.types.registry import resolve
 

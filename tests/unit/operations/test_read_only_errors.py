@@ -6,7 +6,7 @@ import pytest
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
-from pyesdb.model.administration import AddToken
+from pyesdb.model.calls.administration import AddToken
 from pyesdb.operations import add_token
 
 

@@ -14,8 +14,8 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.engine.sqlite.archive import read_manifest
-from pyesdb.model.administration import CompareBackup
+from pyesdb.engine.sqlite.backup_format import read_manifest
+from pyesdb.model.calls.administration import CompareBackup
 from pyesdb.operations import BackedUp, back_up, backups_in
 from pyesdb.testing import frozen_clock
 from tests.support.cli.fixtures import run_here

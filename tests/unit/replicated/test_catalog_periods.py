@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from pyesdb.engine.log.catalog_periods import period_of
-from pyesdb.model.outcomes import Appended
+from pyesdb.model.calls.outcomes import Appended
 from tests.support.replicated.catalog import World
 
 SLOW = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 20)]

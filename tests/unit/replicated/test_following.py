@@ -14,8 +14,8 @@ import pyesdb
 from pyesdb import NewEvent, StoreRemoved, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile, scavenging
+from pyesdb.engine.node.cluster.periods import Periods
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.periods.periods import Periods
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
 from tests.support.replicated.nodes import replicate

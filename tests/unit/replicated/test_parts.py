@@ -15,9 +15,9 @@ import pytest
 from pyesdb.engine.log import part_sender, parts
 from pyesdb.engine.log.contract import Batch, LogStatus, NotYetError, State
 from pyesdb.engine.log.periods import End, LogRecord, Period, PeriodLog, Progress
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import NewerFormat, StoreFailed
-from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
 from tests.support.replicated.members import FAULTS, START, Member
 from tests.support.replicated.simulated import SharedLog, SimulatedCarrier

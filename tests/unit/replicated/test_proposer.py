@@ -18,7 +18,8 @@ from pyesdb.engine.log.contract import Batch, LogStatus, State
 from pyesdb.engine.store.writing import applier as applier_module
 from pyesdb.engine.store.writing import proposer
 from pyesdb.engine.store.writing.pending import RemoteCall
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended, Done, Refused
 from pyesdb.model.errors import (
     Corrupt,
     DatabaseClosed,
@@ -30,7 +31,6 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.limits import EXPIRES_US
-from pyesdb.model.outcomes import Appended, Done, Refused
 from pyesdb.model.versions import ANY
 from tests.support.replicated.members import SECOND, Call, Cluster, Member
 from tests.support.replicated.simulated import FaultRates

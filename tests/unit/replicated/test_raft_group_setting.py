@@ -10,8 +10,8 @@ import pyesdb
 from pyesdb import InvalidConfig
 from pyesdb.embedded import target
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.sqlite.archive import read_manifest
-from pyesdb.model.administration import RestoreCatalog
+from pyesdb.engine.sqlite.backup_format import read_manifest
+from pyesdb.model.calls.administration import RestoreCatalog
 from tests.support.replicated import nodes
 
 pytestmark = pytest.mark.slow

@@ -15,10 +15,10 @@ from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.log.sharing import SharedList, is_shared, replicas_of
-from pyesdb.engine.node.periods.periods import log_of
-from pyesdb.model import commands as c
+from pyesdb.engine.node.cluster.periods import log_of
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import NewerFormat, OutcomeUnknown, PyesdbError
-from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, Call

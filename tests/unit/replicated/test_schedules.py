@@ -12,10 +12,10 @@ import pytest
 
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.store.writing import proposer
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.limits import EXPIRES_US
-from pyesdb.model.outcomes import Appended
 from pyesdb.model.versions import ANY
 from tests.support.options import chosen
 from tests.support.replicated.members import FAULTS, SECOND, Call, Cluster

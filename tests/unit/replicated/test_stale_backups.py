@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.sqlite.archive import read_manifest
+from pyesdb.engine.sqlite.backup_format import read_manifest
 from pyesdb.operations import BackedUp, add_token, back_up, backups_in
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.operations.backups import back_up_one

@@ -18,8 +18,8 @@ from pyesdb import (
     Unauthenticated,
     operations,
 )
-from pyesdb.model import administration as a
-from pyesdb.model import queries as q
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import queries as q
 from pyesdb.server import app
 from pyesdb.wire import files
 from pyesdb.wire import messages as m

@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.embedded.database import open_directory
 from pyesdb.engine.store.reading import columns as joining
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import ANSWER_BYTES, Origin
 from pyesdb.wire import codec, columns

@@ -14,9 +14,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model import limits
-from pyesdb.server.calls import shares
-from pyesdb.server.calls.shares import RecentTokens, Share
-from pyesdb.server.gateway import traffic
+from pyesdb.server.calls import quotas
+from pyesdb.server.calls.quotas import RecentTokens, Share
+from pyesdb.server.gateway import throttling
 from tests.support.server.tools import Serving
 
 
@@ -40,7 +40,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     found = Clock()
-    monkeypatch.setattr(shares, "time", found)
+    monkeypatch.setattr(quotas, "time", found)
     return found
 
 
@@ -73,8 +73,8 @@ def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]
     noisy, _ = tokens
     began = clock.now
     noisy.yield_to_others()
-    assert 0 < clock.now - began < 2 * shares.PATIENCE * shares.STEP_S
-    clock.now = began + shares.RECENT_S + 0.001
+    assert 0 < clock.now - began < 2 * quotas.PATIENCE * quotas.STEP_S
+    clock.now = began + quotas.RECENT_S + 0.001
     clock.sleeps = 0
     noisy.yield_to_others()
     assert not clock.sleeps
@@ -93,13 +93,13 @@ def test_commits_are_small_while_others_make_calls(
     clock: Clock, tokens: tuple[Share, Share]
 ) -> None:
     noisy, _ = tokens
-    assert noisy.batch_size() == shares.STEP_EVENTS
+    assert noisy.batch_size() == quotas.STEP_EVENTS
     assert clock.sleeps
     clock.sleeps = 0
     with noisy._recent.leader:  # another leader waits: there must be a thread for small calls
-        assert noisy.batch_size() == shares.STEP_EVENTS
+        assert noisy.batch_size() == quotas.STEP_EVENTS
     assert not clock.sleeps
-    clock.now += shares.ALONE_S + 0.001
+    clock.now += quotas.ALONE_S + 0.001
     assert noisy.batch_size() == limits.BATCH_EVENTS_MAX
 
 
@@ -135,7 +135,7 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
     share, other = Share(pool, recent), Share(pool, recent)
 
     def call_in_turn() -> None:
-        for _ in range(shares.LONE_CALLS + 1):
+        for _ in range(quotas.LONE_CALLS + 1):
             share.on_calls_started(300)
             share.on_call_ended(300)
 
@@ -145,7 +145,7 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
     other.on_calls_started(300)
     call_in_turn()
     assert not share.is_lone()
-    clock.now += shares.ALONE_S + 0.001
+    clock.now += quotas.ALONE_S + 0.001
     assert share.is_lone()
     share.on_calls_started(300, 30_000)
     assert not share.is_lone()
@@ -155,7 +155,7 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
 @pytest.mark.usefixtures("clock")
 @pytest.mark.parametrize("other", ["another store", None])
 def test_overlapping_calls_are_lone_only_as_commands_for_one_store(other: str | None) -> None:
-    share, many = Share(ThreadPoolExecutor(1), RecentTokens()), [300] * (shares.LONE_CALLS + 1)
+    share, many = Share(ThreadPoolExecutor(1), RecentTokens()), [300] * (quotas.LONE_CALLS + 1)
     for _ in range(2):
         share.on_calls_started(*many, written="orders")
     assert share.is_lone()
@@ -182,9 +182,9 @@ def test_work_that_was_refused_for_lack_of_a_thread_never_runs(
 def test_converted_pages_make_a_token_expensive_and_its_requests_take_turns(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(traffic, "time", clock)
-    everyone = shares.TokenShares(ThreadPoolExecutor(1), 10)
-    noisy, quiet = (traffic.Traffic(everyone, Mock()) for _ in range(2))
+    monkeypatch.setattr(throttling, "time", clock)
+    everyone = quotas.TokenShares(ThreadPoolExecutor(1), 10)
+    noisy, quiet = (throttling.Traffic(everyone, Mock()) for _ in range(2))
     quiet.share.on_calls_started(300)
     quiet.share.on_call_ended(300)
 

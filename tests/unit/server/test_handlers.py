@@ -10,7 +10,7 @@ from pyesdb.cluster.admin.member_changes import MemberAdmin
 from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.embedded.handlers import HANDLERS
 from pyesdb.engine.node.statistics import StoreSampler
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.wire import files
 
 

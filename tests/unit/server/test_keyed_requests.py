@@ -10,8 +10,8 @@ import pytest
 
 import pyesdb
 from pyesdb import operations
-from pyesdb.model import administration as a
-from pyesdb.server.calls import keyed
+from pyesdb.model.calls import administration as a
+from pyesdb.server.calls import idempotency
 from tests.support.server.tools import Serving, events
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ def send_keyed(url: str, request: a.Request[Any]) -> None:
     async def send() -> None:
         db: Any
         async with pyesdb.open_async(url) as db:
-            await db._backend.administer_once(request, keyed.request_id(b"key", "shop", b""))
+            await db._backend.administer_once(request, idempotency.request_id(b"key", "shop", b""))
 
     asyncio.run(send())
 
@@ -33,7 +33,7 @@ def test_a_reader_cannot_write_to_the_catalog(
     token = operations.add_token(database, "reader", stores=["shop"], may=["read"])
     with suppress(pyesdb.StoreNotFound):
         send_keyed(server.url(token), read)
-    assert events(database, keyed.ANSWERED) == []
+    assert events(database, idempotency.ANSWERED) == []
 
 
 def test_a_repeated_purge_keeps_the_copies_of_a_later_store(database: Any, server: Serving) -> None:

@@ -18,8 +18,8 @@ from websockets.sync.client import ClientConnection
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.model import limits
-from pyesdb.model import queries as q
-from pyesdb.server.calls import service, shared, shares
+from pyesdb.model.calls import queries as q
+from pyesdb.server.calls import quotas, service, shared
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.server.raw_client import HELLO, raw
@@ -120,7 +120,7 @@ def test_everything_that_a_call_has_counts_as_taken(server: Serving, token: str)
         until(lambda: server.sessions)
         (found,) = server.sessions
         try:
-            for _ in range(shares.THREADS):
+            for _ in range(quotas.THREADS):
                 found.caller.client.share.queries.put(over.wait)
             client.send(m.frame([m.encode(m.Call(1, "find", "x" * 1_000_000, None, 60_000))]))
             until(lambda: found.caller.client.calls)
@@ -236,8 +236,8 @@ def test_a_token_keeps_to_its_calls_per_second(database: Any, server: Serving) -
 
 def test_queries_of_one_token_leave_threads_for_others(server: Serving) -> None:
     """Work of one token blocks its own threads only."""
-    pool, recent = server.app.service.shared.pool, shares.RecentTokens()
-    slow, quick = shares.Share(pool, recent), shares.Share(pool, recent)
+    pool, recent = server.app.service.shared.pool, quotas.RecentTokens()
+    slow, quick = quotas.Share(pool, recent), quotas.Share(pool, recent)
     gate, done = threading.Event(), threading.Event()
     finished: list[int] = []
     for n in range(100):

@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.server.calls import commands, shares
+from pyesdb.server.calls import commands, quotas
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.crash.faults import Gate
@@ -67,7 +67,7 @@ def lone(database: Any, server: Serving) -> Iterator[Lone]:
 @pytest.fixture
 def stalled(lone: Lone, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Gate, int]]:
     """The gate at which a commit waits on the thread of the loop, and the number of its call."""
-    monkeypatch.setattr(shares.Share, "is_lone", lambda share: share.small == 1)
+    monkeypatch.setattr(quotas.Share, "is_lone", lambda share: share.small == 1)
     until(lambda: lone.answer(lone.append("warm")) and lone.committers[-1] == "test-server")
     gate = Gate(monkeypatch)
     n = lone.append("stalled")
@@ -134,7 +134,7 @@ def test_a_server_that_stops_answers_the_stalled_commit(
 def test_large_appends_are_checked_and_stored(database: Any, server: Serving) -> None:
     with pyesdb.open(server.url(token_of(database, "lone"))) as db:
         store = db.store()
-        for number in range(2 * shares.LONE_CALLS):
+        for number in range(2 * quotas.LONE_CALLS):
             events = [NewEvent("E", b"x" * 1000) for _ in range(50)]
             assert store.append("s", events).version == 50 * number + 49
         with pytest.raises(pyesdb.WrongExpectedVersion):
@@ -174,13 +174,13 @@ def test_overlapping_large_appends_are_not_checked_on_the_thread_of_the_loop(
         async with pyesdb.open_async(server.url(token_of(database, "lone"))) as db:
             store, event = db.store(), NewEvent("E", b"x" * 20_000)
             await store.append("s", NewEvent("E"))
-            for _ in range(shares.LONE_CALLS):
+            for _ in range(quotas.LONE_CALLS):
                 await asyncio.gather(*[store.append("s", event) for _ in range(4)])
 
     monkeypatch.setattr(commands, "_check_command", admitted)
-    monkeypatch.setattr(shares.Share, "on_call_ended", lambda *_: None)  # so that all calls overlap
+    monkeypatch.setattr(quotas.Share, "on_call_ended", lambda *_: None)  # so that all calls overlap
     asyncio.run(write())
-    assert len(threads) == 4 * shares.LONE_CALLS
+    assert len(threads) == 4 * quotas.LONE_CALLS
     assert "test-server" not in threads
 
 

@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.api.consuming import consumer as consuming
-from pyesdb.model.queries import Examine
+from pyesdb.model.calls.queries import Examine
 from pyesdb.projections import AsyncProjection, Projection, projector
 from pyesdb.runtime.concurrency import groups
 from tests.support.server.proxy import Proxy, through_proxy

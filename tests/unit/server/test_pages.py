@@ -9,7 +9,7 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.embedded.database import open_directory
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from tests.support.contract.tools import new_events
 
 

@@ -19,7 +19,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.model.errors import DiskFull, Unavailable
-from pyesdb.server.calls import transfers
+from pyesdb.server.calls import backup_transfers
 from pyesdb.transfer.copying import copy_events
 from pyesdb.wire import messages
 from tests.support.server.tools import Serving
@@ -141,7 +141,7 @@ def test_backups_and_restores_that_fail(
     def full(_: Any, __: str, file: Path, *___: Any) -> None:
         raise DiskFull(f"the disk is full at {file}: nothing was stored; free some space")
 
-    monkeypatch.setattr(transfers, "write_backup", full)
+    monkeypatch.setattr(backup_transfers, "write_backup", full)
     assert "the disk is full at " in message(lambda: tenant.backup_store("tenant-7", "new"))
 
 

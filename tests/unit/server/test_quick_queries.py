@@ -19,7 +19,7 @@ from pyesdb import NewEvent
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.store.reading.connections import WouldBlockError
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import queries
 from pyesdb.server.calls.queries import ClientQueries

@@ -17,8 +17,8 @@ import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.model import limits
-from pyesdb.server.calls import transfers
-from pyesdb.server.calls.shares import _WorkQueue
+from pyesdb.server.calls import backup_transfers
+from pyesdb.server.calls.quotas import _WorkQueue
 from pyesdb.server.calls.watches import Watcher
 from tests.support.server.tools import Serving, serving
 
@@ -123,7 +123,7 @@ def test_a_server_that_ends_does_not_wait_for_a_backup(
             steps[0] += 1
             arguments[-1](1, 2)
 
-    monkeypatch.setattr(transfers, "write_backup", endless)
+    monkeypatch.setattr(backup_transfers, "write_backup", endless)
     server = Serving(database, open_to_all=True)
     with pyesdb.open(server.url()) as db:
         caller = threading.Thread(target=lambda: suppressed(db, tmp_path))

@@ -10,7 +10,7 @@ from pyesdb import NewEvent, Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.lifecycle import stores
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from tests.support.server.repeated_requests import Killed, answer, begin, carrying_out
 
 CREATE = a.CreateStore("shop", {})

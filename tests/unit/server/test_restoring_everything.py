@@ -13,8 +13,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.client.database import SyncRemoteDatabase
-from pyesdb.model import administration as a
-from pyesdb.operations import back_up, backup_schedule, catalog_record, restore_all
+from pyesdb.model.calls import administration as a
+from pyesdb.operations import back_up, backup_catalog, backup_schedule, restore_all
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.wire import codec
 from pyesdb.wire.messages import Failed
@@ -51,7 +51,7 @@ def restore(folder: Path, *words: str, code: int = 0) -> Answer:
 
 
 def record_of(db: Any, folder: Path) -> Path:
-    return catalog_record.path_of(folder, catalog_record.identity_of(db))
+    return backup_catalog.path_of(folder, backup_catalog.identity_of(db))
 
 
 @pytest.mark.parametrize("way", ["directory", "server", "open server"])
@@ -150,9 +150,9 @@ def test_a_restore_undoes_no_removal_and_no_change(database: Any, new: Any, fold
     operations.remove_token(new, "removed")
     operations.rotate_token(new, "rotated")
     new.save_template("tenant", timeout=8.0)
-    before = catalog_record.summarize(new)
+    before = backup_catalog.summarize(new)
     answer = restore(folder)
-    assert catalog_record.summarize(new) == before
+    assert backup_catalog.summarize(new) == before
     assert answer.err.count("has or had one of that name") == 3
 
 
@@ -218,10 +218,10 @@ def test_a_record_of_a_later_release_is_refused(database: Any, folder: Path) -> 
     back_up(database, folder)
     path = record_of(database, folder)
     path.write_text(
-        json.dumps(json.loads(path.read_text()) | {"version": catalog_record.VERSION + 1})
+        json.dumps(json.loads(path.read_text()) | {"version": backup_catalog.VERSION + 1})
     )
     with pytest.raises(pyesdb.NewerFormat):
-        catalog_record.read(folder, catalog_record.identity_of(database))
+        backup_catalog.read(folder, backup_catalog.identity_of(database))
 
 
 def test_a_record_that_cannot_be_written_is_a_failure(database: Any, folder: Path) -> None:
@@ -240,7 +240,7 @@ def test_a_tenant_records_nothing_of_others(database: Any, new: Any, folder: Pat
     database.remove_store("globex", purge=True)
     database.create_store("acme")
     with serving(database) as server, pyesdb.open(server.url(token)) as db:
-        summary = catalog_record.summarize(db)
+        summary = backup_catalog.summarize(db)
         assert summary is not None
         assert (summary.tokens, summary.templates, summary.erased) == (None, {}, {})
         made = run_here(
@@ -303,7 +303,7 @@ def test_a_server_rewrites_the_record_when_a_token_changes(
     database: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def recorded() -> list[str] | None:
-        found = catalog_record.read(folder, catalog_record.identity_of(database))
+        found = backup_catalog.read(folder, backup_catalog.identity_of(database))
         return found and [token.name for token in found.catalog.tokens or ()]
 
     monkeypatch.setattr(backup_schedule, "WATCH_S", 0.01)

@@ -6,10 +6,10 @@ from typing import Any, get_args
 
 import pytest
 
-from pyesdb.model import administration as a
-from pyesdb.model import commands as c
-from pyesdb.model import queries as q
 from pyesdb.model.access import all_rights
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import AccessDenied
 from pyesdb.model.names import SYSTEM
 from pyesdb.server.access.rights import Identity, required_rights

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.node import statistics
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import monitoring as m
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.calls import visible
 from pyesdb.server.calls.shared import ServiceOptions, SharedState

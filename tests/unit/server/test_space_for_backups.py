@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.server.calls import space, transfers
+from pyesdb.server.calls import backup_transfers, disk_space
 from pyesdb.wire import files
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.tools import Serving
@@ -64,7 +64,7 @@ def free(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
     """Sets the free space of the disk."""
 
     def become(free: int) -> None:
-        monkeypatch.setattr(space, "disk_usage", lambda _: Disk(100 * GIB, 0, free))
+        monkeypatch.setattr(disk_space, "disk_usage", lambda _: Disk(100 * GIB, 0, free))
 
     return become
 
@@ -153,7 +153,7 @@ def test_the_space_is_free_when_the_client_closes(
     drafts: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(transfers, "CHECK_S", 1e6)
+    monkeypatch.setattr(backup_transfers, "CHECK_S", 1e6)
     token = operations.add_token(database, "eight", stores=["*"], may=["manage"])
     with pyesdb.open(server.url(token)) as db:
         sent(db, backup)
@@ -184,7 +184,7 @@ def test_a_client_that_is_gone_ends_the_writing_of_its_backup(
         finally:
             ended.set()
 
-    monkeypatch.setattr(transfers, "write_backup", endless)
+    monkeypatch.setattr(backup_transfers, "write_backup", endless)
     token = operations.add_token(database, "nine", stores=["*"], may=["manage"])
     db = pyesdb.open(server.url(token))
 
@@ -216,7 +216,7 @@ def test_a_lost_client_can_go_on_for_a_while(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     token = operations.add_token(database, "ten", stores=["*"], may=["manage"])
-    monkeypatch.setattr(transfers, "CHECK_S", 0.01)
+    monkeypatch.setattr(backup_transfers, "CHECK_S", 0.01)
     with pyesdb.open(f"pyesdb://{token}@127.0.0.1:{proxy.port}") as db:
         transfer = sent(db, backup)
         (found,) = server.app.service.shared.transfers._transfers.values()
@@ -229,5 +229,5 @@ def test_a_lost_client_can_go_on_for_a_while(
         proxy.cut()
         until(lambda: found.client.closed)
         assert len(list(drafts.iterdir())) == 2
-        monkeypatch.setattr(transfers, "AWAY_S", 0.0)
+        monkeypatch.setattr(backup_transfers, "AWAY_S", 0.0)
         until(lambda: not list(drafts.iterdir()))

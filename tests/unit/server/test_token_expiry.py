@@ -17,9 +17,9 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, operations, select
 from pyesdb.api.sync.database import backend_of
-from pyesdb.model import administration as a
 from pyesdb.model.access import digest_of
-from pyesdb.operations import catalog_record
+from pyesdb.model.calls import administration as a
+from pyesdb.operations import backup_catalog
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import Authenticator
 from pyesdb.server.calls import caller, service, visible
@@ -416,7 +416,7 @@ def test_earlier_releases_get_no_expiring_token_for_a_backup(database: Any, tmp_
 
     def record_version() -> int:
         operations.back_up(database, tmp_path / "backups")
-        path = catalog_record.path_of(tmp_path / "backups", catalog_record.identity_of(database))
+        path = backup_catalog.path_of(tmp_path / "backups", backup_catalog.identity_of(database))
         return json.loads(path.read_bytes())["version"]
 
     add(database, "permanent", None)

@@ -19,7 +19,7 @@ from pyesdb.cli.options.first_start import FirstStart
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.shipper import Shipper
-from pyesdb.operations.catalog_record import identity_of, summarize
+from pyesdb.operations.backup_catalog import identity_of, summarize
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.cli.fixtures import run_here
 from tests.support.shipping import Site, texts_in

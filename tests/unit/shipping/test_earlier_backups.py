@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.operations.catalog_record import identity_of
+from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Shell
 from tests.support.fake_s3 import FakeS3
 from tests.support.shipping import Site, bucket_content, files_in, restore_texts

@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.operations.catalog_record import identity_of
+from pyesdb.operations.backup_catalog import identity_of
 from tests.support.cli.fixtures import Shell, run_here
 from tests.support.shipping import Site, bucket_content
 

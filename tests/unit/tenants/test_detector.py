@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 import pyesdb
-from pyesdb.engine.node.upkeep import detector
+from pyesdb.engine.node.upkeep import commit_detector
 from pyesdb.engine.node.upkeep.poller import BUSY_POLL_S, LINGER_S, POLL_ALL_S, StorePoller
 from pyesdb.platform.inotify import DirectoryWatcher
 
@@ -58,14 +58,16 @@ class Lab:
 @pytest.fixture
 def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lab]:
     lab = Lab(tmp_path)
-    monkeypatch.setattr(detector, "now_us", lambda: int((WRITTEN_S + lab.now) * 1e6))
+    monkeypatch.setattr(commit_detector, "now_us", lambda: int((WRITTEN_S + lab.now) * 1e6))
     yield lab
     lab.poller._detector.close()
 
 
 @pytest.fixture
 def stamps(monkeypatch: pytest.MonkeyPatch) -> Mock:
-    monkeypatch.setattr(detector, "content_stamp", mock := Mock(wraps=detector.content_stamp))
+    monkeypatch.setattr(
+        commit_detector, "content_stamp", mock := Mock(wraps=commit_detector.content_stamp)
+    )
     return mock
 
 
@@ -82,7 +84,7 @@ def test_queries_continue_while_another_process_may_be_committing(lab: Lab) -> N
     store = lab.watch()
     store.may_be_written = True
     intervals = [later - earlier for earlier, later in pairwise(lab.run(700))]
-    assert intervals[-3:] == pytest.approx([detector.REPEAT_MAX_S] * 3, abs=1)
+    assert intervals[-3:] == pytest.approx([commit_detector.REPEAT_MAX_S] * 3, abs=1)
     store.may_be_written = False
     assert lab.run(300) == [0]
 
@@ -99,7 +101,7 @@ def test_an_idle_store_is_queried_once_and_later_when_a_call_begins_to_wait(lab:
     """An empty log has no commit in progress, even if the lock cannot be checked."""
     lab.write(b"")
     lab.watch().may_be_written = True
-    assert lab.run(300) == pytest.approx([detector.BUSY_S])
+    assert lab.run(300) == pytest.approx([commit_detector.BUSY_S])
 
 
 def test_a_store_that_was_removed_before_the_wait_is_queried_at_once(lab: Lab) -> None:
@@ -123,7 +125,7 @@ def test_a_write_during_the_last_query_is_queried(lab: Lab) -> None:
 def test_a_busy_store_is_polled_more_often(lab: Lab) -> None:
     lab.watch()
     lab.run(5)
-    assert lab.poller.poll(10) == pytest.approx(detector.ROTATION_S)
+    assert lab.poller.poll(10) == pytest.approx(commit_detector.ROTATION_S)
     lab.write()
     assert lab.poller.poll(11) == pytest.approx(BUSY_POLL_S)
 

@@ -9,7 +9,7 @@ import pytest
 
 from pyesdb import Append, NewEvent
 from pyesdb.engine.node.upkeep import open_stores
-from pyesdb.engine.sqlite import files, tail
+from pyesdb.engine.sqlite import files, wal_tail
 from pyesdb.engine.sqlite.connection import Connection
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
 from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, written_stores
@@ -124,7 +124,11 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
     database: Any, monkeypatch: Any
 ) -> None:
     """A reader opens while another process commits twice, and then evicts the store."""
-    store, is_damaged, frame = written_stores(database, 3)[-1], tail._is_damaged, tail._Wal.frame
+    store, is_damaged, frame = (
+        written_stores(database, 3)[-1],
+        wal_tail._is_damaged,
+        wal_tail._Wal.frame,
+    )
     let_rest(store)
     unfinished = [b"the first frame is being written"]
 
@@ -134,13 +138,13 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
         let_rest(store)
         return result
 
-    monkeypatch.setattr(tail, "_is_damaged", check_beside_writer)
+    monkeypatch.setattr(wal_tail, "_is_damaged", check_beside_writer)
     monkeypatch.setattr(
-        tail._Wal, "frame", lambda *args: unfinished.pop() if unfinished else frame(*args)
+        wal_tail._Wal, "frame", lambda *args: unfinished.pop() if unfinished else frame(*args)
     )
     path = runtime_of(store).path
     with closing(files.open_reader(path, read_only=False)) as connection:
-        tail.check(connection, path)
+        wal_tail.check(connection, path)
     assert log_of(store).stat().st_size == 0
 
 

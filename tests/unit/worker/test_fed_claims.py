@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from pyesdb import select
+from pyesdb.model.calls.feeds import ACK_DELAY_MAX_S, FedClaim, FedSubscription
+from pyesdb.model.calls.queries import SubscriptionRow
 from pyesdb.model.events import Origin
-from pyesdb.model.feeds import ACK_DELAY_MAX_S, FedClaim, FedSubscription
-from pyesdb.model.queries import SubscriptionRow
 from pyesdb.model.subscriptions import Kept
 from pyesdb.testing import frozen_clock
 from pyesdb.worker.fed_claims import FedClaims, FeedState

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.engine.node.watching import workers as registry
 from pyesdb.engine.node.watching.feed import Feed, Rights
-from pyesdb.model import worker_reports as w
-from pyesdb.model.administration import Pull
-from pyesdb.model.feeds import FeedRequest
+from pyesdb.model.calls import worker_reports as w
+from pyesdb.model.calls.administration import Pull
+from pyesdb.model.calls.feeds import FeedRequest
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.workers import WorkerView

@@ -6,7 +6,7 @@ from math import inf
 from types import SimpleNamespace
 from typing import Any
 
-from pyesdb.model.queries import Reached
+from pyesdb.model.calls.queries import Reached
 from pyesdb.model.results import StoreReport, WatchedStore
 from pyesdb.worker.jobs import Job
 from pyesdb.worker.schedule import BACKLOG_EVERY, OPEN_MAX, OPEN_S, Closing, Schedule

@@ -15,7 +15,7 @@ from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.consuming.claims import Step
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.requests import check_hidden
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import Ended
 from pyesdb.model.events import raw_metadata

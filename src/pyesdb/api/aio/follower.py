@@ -7,7 +7,7 @@ from typing import Self
 
 from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.following import FollowState
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent

@@ -19,15 +19,15 @@ from pyesdb.api.following import FollowState, check_not_past, is_past
 from pyesdb.api.redacting import build_redaction_job, check_still_readable, reads_of
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.typed import resolve_selector
-from pyesdb.model import administration as a
-from pyesdb.model import queries as q
 from pyesdb.model.appends import Append
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.outcomes import Done, Outcome
 from pyesdb.model.checks import check_bool, check_progress, check_uuid
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import PyesdbError, StoreNotFound, SubscriptionNotFound
 from pyesdb.model.events import NewEvent, RecordedEvent
 from pyesdb.model.names import check_label, check_stream
-from pyesdb.model.outcomes import Done, Outcome
 from pyesdb.model.results import (
     AppendManyResult,
     AppendResult,
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncDatabaseBackend, AsyncRead, AsyncStoreBackend
     from pyesdb.api.typed import Types
     from pyesdb.deciders.decider import CurrentState, Decider, Handled
-    from pyesdb.model.commands import Command
+    from pyesdb.model.calls.commands import Command
     from pyesdb.model.context_metadata import ContextMetadata
 
 S = TypeVar("S")

@@ -16,11 +16,11 @@ from math import inf
 
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
-from pyesdb.model.commands import Command, Gone, Settle, with_digest
+from pyesdb.model.calls.commands import Command, Gone, Settle, with_digest
+from pyesdb.model.calls.outcomes import Done, Outcome, Refused, error_of
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.mutexes import new_rlock
-from pyesdb.model.outcomes import Done, Outcome, Refused, error_of
+from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.runtime.telemetry.log import logger
 

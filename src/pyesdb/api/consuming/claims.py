@@ -14,15 +14,15 @@ from msgspec import UNSET, UnsetType
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.background import BackgroundSender
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
-from pyesdb.model import commands as c
-from pyesdb.model import queries as q
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
-from pyesdb.model.mutexes import new_lock
-from pyesdb.model.outcomes import Done
 from pyesdb.model.subscriptions import DeliveredEvent, Lease, to_delivered
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.signals import Waiter
 
 

@@ -18,11 +18,11 @@ from typing import NamedTuple
 
 from msgspec.structs import force_setattr
 
-from pyesdb.model.commands import Nack, to_reason
+from pyesdb.model.calls.commands import Nack, to_reason
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
-from pyesdb.model.mutexes import new_lock
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, Lease
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
 
 Owner = object

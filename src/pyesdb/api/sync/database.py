@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from pyesdb.api.sync.store import Store
 from pyesdb.api.typed import resolve_selector, resolve_types
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.model.checks import check_bool, check_int
 from pyesdb.model.config import StoreChanges, StoreConfig, StoreSettings
 from pyesdb.model.context_metadata import to_context

@@ -16,7 +16,7 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import TIME, ParamType, json_fields, json_object, json_text
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Appended
-from pyesdb.model.encoding import is_json
+from pyesdb.model.formats.encoding import is_json
 
 STDIN = "-"
 EVENT_FIELDS = {

@@ -15,7 +15,7 @@ from pyesdb.cli.commands import (
     cluster_init,
     cluster_members,
     cluster_recovery,
-    cluster_state,
+    cluster_status,
     cluster_upgrade,
 )
 from pyesdb.cli.failures import report_warning
@@ -50,9 +50,9 @@ cluster.add_command(cluster_drain.drain)
 cluster.add_command(cluster_init.init)
 cluster.add_command(cluster_recovery.recover)
 cluster.add_command(cluster_members.remove)
-cluster.add_command(cluster_state.status)
+cluster.add_command(cluster_status.status)
 cluster.add_command(cluster_upgrade.upgrade)
-cluster.add_command(cluster_state.verify)
+cluster.add_command(cluster_status.verify)
 
 
 @cluster.command(cls=show.JsonCommand, prints=LocalNode)

@@ -14,7 +14,7 @@ from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Redacted
 from pyesdb.cli.output.progress import progress
-from pyesdb.model.encoding import json_problem
+from pyesdb.model.formats.encoding import json_problem
 from pyesdb.model.redaction_text import describe, preview_lines
 
 

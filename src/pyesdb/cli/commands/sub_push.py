@@ -64,7 +64,7 @@ def push(
     acknowledges the event. Status 429, or an error with Retry-After, pauses all requests.
     Otherwise the subscription retries the event, and finally parks it.
     """
-    from pyesdb.operations.pushing import Pusher
+    from pyesdb.operations.webhook_consumer import Pusher
     from pyesdb.operations.webhooks import Endpoint, parse_secrets
 
     endpoint = Endpoint(endpoint_url, parse_secrets(*_read_secret(secret_file)), timeout)

@@ -12,7 +12,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.config import text
-from pyesdb.model.json_text import explain_malformed
+from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.model.token_expiry import Expiry
 
 if TYPE_CHECKING:

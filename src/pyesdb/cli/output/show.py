@@ -22,8 +22,8 @@ from pyesdb.cli import exits
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Document, Event, Snapshot
-from pyesdb.model.encoding import is_json
 from pyesdb.model.events import raw_metadata
+from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.results import stored_metadata
 
 _HEADERS = {"written": "last written"}

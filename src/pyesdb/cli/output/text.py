@@ -13,7 +13,7 @@ import msgspec
 
 from pyesdb.config import text
 from pyesdb.config.sample import format_duration
-from pyesdb.model.encoding import decode_exactly
+from pyesdb.model.formats.encoding import decode_exactly
 from pyesdb.model.wording import plural as plural  # noqa: PLC0414
 from pyesdb.model.wording import printable as printable  # noqa: PLC0414
 

@@ -24,18 +24,17 @@ from pyesdb.cluster.upkeep.catalog_periods import CatalogPeriods
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.log.sharing import is_shared
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, staging
 from pyesdb.engine.node.backups.journals import erase_journal
-from pyesdb.engine.node.periods.periods import log_of
-from pyesdb.engine.node.recovery import drafts
-from pyesdb.engine.node.recovery.redacting import clean_catalog_replica
+from pyesdb.engine.node.cluster.periods import log_of
+from pyesdb.engine.node.erased_texts import clean_catalog_replica
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.node.replicas import saving
+from pyesdb.engine.node.replicas import stuck
 from pyesdb.engine.node.scavenging import clean_replica, clean_replicas
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import progress
-from pyesdb.model.administration import DescribeServer, EraseTraces
+from pyesdb.model.calls.administration import DescribeServer, EraseTraces
 from pyesdb.model.errors import AccessDenied, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
@@ -64,7 +63,7 @@ _COUNTED_PER_S = 2_000
 
 
 class Erasure:
-    """Implements `node.replication.Erasure`."""
+    """Implements `node.cluster.replication.Erasure`."""
 
     def __init__(
         self, node: Node, server: LogServer, replication: Replication, peers: Peers
@@ -90,7 +89,7 @@ class Erasure:
     # -- on the node that the client has called
 
     def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
-        """See `node.replication.Erasure`."""
+        """See `node.cluster.replication.Erasure`."""
         records, incarnation = self._periods.records, runtime.incarnation
         if is_scheduled and records.traced_streams(incarnation):
             period = records.of(incarnation).current
@@ -106,7 +105,7 @@ class Erasure:
         return self._try_finish(runtime.store_id, finish)
 
     def finish_purge(self, store_id: str) -> bool:
-        """See `node.replication.Erasure`."""
+        """See `node.cluster.replication.Erasure`."""
 
         def finish() -> None:
             self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
@@ -185,7 +184,7 @@ class Erasure:
     # -- on each node
 
     def erase_traces(self, request: EraseTraces) -> str:
-        """See `node.replication.Erasure`.
+        """See `node.cluster.replication.Erasure`.
 
         Logs and staging folders are checked first, because their data may still reach a replica.
         """
@@ -262,7 +261,7 @@ class Erasure:
 
     def _wait_for_drafts(self) -> None:
         """Wait until all current staging folders are gone, since any of them may hold the data."""
-        drafts.delete_orphans(self._node)
+        staging.delete_orphans(self._node)
         with typed_errors(self._node.layout.drafts):
             folders = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
         _wait(lambda: not any(map(os.path.exists, folders)), "A backup or a copy is in progress")
@@ -285,7 +284,7 @@ class Erasure:
 
     def _check_saved_periods(self, last: dict[int, int]) -> None:
         """Raise Unavailable if this node has saved a store's entries up to `last[incarnation]`."""
-        saving.delete_unneeded(self._node)
+        stuck.delete_unneeded(self._node)
         for incarnation, entry in last.items():
             if any(period.after < entry for period in self._node.saved_periods.of(incarnation)):
                 raise Unavailable("It has saved entries that its copy has not applied yet.")

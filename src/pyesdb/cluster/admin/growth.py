@@ -25,7 +25,7 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.checks import is_log_port_open
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.members import MemberList
 from pyesdb.runtime.telemetry.log import logger

@@ -43,11 +43,11 @@ from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import FIRST, LogRecord
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.cluster.log_records import LogRecords
 from pyesdb.engine.node.lifecycle.handlers import Handler
-from pyesdb.engine.node.log_records import LogRecords
-from pyesdb.engine.node.replicas.abandoning import abandon_shared_stream
+from pyesdb.engine.node.replicas.abandoned_streams import abandon_shared_stream
 from pyesdb.engine.node.replicas.files import list_copies, set_aside
-from pyesdb.model.administration import (
+from pyesdb.model.calls.administration import (
     AbandonSharedStream,
     DescribeLogs,
     ListCopies,

@@ -29,9 +29,9 @@ from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.replicas.abandoning import ANSWER_US, abandon_shared_stream
+from pyesdb.engine.node.replicas.abandoned_streams import ANSWER_US, abandon_shared_stream
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.model.administration import AbandonSharedStream, ListCopies, Request
+from pyesdb.model.calls.administration import AbandonSharedStream, ListCopies, Request
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState

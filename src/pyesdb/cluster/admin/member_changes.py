@@ -33,7 +33,7 @@ from pyesdb.engine.node.catalog.nodes import NodeRecord
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.lifecycle.nodes import record_members, set_drained
 from pyesdb.engine.node.node import Node
-from pyesdb.model.administration import AddNodes, DescribeMembers, RemoveNodes
+from pyesdb.model.calls.administration import AddNodes, DescribeMembers, RemoveNodes
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import (
     ConflictError,

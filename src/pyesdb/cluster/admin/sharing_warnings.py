@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.engine.node.log_records import LogRecords
+from pyesdb.engine.node.cluster.log_records import LogRecords
 from pyesdb.model.results import CopyState, ReplicatedStore
 
 _NAMED_MAX = 5

@@ -34,9 +34,9 @@ from pyesdb.cluster.upkeep.trash import missing_replicas
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.cluster.census import take_census
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.periods.census import take_census
-from pyesdb.model.administration import (
+from pyesdb.model.calls.administration import (
     DescribeCluster,
     DescribeServer,
     DrainNode,
@@ -47,9 +47,10 @@ from pyesdb.model.administration import (
     VerifyCatalog,
     VerifyCopy,
 )
+from pyesdb.model.calls.monitoring import ListNodeWorkers, ListSamples, StoreSample
+from pyesdb.model.calls.worker_reports import NodeWorkers
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
-from pyesdb.model.monitoring import ListNodeWorkers, ListSamples, StoreSample
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
     CertificateState,
@@ -61,7 +62,6 @@ from pyesdb.model.results import (
     StoreFigures,
     VerifyResult,
 )
-from pyesdb.model.worker_reports import NodeWorkers
 from pyesdb.runtime.telemetry.clock import now_us
 
 ASK_S = 3.0

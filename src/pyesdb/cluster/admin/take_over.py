@@ -39,15 +39,15 @@ from pyesdb.engine.machine.periods import LOG_RECORDS, PERIODS_SINCE
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.node import directory, reconcile
 from pyesdb.engine.node.catalog.catalog import KEY_RECORDED, Record, append_to_catalog, store_stream
+from pyesdb.engine.node.cluster.log_records import record_command
 from pyesdb.engine.node.keyring import Keyring
-from pyesdb.engine.node.log_records import record_command
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, Owner, read_check, write_owner
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.administration import UpdateStore
-from pyesdb.model.commands import Command
+from pyesdb.model.calls.administration import UpdateStore
+from pyesdb.model.calls.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import remove_file, remove_tree

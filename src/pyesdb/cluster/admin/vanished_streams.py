@@ -24,8 +24,8 @@ from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.replicas.abandoning import ANSWER_US, abandon_stream
-from pyesdb.model.administration import AbandonStream
+from pyesdb.engine.node.replicas.abandoned_streams import ANSWER_US, abandon_stream
+from pyesdb.model.calls.administration import AbandonStream
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.runtime.telemetry.log import logger
 

@@ -23,7 +23,7 @@ from pyesdb.cluster.nats.configuration import placement_on
 from pyesdb.cluster.nats.connection import API_S, NO_SERVERS, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import shared_key
-from pyesdb.engine.node.replication import NewStream
+from pyesdb.engine.node.cluster.replication import NewStream
 from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.log import logger
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 
 from pyesdb.engine.log.periods import LogRecord
-from pyesdb.engine.node.log_records import LogRecords
+from pyesdb.engine.node.cluster.log_records import LogRecords
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 

@@ -1,4 +1,4 @@
-"""Implements `node.replication.Replication`, a node's interface to the logs of a cluster."""
+"""Implements `Replication`, a node's interface to the logs of a cluster."""
 
 from __future__ import annotations
 
@@ -26,8 +26,9 @@ from pyesdb.engine.log.contract import Log, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.engine.log.sharing import is_shared
-from pyesdb.engine.node.log_records import LogRecords
-from pyesdb.engine.node.replication import NewStream, OnCreated, PlacementRules
+from pyesdb.engine.node.catalog.nodes import PlacementRules
+from pyesdb.engine.node.cluster.log_records import LogRecords
+from pyesdb.engine.node.cluster.replication import NewStream, OnCreated
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.concurrency.relay import Relay
@@ -102,12 +103,12 @@ class Replication:
 
     @property
     def default_replicas(self) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return self.placement.replicas
 
     @property
     def replicas_max(self) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return len(self.placement.active_nodes)
 
     def create(
@@ -133,7 +134,7 @@ class Replication:
         return self._connection.call(self._new_streams.ensure(name, config), 4 * API_S)
 
     def follow_records(self, records: LogRecords) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         self.streams.records = records
         records.listeners.append(
             partial(self._connection.call_soon, self._receiver.on_records_changed)
@@ -141,7 +142,7 @@ class Replication:
         self.shared.follow(records)
 
     def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         record = record or self.streams.record_of(incarnation)
         for period in record.periods:
             if period != record.current and self.shared.is_unusable(period.stream):
@@ -154,7 +155,7 @@ class Replication:
         return (record.last or 0) + 1
 
     def last_entry(self, incarnation: int) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         record = self.streams.record_of(incarnation)
         if record.last is not None:
             return record.last
@@ -163,7 +164,7 @@ class Replication:
         return max(record.periods[-1].after, self._receiver.last_entries.get(incarnation, 0))
 
     def fetch_last_entry(self, incarnation: int) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         period = self.streams.record_of(incarnation).current
         if period is None or is_shared(period.stream):
             return self.last_entry(incarnation)
@@ -171,15 +172,15 @@ class Replication:
         return period.after + int(self._connection.call(request, 2 * API_S)["state"]["last_seq"])
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         self._receiver.entry_listeners.append(on_entry)
 
     def indexed_since(self, key: str) -> float | None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return self.shared.indexed_since(key)
 
     def report_progress(self, read: Callable[[str, int], Progress]) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         self._disk.read = read
 
     def wait_for_nodes(self, is_running: Callable[[str], bool]) -> None:
@@ -200,7 +201,7 @@ class Replication:
         return [log.check for log in logs if log.status.state is State.SHORT]
 
     def catalog_closes(self, after: int) -> list[int]:
-        """See `node.replication.Replication`.
+        """See `Replication`.
 
         Nodes that start together cannot answer yet, so they are asked only if the catalog has a
         later stream, or none at all because the logs are lost.
@@ -214,15 +215,15 @@ class Replication:
         return [copy.closed for copy in self._peers.catalogs().values()]
 
     def catalog_begins(self) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return int(self.streams.metadata(0).get(BEGINS, 0))
 
     def first_machine_version(self) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return int(self.streams.metadata(0).get(MACHINE, 0))
 
     def stale_since(self, incarnation: int) -> int | None:
-        """See `node.replication.Replication`. The settings of a store are in the catalog's log."""
+        """See `Replication`. The settings of a store are in the catalog's log."""
         periods = {owner: self.streams.record_of(owner).current for owner in (0, incarnation)}
         names = [
             self.streams.stream_of(owner, period) for owner, period in periods.items() if period
@@ -236,37 +237,37 @@ class Replication:
         return min(times, default=None)
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         self._peers.fetch(store_id, incarnation, path)
 
     def wait_for_copies(self, store_id: str, incarnation: int, wait_s: float) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         hosts = self.placement.hosts(incarnation)
         others = [host for host in hosts if host != self.placement.own]
         count = len(hosts) // 2 + 1 - (len(hosts) - len(others))
         self._peers.wait_for_copies(store_id, incarnation, others, count, wait_s)
 
     def place_by(self, rules: PlacementRules) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         self.placement.follow(rules)
 
     def keeps(self, incarnation: int) -> bool:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return self.placement.keeps(incarnation)
 
     def hosts_only_replica(self, incarnation: int) -> bool:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return self.placement.hosts(incarnation) == (self.placement.own,)
 
     def is_redundant(self, copy: CopyState) -> bool:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         hosts = self.placement.hosts(copy.incarnation)
         return self.placement.own not in hosts and self._peers.are_caught_up(copy, hosts)
 
     def new_stream(
         self, replicas: int, previous: NewStream | None, on_created: OnCreated, *, is_shared: bool
     ) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         assert self.streams.records is not None
         now = self.streams.records.now
 
@@ -286,22 +287,22 @@ class Replication:
             self._connection.start(create())
 
     def discard_stream(self, key: str) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         self._connection.call_soon(self._new_streams.discard, key)
 
     def log_replicas(self, incarnation: int) -> int:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return self.placement.log_replicas(incarnation)
 
     def raft_group(self, incarnation: int) -> str | None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         is_single = self.placement.replicas_of(incarnation) == 1
         return "own" if is_single else self.placement.rules.raft_groups.get(incarnation)
 
     def log(
         self, store_id: str, incarnation: int, period: Period = FIRST, codec: BatchCodec = PLAIN
     ) -> Log:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         if is_shared(period.stream):
             return self.shared.log(store_id, incarnation, period, codec)
         name = self.streams.stream_of(incarnation, period)
@@ -318,11 +319,11 @@ class Replication:
         return log
 
     def read_period(self, incarnation: int, period: Period) -> list[tuple[int, bytes]]:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         return self.shared.read_period(incarnation, period)
 
     def delete(self, incarnation: int) -> None:
-        """See `node.replication.Replication`."""
+        """See `Replication`."""
         for period in self.streams.record_of(incarnation).periods:
             if not is_shared(period.stream):
                 self.streams.delete_stream(period.stream or str(incarnation))

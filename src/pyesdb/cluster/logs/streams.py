@@ -32,7 +32,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
-from pyesdb.engine.node.log_records import ONLY_FIRST, LogRecords
+from pyesdb.engine.node.cluster.log_records import ONLY_FIRST, LogRecords
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger

@@ -31,7 +31,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node import directory
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.reconciler import Reconciler
-from pyesdb.model.administration import DescribeMembers
+from pyesdb.model.calls.administration import DescribeMembers
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.model.members import MemberList
 from pyesdb.platform.signals import terminate

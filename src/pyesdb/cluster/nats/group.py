@@ -9,8 +9,8 @@ from pyesdb.cluster.members import Cluster, Member, url_host
 from pyesdb.cluster.nats.administration import measure_clock_offsets, remove_server, step_down
 from pyesdb.cluster.nats.configuration import NatsSettings, node_of
 from pyesdb.cluster.nats.data import ServerData
-from pyesdb.cluster.nats.former_servers import GroupState, NodeKnowledge, Server, removable_servers
 from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import logger
 

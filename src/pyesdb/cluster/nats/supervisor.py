@@ -20,7 +20,6 @@ from typing import Any
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import USER, NatsSettings
 from pyesdb.cluster.nats.data import ServerData
-from pyesdb.cluster.nats.former_servers import NodeKnowledge
 from pyesdb.cluster.nats.group import ServerGroup, describe_missing
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.port_holder import in_use_message, wait_for_log_port
@@ -28,6 +27,7 @@ from pyesdb.cluster.nats.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
 from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
+from pyesdb.cluster.nats.stopped_servers import NodeKnowledge
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.access import Secret

@@ -16,10 +16,10 @@ from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.catalog_periods import CatalogLog
 from pyesdb.engine.log.periods import Period
+from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.names import SYSTEM
 
 _ERASURE = "after erasure"

@@ -25,7 +25,7 @@ from pyesdb.engine.node.lifecycle.tokens import list_tokens
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.catalog import mark_outdated
 from pyesdb.engine.store.reading import answers
-from pyesdb.model.administration import ListTokens
+from pyesdb.model.calls.administration import ListTokens
 from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState

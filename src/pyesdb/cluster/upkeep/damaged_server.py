@@ -10,7 +10,7 @@ from __future__ import annotations
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.peers import Peers, gather_answers
-from pyesdb.model.administration import DescribeCluster, ListLogServers
+from pyesdb.model.calls.administration import DescribeCluster, ListLogServers
 from pyesdb.model.errors import Unavailable
 
 _ASK_S = 3.0

@@ -14,7 +14,7 @@ from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.model.administration import ListLogServers
+from pyesdb.model.calls.administration import ListLogServers
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import logger

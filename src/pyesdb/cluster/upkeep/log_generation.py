@@ -16,7 +16,7 @@ from pathlib import Path
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.node import directory
-from pyesdb.model.administration import DescribeLogs
+from pyesdb.model.calls.administration import DescribeLogs
 from pyesdb.runtime.concurrency.background import run_periodic
 
 EVERY_S = 3.0

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.node.node import Node
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
 
 _ASK_S = 2.0

@@ -36,8 +36,8 @@ from pyesdb.cluster.nats.connection import API_S, NatsConnection, StreamError
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.catalog.nodes import PlacementRules
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.replication import PlacementRules
 from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.log import logger
 

@@ -29,12 +29,12 @@ from pyesdb.cluster.upkeep.stuck_periods import StuckPeriods, Survey
 from pyesdb.cluster.upkeep.unused_streams import delete_unused_streams
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
+from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.periods.periods import log_of
 from pyesdb.engine.node.replicas.files import list_copies
-from pyesdb.engine.node.replicas.saving import save_period
+from pyesdb.engine.node.replicas.stuck import save_period
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.administration import ListCopies, SavePeriod
+from pyesdb.model.calls.administration import ListCopies, SavePeriod
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger

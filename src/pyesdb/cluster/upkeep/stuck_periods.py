@@ -6,7 +6,7 @@ entries. The key may return, so the entries must not be lost with the stream.
 
 1. If the period is open, a stuck node sends its `Close`, finds that part, and records the end.
 2. Unless a majority of the replicas has the period, each node that lacks it saves it
-   (`node.saved_periods`).
+   (`node.cluster.saved_periods`).
 3. The period is dropped. A replica that resumes applies the saved period, or is copied.
 
 Invariant: a period is dropped only while all of the store's nodes answer, and only if a majority
@@ -28,8 +28,8 @@ from pyesdb.engine.log.encoding import ENCRYPTION_SINCE, ends_period
 from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas import saving
-from pyesdb.model.administration import SavePeriod
+from pyesdb.engine.node.replicas import stuck
+from pyesdb.model.calls.administration import SavePeriod
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.log import logger
@@ -82,7 +82,7 @@ class StuckPeriods:
         now = time.monotonic()
         if now >= self._next_clean_up:
             self._next_clean_up = now + _CLEAN_UP_S
-            saving.delete_unneeded(self._node)
+            stuck.delete_unneeded(self._node)
         self._schedule = {
             store: self._schedule.get(store) or (now, now + GRACE_S * (1 + self._rank(store)))
             for store in self._find_stuck_stores(logs)

@@ -19,16 +19,15 @@ from pathlib import Path
 from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import replica_scrubbing
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, staging, trash
 from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.recovery import drafts, purging, unpacking
-from pyesdb.engine.node.replicas import saving
+from pyesdb.engine.node.replicas import stuck
 from pyesdb.engine.node.replicas.files import STEP_S
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file, rename
@@ -128,7 +127,7 @@ class TrashScrubber:
         return reconcile.trash_folder(self._node, record) / "store.db"
 
     def _is_in_trash(self, record: Record) -> bool:
-        return purging.find_trashed(self._node, record.store_id, record.incarnation) is not None
+        return trash.find_trashed(self._node, record.store_id, record.incarnation) is not None
 
     def _repair_replica(self, record: Record, last: int) -> None:
         """Replace a replica unless it is intact up to entry `last`. Raises PyesdbError."""
@@ -138,7 +137,7 @@ class TrashScrubber:
             raise Unavailable("Its removal is in progress.")
         keys = self._node.replica_keys.of(record)
         keys()  # without the key, a replica can be neither checked nor replaced
-        saving.apply_saved(self._node, record)
+        stuck.apply_saved(self._node, record)
         min_entry = last if path.exists() else 0  # any replica is better than none
         with suppress(Corrupt):
             if path.exists() and replica_scrubbing.is_intact(path, keys, self._pause):
@@ -153,7 +152,7 @@ class TrashScrubber:
 
     def _fetch_replica(self, record: Record, min_entry: int) -> int:
         """Copy a peer's replica that has `min_entry` to the trash; returns its last entry."""
-        with drafts.new_draft(self._node) as draft:
+        with staging.new_draft(self._node) as draft:
             if not self._is_in_trash(record):  # an erasure waits only for the drafts that it finds
                 raise Unavailable("It has left the trash.")
             backup = draft.folder / "backup"
@@ -168,7 +167,7 @@ class TrashScrubber:
             )
         return entry
 
-    def _move_to_trash(self, record: Record, draft: drafts.Draft) -> None:
+    def _move_to_trash(self, record: Record, draft: staging.Draft) -> None:
         """Move a draft into the trash. The caller holds the store's lock."""
         layout, path, keys = (
             self._node.layout,

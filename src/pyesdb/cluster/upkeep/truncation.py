@@ -23,7 +23,7 @@ from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.peers import Peers
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.sharing import is_shared
-from pyesdb.model.administration import ListCopies
+from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState

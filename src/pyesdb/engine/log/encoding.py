@@ -14,13 +14,13 @@ from typing import Protocol
 
 import msgspec
 
-from pyesdb.model.commands import Close, Command, Entry, decode_entry, encode_entry
+from pyesdb.model.calls.commands import Close, Command, Entry, decode_entry, encode_entry
 from pyesdb.model.errors import Corrupt, InvalidConfig, StoreFailed
 from pyesdb.model.keys import Key
 
 ENCRYPTION_SINCE = 5
 """The first machine version of a catalog whose nodes can all follow an encrypted store, and save a
-period of any store (`node.saved_periods`)."""
+period of any store (`node.cluster.saved_periods`)."""
 _MARKER = b"\xc1\x01"
 """A byte that MessagePack never uses, and the version of the encrypted form."""
 _NONCE_BYTES = 12

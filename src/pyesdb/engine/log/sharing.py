@@ -1,6 +1,6 @@
 """The keys of the streams that stores share, and the catalog's list of these streams.
 
-Each such NATS stream is one Raft group. `engine/node/periods` assigns the stores to the groups.
+Each such NATS stream is one Raft group. `engine/node/cluster` assigns the stores to the groups.
 
 Invariants:
 - A period begins only in a stream that is listed at that entry of the catalog.

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyesdb.engine.machine.conditions import find_matching_position
+from pyesdb.engine.machine.append_conditions import find_matching_position
 from pyesdb.engine.machine.deduplication import RecordMap
 from pyesdb.engine.machine.parts import Result, join_by_stream, split_results
 from pyesdb.engine.machine.refusals import (
@@ -30,7 +30,7 @@ from pyesdb.engine.machine.state import (
     Stream,
 )
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import (
+from pyesdb.model.calls.commands import (
     TRACES_SINCE,
     TRACESTATE_SINCE,
     AppendEvents,
@@ -38,13 +38,19 @@ from pyesdb.model.commands import (
     StreamAppend,
     stream_append,
 )
+from pyesdb.model.calls.outcomes import Appended, Refused, encode_outcome
 from pyesdb.model.context_metadata import ends_with_own_keys, with_context
-from pyesdb.model.encoding import decode_json, deeper_than, encode_tags, is_json, payload_value
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes
-from pyesdb.model.outcomes import Appended, Refused, encode_outcome
+from pyesdb.model.formats.encoding import (
+    decode_json,
+    deeper_than,
+    encode_tags,
+    is_json,
+    payload_value,
+)
+from pyesdb.model.formats.traceparents import traceparent_in, tracestate_in, with_traceparent
 from pyesdb.model.redaction import is_original, redacted_paths
-from pyesdb.model.traceparents import traceparent_in, tracestate_in, with_traceparent
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 _NESTED_MAX = 200

@@ -8,10 +8,10 @@ import msgspec
 from pyesdb.engine.machine import tidy
 from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
 from pyesdb.engine.machine.transaction import Tx, newer_machine_error
-from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
+from pyesdb.model.calls.commands import Adopt, Configure, RaiseMachine, Seal
+from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
-from pyesdb.model.outcomes import Done
 
 PREVIOUS = "lives"
 """The key of `previous_incarnations` in the table `meta`."""

@@ -1,4 +1,4 @@
-"""Records the last deletion or truncation of each stream, so that `recovering` can undo it.
+"""Records the last deletion or truncation of each stream, so that `stream_recovery` can undo it.
 
 Invariant: the record has no names, so an erasure need not visit it.
 """
@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from pyesdb.engine.machine.state import Stream
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import RECOVERS_SINCE, digest_of
+from pyesdb.model.calls.commands import RECOVERS_SINCE, digest_of
 
 _DIGEST_BYTES = 16
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from pyesdb.model.outcomes import Refused
+from pyesdb.model.calls.outcomes import Refused
 
 
 def refuse(code: str, **fields: Any) -> Refused:

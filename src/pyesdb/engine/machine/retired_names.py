@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import Subscription, find_by_name
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import SaveSubscription
-from pyesdb.model.outcomes import Refused
+from pyesdb.model.calls.commands import SaveSubscription
+from pyesdb.model.calls.outcomes import Refused
 
 RETIRED = "retired subscription "
 _CONFLICT = "subscription_already_exists"

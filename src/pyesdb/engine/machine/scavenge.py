@@ -24,8 +24,8 @@ from pyesdb.engine.machine.stored_appends import (
     record_of,
 )
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import Scavenge, encoded_bytes
-from pyesdb.model.outcomes import Done
+from pyesdb.model.calls.commands import Scavenge, encoded_bytes
+from pyesdb.model.calls.outcomes import Done
 
 _STREAMS = 100
 _ROWS = 16

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import Any
 
 from pyesdb.engine.machine.subscriptions import decode_clauses
-from pyesdb.model.encoding import decode_json
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record
+from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.selectors import Selector
 

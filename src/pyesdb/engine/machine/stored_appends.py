@@ -5,9 +5,9 @@ from typing import Any
 from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.tidy import unfinished_indexes
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.commands import events_digest
-from pyesdb.model.encoding import decode_json, is_json
+from pyesdb.model.calls.commands import events_digest
 from pyesdb.model.events import Record
+from pyesdb.model.formats.encoding import decode_json, is_json
 
 Row = tuple[Any, ...]
 """A row of the statement `events_to_sweep`. It begins with version, position and digest."""

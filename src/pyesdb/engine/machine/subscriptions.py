@@ -13,7 +13,7 @@ import msgspec
 
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.outcomes import Refused
+from pyesdb.model.calls.outcomes import Refused
 from pyesdb.model.selectors import Clause
 from pyesdb.model.subscriptions import GENERATION, Kept
 

@@ -22,8 +22,8 @@ from pyesdb.engine.machine.append import payload_rows
 from pyesdb.engine.machine.state import Settings
 from pyesdb.engine.machine.subscriptions import DUE, OVERDUE, WAITING, Subscription, find_by_number
 from pyesdb.engine.machine.transaction import TIDY, Tx
-from pyesdb.model.encoding import is_json
-from pyesdb.model.outcomes import Done, Refused
+from pyesdb.model.calls.outcomes import Done, Refused
+from pyesdb.model.formats.encoding import is_json
 
 STEP = 1024
 """The budget of one entry, in rows deleted or KiB read. A step takes a few milliseconds."""

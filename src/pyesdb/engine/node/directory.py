@@ -4,7 +4,7 @@ pyesdb.json          marker: format and the database's id
 locks/<id>.lock      one per store, never moved; locks/$database.lock for the directory
 stores/<id>/store.db one directory per store
 trash/<id>.<incarnation>/
-drafts/<name>/       stores that are being restored or copied (node.recovery.drafts)
+drafts/<name>/       stores that are being restored or copied (node.staging)
 swap/<id>.new, .old  stores whose key is being changed (sqlite.replace_directory)
 """
 

@@ -23,11 +23,11 @@ from pyesdb.engine.node.catalog.catalog import (
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.locking import run_without_writers
-from pyesdb.engine.sqlite import tail
+from pyesdb.engine.sqlite import wal_tail
 from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
 from pyesdb.model.errors import DiskFull, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import OPEN_OR_CREATE, allocate, free_bytes, remove_file
@@ -148,7 +148,7 @@ def _shorten_wal(node: Context, store: StoreRuntime, shorten: Callable[[Compacto
     try:
         with closing(Compactor(store.path, keys)) as file:
             if store.readers.synced:  # commits after a damaged frame must be kept
-                tail.check(file.connection, store.path)
+                wal_tail.check(file.connection, store.path)
             deadline = time.monotonic() + _QUIET_S
             return run_without_writers(node, store, deadline, lambda: shorten(file))
     except PyesdbError as error:  # its file has no room to grow, or the store is busy

@@ -11,7 +11,7 @@ from pyesdb.config.keys import KeySource
 from pyesdb.engine.sqlite import cipher
 from pyesdb.model.errors import AccessDenied, PyesdbError
 from pyesdb.model.keys import Key
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 
 
 class Keyring:

@@ -28,11 +28,11 @@ from pyesdb.engine.machine.control import initial_meta_rows
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.cluster.file_states import FileState
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.node.upkeep.file_states import FileState
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite import cipher, files, replace_directory
 from pyesdb.engine.sqlite.advice import advice_for
@@ -42,7 +42,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import adopt, begin_after
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing.applier import CommitInDoubtError, Control
-from pyesdb.model.commands import Seal, catalog_command
+from pyesdb.model.calls.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,

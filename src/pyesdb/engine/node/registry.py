@@ -12,13 +12,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from pyesdb.config.keys import KeySource
+from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replication import Replication
 from pyesdb.engine.sqlite.forking import detect_fork, register_child_hook
 from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
-from pyesdb.model.mutexes import new_rlock
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import remove_tree
+from pyesdb.platform.mutexes import new_rlock
 from pyesdb.platform.processes import command_of
 from pyesdb.runtime.concurrency.groups import close_members
 

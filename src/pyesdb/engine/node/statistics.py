@@ -23,12 +23,12 @@ from pyesdb.engine.sqlite.files import identity_of
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.reading.browsing.deliveries import subscription_state
-from pyesdb.model.administration import ListFigures
+from pyesdb.model.calls.administration import ListFigures
+from pyesdb.model.calls.monitoring import ListSamples, StoreSample, SubscriptionSample
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.monitoring import ListSamples, StoreSample, SubscriptionSample
-from pyesdb.model.mutexes import new_lock
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
+from pyesdb.platform.mutexes import new_lock
 
 BUDGET_S = 5.0
 """Each call reads changed stores for at most this long. Unread stores keep their old sample."""

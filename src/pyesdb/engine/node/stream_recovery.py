@@ -12,14 +12,14 @@ from pyesdb.engine.node.catalog.catalog import append_to_catalog
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading.answers import stream_info
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model import administration as a
-from pyesdb.model.commands import RecoverStream, SetStreamMetadata, with_digest
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls.commands import RecoverStream, SetStreamMetadata, with_digest
+from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.console_records import ACTION_PREFIX
-from pyesdb.model.encoding import decode_exactly, encode
 from pyesdb.model.errors import ConflictError, NotFound, PyesdbError
+from pyesdb.model.formats.encoding import decode_exactly, encode
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.names import check_retention_target
-from pyesdb.model.outcomes import Done
 from pyesdb.model.results import RecoveryResult, stored_metadata
 from pyesdb.model.versions import ANY
 from pyesdb.runtime.telemetry.clock import now_us

@@ -6,14 +6,14 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import NamedTuple
 
+from pyesdb.engine.node import staging
 from pyesdb.engine.node.backups.backup import CATCH_UP_S, write_backup
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.recovery import drafts
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import CHUNK_BYTES, Bucket
 from pyesdb.engine.shipping.history import Base, Change, History, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore
-from pyesdb.engine.sqlite import archive, files
+from pyesdb.engine.sqlite import backup_format, files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.errors import DiskFull, StoreRemoved
@@ -60,11 +60,11 @@ def write_base(
 ) -> tuple[Base, Change]:
     """Upload a base backup. It takes effect once a pack records the returned change."""
     record, key = order.store.record, order.store.read_key()
-    with drafts.new_draft(node) as draft, typed_errors(draft.folder):
+    with staging.new_draft(node) as draft, typed_errors(draft.folder):
         now, store_time = _back_up(node, order, draft.file, check_running)
         time = max(now, store_time, order.after + 1)
         size = draft.file.stat().st_size
-        manifest = archive.read_manifest(draft.file)
+        manifest = backup_format.read_manifest(draft.file)
         if manifest.incarnation != record.incarnation or key != order.store.read_key():
             raise StoreRemoved(f"Store {record.store_id!r} was replaced during its backup.")
         span = order.span or objects.span_id(order.erasure, time, session)

@@ -7,7 +7,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
-from pyesdb.engine.node.lifecycle.summary import summarize
+from pyesdb.engine.node.backups.catalog_summary import summarize
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import objects
 from pyesdb.engine.shipping.bucket import DamagedObjectError

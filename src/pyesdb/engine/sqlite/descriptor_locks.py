@@ -16,9 +16,9 @@ from contextlib import suppress
 
 from pyesdb.engine.sqlite.forking import InheritedConnection, register_child_hook
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
-from pyesdb.model.mutexes import new_rlock
 from pyesdb.platform.files import READ
 from pyesdb.platform.locks import has_descriptor_locks, is_byte_locked, share_range, unlock_ranges
+from pyesdb.platform.mutexes import new_rlock
 
 Key = tuple[int, int]
 """Device and inode of a database."""

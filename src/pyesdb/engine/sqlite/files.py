@@ -29,9 +29,9 @@ from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import AccessDenied, Corrupt, NewerFormat, Unavailable
 from pyesdb.model.keys import Key
-from pyesdb.model.mutexes import new_lock
 from pyesdb.platform.files import OVERWRITE, remove_file, temporary_directory
 from pyesdb.platform.files import sync as sync  # noqa: PLC0414  (callers use `files.sync`)
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
 
 MACHINE = 2

@@ -35,8 +35,8 @@ import apsw
 
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.errors import Forked
-from pyesdb.model.mutexes import new_rlock
 from pyesdb.platform.forks import fork_mark, leak, on_fork
+from pyesdb.platform.mutexes import new_rlock
 
 WAIT_S = 10.0
 """How long a fork waits for threads that are inside SQLite. It is long, because an fsync can take

@@ -77,7 +77,7 @@ SELECT s.*, max(
 FROM stream s;
 
 -- name: format_4
--- In `events`, the data of every JSON content type becomes text (`model.encoding.is_json`).
+-- In `events`, the data of every JSON content type becomes text (`model.formats.encoding.is_json`).
 -- Earlier releases accepted any bytes under these types.
 PRAGMA writable_schema=ON;
 UPDATE sqlite_schema SET sql = replace(sql, 'iif(e.content_type IS NULL,',

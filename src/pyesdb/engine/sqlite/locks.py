@@ -16,9 +16,9 @@ from weakref import WeakSet
 from pyesdb.engine.sqlite.errors import translate, typed_errors
 from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.mutexes import new_lock
 from pyesdb.platform import IS_WINDOWS, locks
 from pyesdb.platform.files import OPEN_OR_CREATE, READ, read_at, remove_file, write_at
+from pyesdb.platform.mutexes import new_lock
 
 _GATE, _LOCK = 0, 1
 _BUSY_ERRNOS = (errno.EACCES, errno.EAGAIN)

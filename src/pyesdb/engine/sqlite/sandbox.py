@@ -19,8 +19,8 @@ from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model import limits
-from pyesdb.model.encoding import is_json
 from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
+from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import VIEWS, Parameters, SqlResult
 from pyesdb.platform.processes import limit_cpu_time, limit_memory

@@ -13,15 +13,15 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.engine.store.reading.read import AllRead
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model import queries as q
 from pyesdb.model import redaction
-from pyesdb.model.administration import Redaction
-from pyesdb.model.encoding import decode_json, encode_data
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.administration import Redaction
+from pyesdb.model.calls.outcomes import Refused, error_of
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import RecordedEvent, raw_metadata, record_bytes
+from pyesdb.model.formats.encoding import decode_json, encode_data
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.near_misses import AbsentPaths, explain_misses
-from pyesdb.model.outcomes import Refused, error_of
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import RedactionPreview, RedactionResult
 from pyesdb.model.selectors import Selector

@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from pyesdb.model.mutexes import new_rlock
+from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.signals import AsyncWaiter, Signal, Waiter
 from pyesdb.runtime.concurrency.weak import live_values
 

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
 
 STOP_S = 1.0

@@ -14,10 +14,10 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
-from pyesdb.model import commands as c
+from pyesdb.model.calls import commands as c
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent, raw_metadata
-from pyesdb.model.traceparents import trace_context_in
+from pyesdb.model.formats.traceparents import trace_context_in
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.tracing import (
     BOOKKEEPING_SPAN_ID,

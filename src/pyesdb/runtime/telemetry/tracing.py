@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from pyesdb.model.traceparents import trace_context_of
+from pyesdb.model.formats.traceparents import trace_context_of
 from pyesdb.runtime.telemetry.log import logger
 
 OPENTELEMETRY = "opentelemetry.trace"

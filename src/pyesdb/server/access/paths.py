@@ -18,11 +18,11 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node.catalog.catalog import CREATE_FAILED
 from pyesdb.engine.node.node import Node
+from pyesdb.model.calls.queries import Page
 from pyesdb.model.config import StoreConfig
 from pyesdb.model.error_text import RECORDED, Message, Part, message_of
 from pyesdb.model.errors import PyesdbError, error_for
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.queries import Page
 from pyesdb.model.results import StoreInfo, VerifyResult
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.rights import Identity

@@ -29,8 +29,8 @@ from pyesdb.client.connection import OnDone, RemoteConnection
 from pyesdb.client.link import OutgoingCall
 from pyesdb.client.store import RemoteStore
 from pyesdb.engine.node.backups.backup import CATCH_UP_S
-from pyesdb.engine.node.replication import StoreElsewhere
-from pyesdb.model import administration as a
+from pyesdb.engine.node.cluster.replication import StoreElsewhere
+from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import (
     ConnectionLost,
     LeaderUnavailable,

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 
 from pyesdb.embedded.store import EmbeddedStore
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged, PyesdbError
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.calls.call import ClientCall

@@ -12,20 +12,20 @@ from pyesdb.config.validation import validate
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.lifecycle.listing import Visible
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.model import administration as a
 from pyesdb.model import limits
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls.monitoring import ListNodeWorkers, MeasureServer
 from pyesdb.model.error_text import advice, message_of
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
-from pyesdb.model.monitoring import ListNodeWorkers, MeasureServer
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.server.access.audit import RefusalRecorder
 from pyesdb.server.access.paths import PathRedactor
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
-from pyesdb.server.calls.shares import THREADS, TokenShares
-from pyesdb.server.calls.space import TransferSpace
-from pyesdb.server.calls.transfers import Transfers
+from pyesdb.server.calls.backup_transfers import Transfers
+from pyesdb.server.calls.disk_space import TransferSpace
+from pyesdb.server.calls.quotas import THREADS, TokenShares
 from pyesdb.server.health import HealthMonitor
 from pyesdb.server.monitoring.load import measure_server
 from pyesdb.server.monitoring.metrics import CallMeter

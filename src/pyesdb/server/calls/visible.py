@@ -15,14 +15,14 @@ from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.catalog.catalog import PREFIX
 from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.node.node import Node
-from pyesdb.model import administration as a
-from pyesdb.model import monitoring as m
 from pyesdb.model.access import RIGHTS
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import monitoring as m
+from pyesdb.model.calls.queries import Page
 from pyesdb.model.catalog_summary import CatalogSummary
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import LimitExceeded
 from pyesdb.model.events import RecordedEvent
-from pyesdb.model.queries import Page
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template, hidden_templates
 from pyesdb.server.calls.shared import SharedState

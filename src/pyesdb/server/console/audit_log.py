@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import PyesdbError, RateLimited
 from pyesdb.model.events import RecordedEvent

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyesdb.model.browsing import Previews
-from pyesdb.model.encoding import payload_key, scalar_of_key
+from pyesdb.model.calls.browsing import Previews
 from pyesdb.model.errors import RequestError
+from pyesdb.model.formats.encoding import payload_key, scalar_of_key
 from pyesdb.model.near_misses import as_other_type, plain_path
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.filter_line import Term

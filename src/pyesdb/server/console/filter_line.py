@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from pyesdb.model.browsing import Previews, TextSearch
+from pyesdb.model.calls.browsing import Previews, TextSearch
 from pyesdb.model.errors import InvalidSelector
 from pyesdb.model.selectors import Query, Selector, select
 

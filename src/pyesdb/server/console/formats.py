@@ -9,9 +9,9 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from markupsafe import Markup, escape
 
 from pyesdb.model import token_expiry
+from pyesdb.model.calls.monitoring import Curve
 from pyesdb.model.durations import next_second as next_second  # noqa: PLC0414  (for templates)
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.monitoring import Curve
 from pyesdb.model.wording import printable
 from pyesdb.runtime.telemetry import clock
 

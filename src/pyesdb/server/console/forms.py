@@ -9,7 +9,7 @@ from hashlib import sha256
 from urllib.parse import parse_qsl
 from uuid import UUID
 
-from pyesdb.model.administration import DescribeStore
+from pyesdb.model.calls.administration import DescribeStore
 from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
 from pyesdb.server.console import uploads

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-from pyesdb.model import administration as a
-from pyesdb.model import monitoring as m
-from pyesdb.model.browsing import ROWS_MAX
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import monitoring as m
+from pyesdb.model.calls.browsing import ROWS_MAX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console.cookies import SESSION_S
 from pyesdb.server.console.routes import ActionResult, View

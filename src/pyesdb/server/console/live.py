@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.server.console.visit import Visit, parse_whole_number
 

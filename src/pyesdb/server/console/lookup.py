@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 from uuid import UUID
 
-from pyesdb.model import browsing as b
-from pyesdb.model import queries as q
+from pyesdb.model.calls import browsing as b
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console.visit import Visit, attempt, parse_whole_number
 

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from pyesdb.model import browsing as b
-from pyesdb.model import queries as q
+from pyesdb.model.calls import browsing as b
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import NotFound, PyesdbError
 from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.server.console import payloads

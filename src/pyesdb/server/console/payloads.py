@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 
 from markupsafe import Markup, escape
 
-from pyesdb.model.encoding import is_json
+from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.wording import printable
 
 FORMATTED_BYTES_MAX = 32 << 10

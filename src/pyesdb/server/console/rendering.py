@@ -13,7 +13,7 @@ import jinja2
 from starlette.responses import HTMLResponse
 
 from pyesdb.model import wording
-from pyesdb.model.browsing import BLOCKED_MAX
+from pyesdb.model.calls.browsing import BLOCKED_MAX
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.console import charts, filter_line, formats, payloads
 from pyesdb.server.console.routes import View

@@ -12,8 +12,8 @@ from zoneinfo import ZoneInfo
 
 from pyesdb.config.text import parse_time
 from pyesdb.model import limits
+from pyesdb.model.calls.monitoring import Period
 from pyesdb.model.errors import PyesdbError, RequestError, StoreRemoved, Unauthenticated
-from pyesdb.model.monitoring import Period
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pyesdb.api.aio.database import AsyncDatabase
     from pyesdb.api.aio.store import AsyncStore
     from pyesdb.model.access import Right
-    from pyesdb.model.queries import Query
+    from pyesdb.model.calls.queries import Query
     from pyesdb.server.calls.shared import ServiceOptions
     from pyesdb.server.console.cookies import Cookies
     from pyesdb.server.gateway.handles import Handle

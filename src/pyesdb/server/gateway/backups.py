@@ -12,7 +12,7 @@ from uuid import uuid4
 
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import check_store_id
-from pyesdb.server.calls import keyed
+from pyesdb.server.calls import idempotency
 from pyesdb.server.gateway.bodies import iter_body_parts
 from pyesdb.server.gateway.exchange import exchange_of
 from pyesdb.server.gateway.streamed import StreamedResponse
@@ -83,7 +83,9 @@ async def upload(
     if key is None:
         await handle.administer(restore)
     else:
-        await handle.administer_once(restore, keyed.request_id(key, store_id, digest.digest()))
+        await handle.administer_once(
+            restore, idempotency.request_id(key, store_id, digest.digest())
+        )
 
 
 async def download(scope: Scope, handle: Handle, store_id: str) -> StreamedResponse:

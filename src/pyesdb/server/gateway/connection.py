@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pyesdb.server.gateway.exchange import Exchange
-    from pyesdb.server.gateway.traffic import Traffic
+    from pyesdb.server.gateway.throttling import Traffic
     from pyesdb.server.health import HealthMonitor
     from pyesdb.server.listening import Listener
 

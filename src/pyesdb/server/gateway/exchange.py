@@ -12,13 +12,13 @@ from weakref import ref
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited
 from pyesdb.model.events import ANSWER_BYTES
-from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.calls.quotas import SMALL_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pyesdb.server.asgi import Application, Message, Receive, Scope, Send
-    from pyesdb.server.gateway.traffic import Traffic
+    from pyesdb.server.gateway.throttling import Traffic
     from pyesdb.server.health import HealthMonitor
 
 CONNECTION: ContextVar[Callable[[], Connection | None]] = ContextVar("pyesdb.connection")

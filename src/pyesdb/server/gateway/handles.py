@@ -13,21 +13,21 @@ from pyesdb.api.aio.database import AsyncDatabase
 from pyesdb.api.aio.store import AsyncStore
 from pyesdb.api.backend import AsyncStoreBackend, OnProgress
 from pyesdb.model.access import ANYBODY, Right
-from pyesdb.model.administration import Request
-from pyesdb.model.commands import KEYS_SINCE, Command
+from pyesdb.model.calls.administration import Request
+from pyesdb.model.calls.commands import KEYS_SINCE, Command
+from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.calls.queries import Query
 from pyesdb.model.console_records import Logouts
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
-from pyesdb.model.outcomes import Outcome
-from pyesdb.model.queries import Query
 from pyesdb.server.access.audit import record_user_action
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
+from pyesdb.server.calls.quotas import SMALL_BYTES
 from pyesdb.server.calls.service import Service
-from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.gateway import pipe
 from pyesdb.server.gateway.exchange import SCOPE_KEY, BaseExchange
 from pyesdb.server.gateway.steps import run_in_steps
-from pyesdb.server.gateway.traffic import Traffic
+from pyesdb.server.gateway.throttling import Traffic
 from pyesdb.server.native.session import Session
 
 T = TypeVar("T")
@@ -145,7 +145,7 @@ class Handle:
         await asyncio.wrap_future(future)
 
     async def administer_once(self, request: Request[T], id_: bytes) -> T:
-        """Send an administrative request under an id from `calls.keyed.request_id`."""
+        """Send an administrative request under an id from `calls.idempotency.request_id`."""
         return await self._backend.administer_once(request, id_)
 
     async def yield_to_others(self, spent_s: float = 0.0) -> None:

@@ -18,9 +18,9 @@ from pyesdb.model.access import Secret
 from pyesdb.model.errors import PyesdbError, RateLimited, Unavailable
 from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.server.asgi import Message
-from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.calls.quotas import SMALL_BYTES
 from pyesdb.server.gateway.exchange import EXCHANGE
-from pyesdb.server.gateway.traffic import Traffic
+from pyesdb.server.gateway.throttling import Traffic
 from pyesdb.server.native.sending import DIRECT
 from pyesdb.server.native.session import Session
 from pyesdb.wire import messages as m

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from typing import TypeVar
 
-from pyesdb.server.calls.shares import Share
+from pyesdb.server.calls.quotas import Share
 
 T = TypeVar("T")
 STEP_ITEMS = 20

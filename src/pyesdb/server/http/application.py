@@ -15,8 +15,8 @@ from pyesdb.model.errors import DeadlineExceeded, NotFound, OutcomeUnknown, Requ
 from pyesdb.model.versions import Token
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import JSON, Keyed, Parameters, Reading
+from pyesdb.server.http.idempotency import ResultCache
 from pyesdb.server.http.problems import PROBLEM, to_problem, with_status
-from pyesdb.server.http.repetitions import ResultCache
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import PATH_PARAMETERS, PREFIX, Route
 from pyesdb.server.http.table import ROUTES

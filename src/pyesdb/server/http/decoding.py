@@ -12,9 +12,9 @@ from msgspec import inspect
 from msgspec.structs import astuple
 
 from pyesdb.model import limits
-from pyesdb.model.encoding import deeper_than
 from pyesdb.model.errors import LimitExceeded, RequestError
-from pyesdb.model.json_text import explain_malformed
+from pyesdb.model.formats.encoding import deeper_than
+from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.http.fields import NULL
 

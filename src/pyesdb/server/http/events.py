@@ -7,10 +7,11 @@ from uuid import UUID
 import msgspec
 from msgspec import UNSET, Meta, Raw, UnsetType
 
-from pyesdb.model import encoding, limits
+from pyesdb.model import limits
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import NewEvent, RecordedEvent, exact_cloudevent, raw_metadata
-from pyesdb.model.json_text import escape_separators
+from pyesdb.model.formats import encoding
+from pyesdb.model.formats.json_text import escape_separators
 from pyesdb.server.http.fields import (
     JsonObject,
     JsonObjectOrNull,

@@ -10,11 +10,11 @@ from uuid import UUID
 from msgspec.structs import replace
 from starlette.datastructures import Headers
 
-from pyesdb.model import queries as q
-from pyesdb.model.encoding import is_json
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import RequestError
+from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.ids import derived_uuid, uuid7_bytes
-from pyesdb.server.calls import keyed
+from pyesdb.server.calls import idempotency
 from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.http.fields import JSON, KEY_BYTES_MAX
 from pyesdb.server.http.problems import with_status
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
     from pyesdb.api.aio.store import AsyncStore
-    from pyesdb.model import administration as a
-    from pyesdb.model.commands import Command
-    from pyesdb.model.outcomes import Outcome
+    from pyesdb.model.calls import administration as a
+    from pyesdb.model.calls.commands import Command
+    from pyesdb.model.calls.outcomes import Outcome
     from pyesdb.server.asgi import Scope
     from pyesdb.server.gateway.handles import Handle
-    from pyesdb.server.http.repetitions import ResultCache
+    from pyesdb.server.http.idempotency import ResultCache
 
 T = TypeVar("T")
 STEP_EVENTS = 100
@@ -94,7 +94,7 @@ class Request:
         """
         if self.key is None:
             return await self.handle.administer(change)
-        id_ = keyed.request_id(
+        id_ = idempotency.request_id(
             self.command_id(step).bytes,
             store_id or self.path.get("store", ""),
             codec.encode_request(content or change),
@@ -107,7 +107,7 @@ class Request:
         run: Callable[[], Awaitable[T]],
         valid_s: Callable[[T], float] | None = None,
     ) -> T:
-        """Run a write, and cache its result under the idempotency key; see `repetitions`."""
+        """Run a write, and cache its result under the idempotency key; see `idempotency`."""
         if self.key is None:
             return await run()
         incarnation = None

@@ -7,9 +7,9 @@ from typing import Annotated, Any, TypeVar, cast
 from msgspec import Meta, defstruct, field
 
 from pyesdb.model import limits
-from pyesdb.model.encoding import scalar_of_key
 from pyesdb.model.errors import InvalidSelector
 from pyesdb.model.filters import filter_selector
+from pyesdb.model.formats.encoding import scalar_of_key
 from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, select
 from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc, rule
 

@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import (
     HistoryChanged,
     RequestError,
@@ -14,7 +14,7 @@ from pyesdb.model.errors import (
     StreamNotFound,
     WrongExpectedVersion,
 )
-from pyesdb.model.etags import parse_etag, to_etag
+from pyesdb.model.formats.etags import parse_etag, to_etag
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.http.fields import Expected, Keyed, doc
 from pyesdb.server.http.problems import with_status

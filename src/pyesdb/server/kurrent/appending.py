@@ -8,8 +8,8 @@ from functools import partial
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.appends import Append
-from pyesdb.model.encoding import JSON
 from pyesdb.model.events import NewEvent
+from pyesdb.model.formats.encoding import JSON
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import StreamState

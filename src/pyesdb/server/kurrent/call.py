@@ -15,7 +15,7 @@ from weakref import ref
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited
 from pyesdb.model.events import ANSWER_BYTES
-from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.calls.quotas import SMALL_BYTES
 from pyesdb.server.gateway.exchange import EXCHANGE, STALLED_S, BaseExchange
 from pyesdb.server.kurrent.status import Code, Failure, to_failure
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pyesdb.model.errors import PyesdbError
-    from pyesdb.server.gateway.traffic import Traffic
+    from pyesdb.server.gateway.throttling import Traffic
 
 Headers = list[tuple[bytes, bytes]]
 

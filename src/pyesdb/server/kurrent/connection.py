@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from pyesdb.server.gateway.connection import HttpConnection
-    from pyesdb.server.gateway.traffic import Traffic
+    from pyesdb.server.gateway.throttling import Traffic
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEADER_BYTES_MAX = 16 << 10

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.model.encoding import JSON, OCTETS
 from pyesdb.model.errors import InvalidStreamName, StreamDeleted, StreamNotFound, StreamTombstoned
 from pyesdb.model.events import Origin, RecordedEvent
+from pyesdb.model.formats.encoding import JSON, OCTETS
 from pyesdb.model.kurrent_events import LINK, original_content_type, original_metadata
 
 if TYPE_CHECKING:

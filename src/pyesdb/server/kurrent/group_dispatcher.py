@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Literal
 from weakref import ref
 
 from pyesdb.model import limits
+from pyesdb.model.calls.queries import from_any_replica
 from pyesdb.model.errors import (
     InvalidEvent,
     PyesdbError,
@@ -30,8 +31,7 @@ from pyesdb.model.errors import (
     WindowFull,
 )
 from pyesdb.model.kurrent_events import LINK
-from pyesdb.model.queries import from_any_replica
-from pyesdb.server.calls.shares import SMALL_BYTES, STEP_S
+from pyesdb.server.calls.quotas import SMALL_BYTES, STEP_S
 from pyesdb.server.gateway.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
 from pyesdb.server.kurrent.encoding import resolve_link, source_stream_of
 from pyesdb.server.kurrent.group import ALL, dropped_status, load_group, not_found_status
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from pyesdb.model.events import RecordedEvent
     from pyesdb.model.subscriptions import DeliveredEvent, Lease
     from pyesdb.server.gateway.handles import HandlePool
-    from pyesdb.server.gateway.traffic import Traffic
+    from pyesdb.server.gateway.throttling import Traffic
     from pyesdb.server.kurrent.group import Group
     from pyesdb.server.kurrent.group_member import Member
     from pyesdb.server.kurrent.request import Request

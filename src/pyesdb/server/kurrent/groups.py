@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 from msgspec.structs import asdict, replace
 
 from pyesdb.model import limits
-from pyesdb.model.browsing import SubscriptionStates
+from pyesdb.model.calls.browsing import SubscriptionStates
 from pyesdb.model.errors import SubscriptionAlreadyExists, SubscriptionNotFound
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.group import (

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from pyesdb.model import encoding
 from pyesdb.model import errors as e
 from pyesdb.model.durations import SECONDS_MAX, to_us
 from pyesdb.model.events import NewEvent, RecordedEvent
+from pyesdb.model.formats import encoding
 from pyesdb.model.kurrent_events import DELETED
 from pyesdb.model.results import StreamInfo
 from pyesdb.model.states import ExpectedVersion, StreamState

@@ -11,10 +11,11 @@ from uuid import UUID
 
 from google.protobuf.message import Message
 
-from pyesdb.model import encoding, limits
 from pyesdb.model import errors as e
+from pyesdb.model import limits
 from pyesdb.model.appends import Append
 from pyesdb.model.events import NewEvent
+from pyesdb.model.formats import encoding
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.names import check_stream

@@ -13,7 +13,7 @@ from pyesdb.model.durations import to_us
 from pyesdb.model.errors import RateLimited, StreamDeleted, StreamNotFound, StreamTombstoned
 from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import select
-from pyesdb.server.calls.shares import STEP_S
+from pyesdb.server.calls.quotas import STEP_S
 from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch_batch
 from pyesdb.server.kurrent import messages as m

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from pyesdb.model import limits
-from pyesdb.model import queries as q
 from pyesdb.model.access import digest_of
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import StoreRemoved, StreamNotFound, Unauthenticated
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.gateway.exchange import SCOPE_KEY

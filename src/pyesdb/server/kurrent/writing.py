@@ -8,7 +8,7 @@ from uuid import UUID
 from pyesdb.model import limits
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.states import ExpectedVersion, StreamState
-from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.calls.quotas import SMALL_BYTES
 from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.kurrent.status import Code, Failure, access_denied
 

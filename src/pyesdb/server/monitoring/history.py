@@ -12,8 +12,8 @@ from collections.abc import Callable, Hashable, Iterable
 from itertools import pairwise
 from math import ceil
 
+from pyesdb.model.calls.monitoring import Curve, Period
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.monitoring import Curve, Period
 
 PERIODS: dict[Period, tuple[int, int]] = {"15m": (15, 60), "1h": (60, 60), "24h": (900, 96)}
 """For each period: the step length in seconds, and the number of steps."""

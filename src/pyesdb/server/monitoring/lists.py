@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from msgspec.structs import replace
 
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.results import StoreStatus
 from pyesdb.server.access.rights import Identity

@@ -6,7 +6,7 @@ import shutil
 from datetime import datetime
 from itertools import pairwise
 
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.durations import to_datetime
 from pyesdb.server.monitoring.sampler import Sampler
 

@@ -17,15 +17,15 @@ from datetime import datetime
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol, get_args
 
+from pyesdb.engine.node.cluster.census import RaftGroupCensus, take_census
 from pyesdb.engine.node.lifecycle.tokens import list_tokens
-from pyesdb.engine.node.periods.census import RaftGroupCensus, take_census
 from pyesdb.engine.shipping import control
+from pyesdb.model.calls.monitoring import OperationStatistics
+from pyesdb.model.calls.worker_reports import WorkerState
 from pyesdb.model.continuous_backup import BackupStatus
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.monitoring import OperationStatistics
 from pyesdb.model.results import CertificateState, ClientFigures, StoreFigures, StoreStatus
 from pyesdb.model.token_expiry import next_to_expire
-from pyesdb.model.worker_reports import WorkerState
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.monitoring.spans import tracer
 from pyesdb.wire.messages import package_version

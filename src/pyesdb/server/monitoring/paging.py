@@ -10,10 +10,10 @@ from typing import TypeVar
 
 import msgspec
 
-from pyesdb.model.browsing import ROWS_MAX
+from pyesdb.model.calls.browsing import ROWS_MAX
+from pyesdb.model.calls.monitoring import DescribeWorkers, ListStoreRows, ListSubscriptionRows
 from pyesdb.model.checks import check_int
 from pyesdb.model.errors import RequestError
-from pyesdb.model.monitoring import DescribeWorkers, ListStoreRows, ListSubscriptionRows
 
 T = TypeVar("T")
 Key = tuple[float, str, str]

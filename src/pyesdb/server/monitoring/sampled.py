@@ -7,8 +7,8 @@ from math import inf
 from typing import Any
 
 from pyesdb.engine.node.catalog.catalog import Record, Template
+from pyesdb.model.calls.monitoring import Attention, StoreSample
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.monitoring import Attention, StoreSample
 from pyesdb.model.results import StoreFigures, StoreStatus, SubscriptionFigures
 
 BEHIND_S = 60.0

@@ -17,8 +17,8 @@ from typing import Literal
 
 from pyesdb.embedded.database import EmbeddedDatabase
 from pyesdb.engine.node.catalog.catalog import Template
+from pyesdb.model.calls.monitoring import Period, StoreSample
 from pyesdb.model.errors import DatabaseClosed, Ended, Forked
-from pyesdb.model.monitoring import Period, StoreSample
 from pyesdb.model.results import StoreFigures
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger

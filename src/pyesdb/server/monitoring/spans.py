@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyesdb.model.traceparents import trace_headers
+from pyesdb.model.formats.traceparents import trace_headers
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.spans import current_tracer
 from pyesdb.runtime.telemetry.tracing import ignoring_errors

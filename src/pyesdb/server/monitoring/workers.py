@@ -11,14 +11,14 @@ from datetime import datetime, timedelta
 from math import inf
 from typing import NamedTuple, get_args
 
-from pyesdb.model import monitoring as m
-from pyesdb.model.durations import to_datetime
-from pyesdb.model.worker_reports import (
+from pyesdb.model.calls import monitoring as m
+from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
     ProjectionProgress,
     ServedStore,
     WorkerRecord,
 )
+from pyesdb.model.durations import to_datetime
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.monitoring.paging import Key, has_all_words, paginate, search_words

@@ -14,7 +14,7 @@ from pyesdb.model import limits
 from pyesdb.model.errors import PyesdbError
 from pyesdb.server.calls.call import ClientCall, Report
 from pyesdb.server.calls.caller import Caller
-from pyesdb.server.calls.shares import SMALL_BYTES
+from pyesdb.server.calls.quotas import SMALL_BYTES
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import encode_error
 

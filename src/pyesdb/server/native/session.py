@@ -15,8 +15,8 @@ from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Receive, Scope, Send, peer_address, status_of
 from pyesdb.server.calls.call import shutdown_error
 from pyesdb.server.calls.caller import Observer
+from pyesdb.server.calls.quotas import SMALL_BYTES
 from pyesdb.server.calls.service import Service
-from pyesdb.server.calls.shares import SMALL_BYTES
 from pyesdb.server.native.sending import DIRECT, Sender, encode_failure
 from pyesdb.wire import messages as m
 

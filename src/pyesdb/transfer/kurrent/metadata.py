@@ -8,7 +8,7 @@ from codecs import BOM_UTF8
 from typing import Any, NamedTuple, cast
 
 import pyesdb
-from pyesdb.model.encoding import decode_exactly
+from pyesdb.model.formats.encoding import decode_exactly
 
 _SECONDS_END = 2**63 // 10**7 + 1
 """The exclusive upper bound of a .NET TimeSpan, in seconds."""

@@ -7,7 +7,7 @@ from contextlib import closing
 from datetime import datetime
 from typing import Any
 
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, staging
 from pyesdb.engine.node.backups.backup import (
     check_identity,
     copy_snapshot,
@@ -19,8 +19,7 @@ from pyesdb.engine.node.catalog.catalog import not_found_error
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.stores import check_id_free, create_from_draft, preserve_default
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.recovery import drafts
-from pyesdb.engine.node.recovery.drafts import Draft
+from pyesdb.engine.node.staging import Draft
 from pyesdb.engine.sqlite import backup, cipher, files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import typed_errors
@@ -29,7 +28,7 @@ from pyesdb.engine.store.offline import extract, fork
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.reading.read import OneConnection
-from pyesdb.model.administration import CopyStore, CopyStoreFrozen
+from pyesdb.model.calls.administration import CopyStore, CopyStoreFrozen
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_us
 from pyesdb.model.events import Origin
@@ -56,13 +55,13 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
     replica = node.running(source) if node.replication else None
     if replica is not None and replica.is_halted and is_outdated(node, replica):
         raise outdated_error(source)
-    with preserve_default(context), drafts.new_draft(node) as draft:
+    with preserve_default(context), staging.new_draft(node) as draft:
         reconcile.hook("draft made")
         if select is None:
             key = _clone(node, source, draft, as_of)
         else:
             key = _copy_selected(node, source, target, draft, select, as_of)
-        encrypted = drafts.encrypt(node, draft, target, key)
+        encrypted = staging.encrypt(node, draft, target, key)
         draft.sync()
         reconcile.hook("draft filled")
         data = _creation_data(node, source, draft) | encrypted
@@ -109,7 +108,7 @@ def _copy_selected(
     runtime = node.runtime(source)
     key = node.keys.for_new(target)
     if key is None and cipher.read_check(runtime.path) is not None:
-        raise drafts.missing_key_error(target)
+        raise staging.missing_key_error(target)
     identity = {"database": node.database, "store": source, "incarnation": 0}
     files.create(draft.file, identity, key)
     # checks the WAL too, or commits after damage would be left out

@@ -8,6 +8,10 @@ A node without these streams accepts stores and has no zone. The zone has a stre
 because older releases mistake any other event in `$node-<name>` for NodeReturned.
 """
 
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import NamedTuple
+
 import msgspec
 
 from pyesdb.model.events import RecordedEvent
@@ -52,3 +56,18 @@ def members_record(event: RecordedEvent) -> MembersRecord:
 def next_record(event: RecordedEvent) -> NodeRecord:
     """The state of a node after an event of its stream."""
     return NodeRecord(event.version, event.type == DRAINED, event.position)
+
+
+class PlacementRules(NamedTuple):
+    """The catalog's rules for placing stores, which are the same on all nodes."""
+
+    drained: frozenset[str] = frozenset()
+    """The nodes that get no stores."""
+    zones: Mapping[str, str] = MappingProxyType({})
+    """The zone of each node that has one."""
+    replicas: Mapping[int, int] = MappingProxyType({})
+    """The setting `replicas` of each store that sets it, by incarnation."""
+    raft_groups: Mapping[int, str] = MappingProxyType({})
+    """Each store's `raft_group`. The catalog updates this in place, so do not iterate over it."""
+    members: MemberList | None = None
+    """The recorded members; None before machine version 5."""

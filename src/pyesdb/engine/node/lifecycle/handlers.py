@@ -6,7 +6,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from pyesdb.engine.node.lifecycle.repeated import RequestEvent
 from pyesdb.engine.node.node import Node
-from pyesdb.model.administration import Request
+from pyesdb.model.calls.administration import Request
 
 R = TypeVar("R", bound=Request[Any])
 

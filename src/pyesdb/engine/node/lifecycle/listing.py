@@ -14,8 +14,8 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.reading.read import AllRead
-from pyesdb.model import administration as a
-from pyesdb.model import queries as q
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import queries as q
 from pyesdb.model.config import StoreSettings
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.durations import to_datetime

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from pyesdb.engine.node.catalog.catalog import CREATED, RECOVERED, Catalog, Change, append_together
 from pyesdb.engine.node.context import Context
-from pyesdb.model.commands import Condition
+from pyesdb.model.calls.commands import Condition
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import ConditionFailed, LimitExceeded
 from pyesdb.model.selectors import Clause

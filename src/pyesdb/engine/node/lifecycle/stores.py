@@ -10,7 +10,7 @@ import msgspec
 
 from pyesdb.config import settings as table
 from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
-from pyesdb.engine.node import full_disk, reconcile
+from pyesdb.engine.node import full_disk, reconcile, trash
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.encrypted import encryption_data
 from pyesdb.engine.node.full_disk import append_event
@@ -24,11 +24,10 @@ from pyesdb.engine.node.lifecycle.settings import (
     unsupported_settings,
 )
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.recovery import purging
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.waiting import catch_up, wait_for_copies
 from pyesdb.engine.sqlite import cipher, replace_directory
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.model.error_text import advice, literal, message_of
 from pyesdb.model.errors import (
     AccessDenied,
@@ -259,7 +258,7 @@ def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
     with full_disk.using_reserve(node.layout):
         existed, position = _remove(node, store_id, purge=purge)
         if purge:  # another node may have answered meanwhile, and the id may be in use again
-            existed = purging.purge(node, store_id, position) or existed
+            existed = trash.purge(node, store_id, position) or existed
     if not existed and not request.missing_ok:
         raise c.not_found_error(store_id, node.catalog.get(store_id))
 
@@ -269,9 +268,9 @@ def _resume_removal(node: Node, request: a.RemoveStore, event: RequestEvent) -> 
     if request.purge and event.type in (c.REMOVED, c.ERASED):
         record = node.catalog.get(event.store_id)
         if record is not None and record.incarnation > event.position:
-            purging.erase_from_trash(node, event.store_id, None, event.position)
+            trash.erase_from_trash(node, event.store_id, None, event.position)
         else:
-            purging.purge(node, event.store_id, event.position)
+            trash.purge(node, event.store_id, event.position)
 
 
 def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
@@ -329,7 +328,7 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
     """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
     node, store_id, incarnation = context.node, request.store_id, request.incarnation
     with full_disk.using_reserve(node.layout):
-        if not purging.erase_from_trash(node, store_id, incarnation):
+        if not trash.erase_from_trash(node, store_id, incarnation):
             which = "" if incarnation is None else f" with the incarnation {incarnation}"
             raise StoreNotFound(
                 f"The trash has no store {store_id!r}{which}, so nothing was erased. It may have "
@@ -339,7 +338,7 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
 
 def _resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -> None:
     if event.type == c.ERASED:
-        purging.erase_from_trash(node, event.store_id, request.incarnation, event.position)
+        trash.erase_from_trash(node, event.store_id, request.incarnation, event.position)
 
 
 def _finish_erasure(context: RequestContext, request: a.FinishErasure) -> bool:
@@ -362,7 +361,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
         occupant = target_record if target_record is not None and target_record.exists else None
         if occupant is not None and not _is_replaceable(node, occupant, default):
             raise _target_taken_error(target, default)
-        trashed = purging.find_trashed(node, store_id)
+        trashed = trash.find_trashed(node, store_id)
         if trashed is not None and (record is None or trashed.version != record.version):
             continue  # the two reads differ: a store of this id may exist now
         if trashed is None:

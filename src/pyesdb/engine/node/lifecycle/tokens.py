@@ -8,8 +8,8 @@ from pyesdb.engine.node.catalog import tokens as t
 from pyesdb.engine.node.catalog.catalog import append_change
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.node import Node
-from pyesdb.model import administration as a
 from pyesdb.model.access import AccessToken, check_grant, check_token_name
+from pyesdb.model.calls import administration as a
 from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import ConflictError, NewerFormat, NotFound, RequestError

@@ -18,13 +18,12 @@ from pathlib import Path
 
 from pyesdb.engine.log.catalog_periods import has_missed_close, to_log_record
 from pyesdb.engine.node import reconcile
+from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.recovery import unpacking
-from pyesdb.engine.node.recovery.system_store import ensure_system_file
-from pyesdb.engine.node.replication import Replication
+from pyesdb.engine.node.startup.system_store import ensure_system_file
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.checking.repair import try_repair
-from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.system_entries import is_system_entry

@@ -18,25 +18,24 @@ from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.machine.forgetting import CLEAN
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, staging
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.cluster.file_states import FileState
+from pyesdb.engine.node.cluster.replica_keys import is_key_error
+from pyesdb.engine.node.cluster.replication import Replication, StoreElsewhere
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.node.recovery import drafts, unpacking
-from pyesdb.engine.node.replica_keys import is_key_error
-from pyesdb.engine.node.replication import Replication, StoreElsewhere
-from pyesdb.engine.node.upkeep.file_states import FileState
 from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.leftovers import local_cleaned_count
-from pyesdb.engine.store.offline import commit
+from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers, progress
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.administration import ListCopies
-from pyesdb.model.commands import Seal, catalog_command
+from pyesdb.model.calls.administration import ListCopies
+from pyesdb.model.calls.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,
@@ -229,7 +228,7 @@ def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: b
     if node.replication is None:
         return
     store_id, key = record.store_id, node.replica_keys.find(record)
-    with drafts.new_draft(node) as draft:
+    with staging.new_draft(node) as draft:
         backup = draft.folder / "backup"
         node.replication.fetch(store_id, record.incarnation, backup)
         unpacking.unpack(backup, draft.file, key, record.key)
@@ -249,7 +248,7 @@ def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: b
             node.close_removed(record, error)
 
 
-def _check_no_gap(node: Context, record: c.Record, first: int, draft: drafts.Draft) -> None:
+def _check_no_gap(node: Context, record: c.Record, first: int, draft: staging.Draft) -> None:
     """Raise Unavailable if entries are missing between a copy and the log, which begins at `first`.
 
     The replica that the copy would replace may be the only one that has these entries.

@@ -10,12 +10,12 @@ from queue import SimpleQueue
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.cluster.replica_keys import is_key_error
+from pyesdb.engine.node.cluster.replication import StoreElsewhere
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.node.replica_keys import is_key_error
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.node.replicas import saving
-from pyesdb.engine.node.replication import StoreElsewhere
+from pyesdb.engine.node.replicas import stuck
 from pyesdb.engine.sqlite import replace_directory
 from pyesdb.engine.store import leftovers
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -259,7 +259,7 @@ class Reconciler:
         periods = node.saved_periods.of(record.incarnation)
         if not runtime.damaged and any(old.after <= entry < old.last for old in periods):
             self._close(record)
-            if saving.apply_saved(node, record):
+            if stuck.apply_saved(node, record):
                 return
         replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
 

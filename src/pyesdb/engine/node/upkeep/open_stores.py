@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pyesdb.engine.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, ResourceBudget, Usage
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import return_free_memory
 from pyesdb.runtime.telemetry.log import logger
 

@@ -14,10 +14,15 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 
-from pyesdb.engine.node.upkeep.detector import BUSY_S, ROTATION_MAX, ROTATION_S, CommitDetector
+from pyesdb.engine.node.upkeep.commit_detector import (
+    BUSY_S,
+    ROTATION_MAX,
+    ROTATION_S,
+    CommitDetector,
+)
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import PyesdbError, Unavailable
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
 
 BUSY_POLL_S = 0.02

@@ -17,9 +17,7 @@ from datetime import datetime, timedelta
 from msgspec.structs import replace
 
 from pyesdb.engine.node.watching.feed import Feed
-from pyesdb.model.durations import to_datetime
-from pyesdb.model.mutexes import new_lock
-from pyesdb.model.worker_reports import (
+from pyesdb.model.calls.worker_reports import (
     NodeWorkers,
     ProjectionProgress,
     ServedStore,
@@ -28,6 +26,8 @@ from pyesdb.model.worker_reports import (
     WorkerReport,
     WorkerState,
 )
+from pyesdb.model.durations import to_datetime
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.clock import now_us
 
 ENDED_S = 3600.0

@@ -17,10 +17,10 @@ from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.commands import encoded_bytes, events_digest
-from pyesdb.model.encoding import decode_json, is_json
+from pyesdb.model.calls.commands import encoded_bytes, events_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import Record
+from pyesdb.model.formats.encoding import decode_json, is_json
 
 Row = tuple[Any, ...]
 _PAGE_BYTES = 4 << 20

@@ -25,7 +25,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
 
-from pyesdb.engine.sqlite import files, other_programs, tail
+from pyesdb.engine.sqlite import files, other_programs, wal_tail
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.other_programs import Mismatch, PageVerdict
 from pyesdb.engine.store.checking.events import EventCheck
@@ -33,10 +33,10 @@ from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.checking.state import check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.commands import RecordSnapshot, with_digest
+from pyesdb.model.calls.commands import RecordSnapshot, with_digest
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
-from pyesdb.model.mutexes import new_lock
 from pyesdb.platform.forks import on_fork
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
@@ -103,7 +103,7 @@ def _exclude_pages_in_wal(path: Path, mismatches: dict[int, Mismatch]) -> dict[i
     if not mismatches:
         return mismatches
     with closing(files.open_without_checkpoint(path, checked=False)) as connection:
-        logged = tail.pages_in_wal(connection, path)
+        logged = wal_tail.pages_in_wal(connection, path)
     return {number: page for number, page in mismatches.items() if number not in logged}
 
 
@@ -169,7 +169,7 @@ def _verify_mismatches(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str
             if message != "ok":
                 return str(message), 0
         reader = Reader(path, read_only=False, connection=connection)
-        proof = _PageVerifier(path, reader, mismatches, tail.pages_in_wal(connection, path))
+        proof = _PageVerifier(path, reader, mismatches, wal_tail.pages_in_wal(connection, path))
         if evidence := proof.evidence_outside_store(other_programs.added_roots(connection)):
             return "", evidence
         return proof.problem(), proof.evidence

@@ -25,9 +25,9 @@ from pyesdb.engine.store.checking.problems import (
     OnStep,
 )
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.encoding import decode_json, is_json
+from pyesdb.model.calls.outcomes import Appended, decode_outcome
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.outcomes import Appended, decode_outcome
+from pyesdb.model.formats.encoding import decode_json, is_json
 
 Row = tuple[Any, ...]
 _ROWS = 2000

@@ -18,7 +18,7 @@ from pathlib import Path
 from pyesdb.engine.machine.forgetting import FORGOTTEN
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.machine.stored_appends import array_header_bytes
-from pyesdb.engine.sqlite import formats, pages, tail
+from pyesdb.engine.sqlite import formats, pages, wal_tail
 from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, translate
@@ -64,7 +64,7 @@ def _open_checked(path: Path, keys: Keys | None) -> Reader:
     """Open a reader; raises Corrupt if the WAL has unreadable commits."""
     reader = Reader(path, read_only=False, keys=keys)
     with closed_on_error(reader.connection):
-        tail.check(reader.connection, path)
+        wal_tail.check(reader.connection, path)
     return reader
 
 

@@ -22,8 +22,8 @@ from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import AllRead, OneConnection
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model import queries as q
-from pyesdb.model.commands import (
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.commands import (
     Command,
     Entry,
     SetStreamMetadata,
@@ -31,11 +31,11 @@ from pyesdb.model.commands import (
     stream_append,
     with_digest,
 )
+from pyesdb.model.calls.outcomes import Refused, error_of
 from pyesdb.model.errors import Internal
 from pyesdb.model.events import Record, RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import EXPIRES_US
-from pyesdb.model.outcomes import Refused, error_of
 from pyesdb.model.selectors import Selector
 
 _APPEND_EVENTS = 1000

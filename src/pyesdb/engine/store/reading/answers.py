@@ -29,13 +29,13 @@ from pyesdb.engine.store.reading.subscriptions import (
     subscription_row,
     to_consume,
 )
-from pyesdb.model import browsing as b
-from pyesdb.model import queries as q
+from pyesdb.model.calls import browsing as b
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.durations import to_datetime, to_us
-from pyesdb.model.encoding import decode_json, original_if_lossy
 from pyesdb.model.errors import NewerFormat, SnapshotNotFound, StreamNotFound
+from pyesdb.model.formats.encoding import decode_json, original_if_lossy
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.model.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, snapshot_of
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent

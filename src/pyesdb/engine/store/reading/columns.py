@@ -13,7 +13,7 @@ import msgspec
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.reader import NameCache, Reader
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.events import ANSWER_BYTES
 
 _decode_numbers = msgspec.json.Decoder(list[int]).decode

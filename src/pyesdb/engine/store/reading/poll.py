@@ -16,7 +16,7 @@ from pyesdb.engine.machine.subscriptions import decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import state
 from pyesdb.engine.store.reading.read import AllRead, OneConnection, Source, build, visible_rows
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import GENERATION, Kept

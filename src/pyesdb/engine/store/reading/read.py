@@ -23,8 +23,7 @@ from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.columns import JoinedPage, NoColumnsError, join_at
 from pyesdb.engine.store.reading.plan import SelectorPlan
-from pyesdb.model import queries as q
-from pyesdb.model.encoding import decode_json
+from pyesdb.model.calls import queries as q
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
     InvalidEvent,
@@ -34,6 +33,7 @@ from pyesdb.model.errors import (
     StreamTombstoned,
 )
 from pyesdb.model.events import Origin, RecordedEvent, count_fitting
+from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.selectors import Selector
 from pyesdb.model.states import StreamState, StreamVersion

@@ -21,9 +21,9 @@ from pyesdb.engine.store.reading.connections import ReaderPool
 from pyesdb.engine.store.reading.interpreter import python_executable
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.model import limits
+from pyesdb.model.calls.queries import Sql
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unavailable, error_for
 from pyesdb.model.keys import Key
-from pyesdb.model.queries import Sql
 from pyesdb.model.sql import SqlResult, check_statement
 from pyesdb.platform.processes import DETACHED, OUT_OF_TIME
 from pyesdb.runtime.telemetry.log import logger

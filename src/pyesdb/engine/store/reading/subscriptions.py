@@ -6,11 +6,11 @@ from pyesdb.engine.machine.retired_names import RETIRED
 from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.encoding import decode_json
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import SubscriptionNotFound
+from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.selectors import Selector
 from pyesdb.model.subscriptions import Kept, SubscriptionInfo, SubscriptionSettings
 

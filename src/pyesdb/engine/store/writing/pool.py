@@ -24,7 +24,7 @@ from typing import NamedTuple, TypeVar
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.pending import AsyncCall, PendingCall, RemoteCall, Wake, wake_all
 from pyesdb.engine.store.writing.slow_disk import SlowDiskThreads
-from pyesdb.model.mutexes import new_lock
+from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
 

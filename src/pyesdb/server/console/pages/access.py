@@ -10,8 +10,8 @@ from typing import Any
 from pyesdb.config.settings import available_settings
 from pyesdb.config.text import parse_expiry
 from pyesdb.model import access as model
-from pyesdb.model import administration as a
 from pyesdb.model import token_expiry
+from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.wording import plural
 from pyesdb.server.console import formats, hiding, setting_fields

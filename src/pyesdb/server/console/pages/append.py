@@ -7,10 +7,10 @@ from uuid import uuid5
 
 import msgspec
 
-from pyesdb.model.encoding import JSON, is_json, json_problem
 from pyesdb.model.errors import InvalidEvent, RequestError
 from pyesdb.model.events import NewEvent
-from pyesdb.model.json_text import explain_malformed
+from pyesdb.model.formats.encoding import JSON, is_json, json_problem
+from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.model.names import EVENTS
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.console import payloads

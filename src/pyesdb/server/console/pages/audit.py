@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, NamedTuple, cast
 
 from pyesdb.config.settings import BY_NAME
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.members import members_in

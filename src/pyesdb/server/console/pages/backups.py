@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.model.continuous_backup import BackupStatus, BackupWindow
 from pyesdb.model.errors import Corrupt, InvalidConfig, NewerFormat, RequestError
 from pyesdb.model.names import check_store_id

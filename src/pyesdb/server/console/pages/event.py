@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from pyesdb.model import browsing as b
-from pyesdb.model.encoding import is_json
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.errors import RequestError
+from pyesdb.model.formats.encoding import is_json
 from pyesdb.server.console import payloads
 from pyesdb.server.console.forms import check_started_here
 from pyesdb.server.console.panel import load_panel, read_event_at

@@ -8,8 +8,8 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import NamedTuple
 
-from pyesdb.model import browsing as b
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import browsing as b
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import select

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import monitoring as m
 from pyesdb.server.console.lookup import SHOWN_MAX, SearchResult, search_store
 from pyesdb.server.console.routes import View, page
 from pyesdb.server.console.visit import Visit

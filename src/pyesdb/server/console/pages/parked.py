@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.model.wording import plural

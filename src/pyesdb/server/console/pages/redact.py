@@ -7,7 +7,7 @@ from functools import partial
 import msgspec
 
 from pyesdb.model.errors import RequestError
-from pyesdb.model.json_text import explain_malformed
+from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.model.redaction_text import describe, preview_lines
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.pages.progress import report_progress

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from pyesdb.model import administration as a
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import NotFound, PyesdbError
 from pyesdb.model.members import MEMBERS_SINCE
 from pyesdb.model.results import ClusterState, NodeState

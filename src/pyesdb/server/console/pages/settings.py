@@ -7,8 +7,8 @@ from typing import Any
 from starlette.responses import Response
 
 from pyesdb.config.settings import BY_NAME, available_settings
-from pyesdb.model import administration as a
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.results import StoreInfo
 from pyesdb.model.wording import plural

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.results import Snapshot, stored_metadata
 from pyesdb.server.console import audit_log
 from pyesdb.server.console.forms import check_started_here

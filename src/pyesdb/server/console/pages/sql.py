@@ -7,7 +7,7 @@ import re
 import msgspec
 from starlette.responses import RedirectResponse, Response
 
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.sql import VIEWS, SqlResult, csv_lines, json_rows
 from pyesdb.server.console import payloads

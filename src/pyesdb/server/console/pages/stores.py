@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, get_args
 
 from pyesdb.config import text
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import Corrupt, NewerFormat, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.console import charts

@@ -7,8 +7,8 @@ from datetime import datetime, timedelta, tzinfo
 from itertools import groupby
 from typing import NamedTuple
 
-from pyesdb.model import administration as a
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.selectors import select

@@ -6,9 +6,9 @@ from functools import partial
 from typing import Any
 
 from pyesdb.config.text import parse_duration
-from pyesdb.model import administration as a
-from pyesdb.model import browsing as b
 from pyesdb.model import recovery_text
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.states import StreamState
 from pyesdb.model.wording import plural
 from pyesdb.server.console import audit_log, hiding

@@ -10,10 +10,10 @@ from typing import Any, Literal, get_args
 from msgspec.structs import replace
 
 from pyesdb.config import text
-from pyesdb.model import browsing as b
-from pyesdb.model import monitoring as m
-from pyesdb.model.encoding import encode, scalar_of_key
+from pyesdb.model.calls import browsing as b
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import PyesdbError
+from pyesdb.model.formats.encoding import encode, scalar_of_key
 from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
 from pyesdb.model.wording import plural

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.results import TrashedStore
 from pyesdb.server.console import formats

@@ -6,8 +6,8 @@ import msgspec
 from msgspec import Meta
 
 from pyesdb.model import access as model
-from pyesdb.model import administration as a
 from pyesdb.model import errors as e
+from pyesdb.model.calls import administration as a
 from pyesdb.model.limits import TOKEN_LIFETIME_MAX_S
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.token_expiry import Expiry, with_expiry

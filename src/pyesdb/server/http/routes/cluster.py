@@ -4,7 +4,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import ConflictError, NotFound
 from pyesdb.model.members import MemberList
 from pyesdb.model.names import SYSTEM

@@ -12,12 +12,12 @@ from msgspec import UNSET, Meta, UnsetType
 from pyesdb.api import requests
 from pyesdb.api.aio import batch
 from pyesdb.api.consuming.in_flight import REASONS_MAX
-from pyesdb.model import commands as c
 from pyesdb.model import errors as e
 from pyesdb.model import limits
-from pyesdb.model import queries as q
+from pyesdb.model.calls import commands as c
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.durations import delay_us, to_us
-from pyesdb.model.outcomes import Done
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, to_api_event

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.errors import InvalidStreamName
 from pyesdb.model.names import check_stream
 from pyesdb.server.http import paging

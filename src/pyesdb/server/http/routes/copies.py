@@ -5,9 +5,9 @@ from typing import Annotated
 import msgspec
 from starlette.responses import Response
 
-from pyesdb.model import administration as a
 from pyesdb.model import errors as e
-from pyesdb.model.encoding import OCTETS
+from pyesdb.model.calls import administration as a
+from pyesdb.model.formats.encoding import OCTETS
 from pyesdb.model.names import check_store_id
 from pyesdb.server.gateway import backups
 from pyesdb.server.http import paging

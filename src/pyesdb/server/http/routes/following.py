@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.model import errors as e
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch_batch

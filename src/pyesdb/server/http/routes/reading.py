@@ -10,9 +10,9 @@ from starlette.responses import Response
 
 from pyesdb.api import requests
 from pyesdb.model import errors as e
-from pyesdb.model import queries as q
-from pyesdb.model.encoding import OCTETS
+from pyesdb.model.calls import queries as q
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.formats.encoding import OCTETS
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import Cursor
 from pyesdb.server.gateway.streamed import StreamedResponse

@@ -6,9 +6,9 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from pyesdb.api import requests
-from pyesdb.model import browsing as b
 from pyesdb.model import errors as e
 from pyesdb.model import results
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.names import check_label, check_stream
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time, data_fields, metadata_json

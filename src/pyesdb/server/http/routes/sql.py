@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from pyesdb.model import limits
-from pyesdb.model import queries as q
+from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql
 from pyesdb.model.sql import check_statement, json_rows
 from pyesdb.server.http.fields import Reading, Strict, doc

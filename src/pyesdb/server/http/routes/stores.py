@@ -6,9 +6,9 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.config.settings import TABLE
-from pyesdb.model import administration as a
 from pyesdb.model import limits
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import administration as a
+from pyesdb.model.calls import monitoring as m
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.durations import SECONDS_MAX
 from pyesdb.model.error_text import message_of

@@ -7,8 +7,8 @@ from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.api import requests
 from pyesdb.model import errors as e
-from pyesdb.model.browsing import StreamRow
-from pyesdb.model.outcomes import Outcome
+from pyesdb.model.calls.browsing import StreamRow
+from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.results import StreamInfo, stored_metadata
 from pyesdb.server.http.events import Time, metadata_json
 from pyesdb.server.http.fields import (

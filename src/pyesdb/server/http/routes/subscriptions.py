@@ -6,11 +6,12 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from pyesdb.api import requests
-from pyesdb.model import browsing as b
-from pyesdb.model import encoding, limits
 from pyesdb.model import errors as e
-from pyesdb.model import queries as q
-from pyesdb.model.outcomes import Done
+from pyesdb.model import limits
+from pyesdb.model.calls import browsing as b
+from pyesdb.model.calls import queries as q
+from pyesdb.model.calls.outcomes import Done
+from pyesdb.model.formats import encoding
 from pyesdb.model.subscriptions import REPLACES_MAX, SubscriptionInfo
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, metadata_json, to_api_event

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
-from pyesdb.model import administration as a
+from pyesdb.model.calls import administration as a
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import InvalidConfig, NotFound
 from pyesdb.model.names import check_template_name

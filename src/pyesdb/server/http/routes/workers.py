@@ -5,9 +5,9 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from pyesdb.model import monitoring as m
+from pyesdb.model.calls import monitoring as m
+from pyesdb.model.calls.worker_reports import LABEL_MAX, WorkerState
 from pyesdb.model.names import check_store_id
-from pyesdb.model.worker_reports import LABEL_MAX, WorkerState
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
 from pyesdb.server.http.fields import StoreId, doc

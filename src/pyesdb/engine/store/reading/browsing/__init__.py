@@ -1,1 +1,1 @@
-"""Answers to the queries of `model.browsing`. Each takes bounded time and memory."""
+"""Answers to the queries of `model.calls.browsing`. Each takes bounded time and memory."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.browsing import ROWS_MAX
+from pyesdb.model.calls.browsing import ROWS_MAX
 from pyesdb.model.checks import check_int
 
 Row = tuple[Any, ...]

@@ -14,7 +14,7 @@ from pyesdb.engine.store.reading.browsing import bounds
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, scan
 from pyesdb.engine.store.reading.browsing.previews import PreviewCollector
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int
 
 SPAN = 50_000

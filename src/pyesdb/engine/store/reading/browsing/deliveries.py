@@ -11,7 +11,7 @@ from pyesdb.engine.store.reading.browsing.bounds import Deadline, Row, check_lim
 from pyesdb.engine.store.reading.browsing.previews import PreviewCollector, search
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.subscriptions import describe, subscription_row
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.subscriptions import SubscriptionInfo

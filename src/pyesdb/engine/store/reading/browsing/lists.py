@@ -7,7 +7,7 @@ from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, Row, check_limit, page_of, scan
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.progress import state
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
 

@@ -10,12 +10,12 @@ from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit
 from pyesdb.engine.store.reading.plan import SelectorPlan
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.read import missing_stream_error, position_at, selects
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int, check_optional_int
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.encoding import JSON, decode_json
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import ANSWER_BYTES
+from pyesdb.model.formats.encoding import JSON, decode_json
 from pyesdb.model.names import check_stream
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector
 

@@ -9,7 +9,7 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, scan
 from pyesdb.engine.store.reading.browsing.previews import read_previews
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.model import browsing as b
+from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int
 
 _ID_DIGITS_MIN = 8

@@ -1,0 +1,100 @@
+"""Routes each store's calls to its home: the cluster node that all clients use for that store.
+
+Homes spread the load over the nodes, and let a store's clients see each other's events at once.
+When a client looks up a store, the node chooses the home from the hosts in the client's address.
+Each host has a link, which connects on first use and fails over to the other hosts.
+
+Invariants:
+- A store keeps its link while it has handles, so its calls are never reordered.
+- The first link carries administrative requests and the calls of stores without a home. When the
+  first link ends, all links end.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from pyesdb.platform.mutexes import new_lock
+
+if TYPE_CHECKING:
+    from pyesdb.client.address import Address
+    from pyesdb.client.link import Link
+
+STORES_MAX = 100_000
+"""The maximum number of cached homes. At this limit, stores without handles are evicted."""
+ASK_AGAIN_S = 60.0
+"""How often the home of a store without handles is looked up again, because nodes may change."""
+
+
+@dataclass(slots=True)
+class _Home:
+    incarnation: int
+    link: Link
+    due: float
+    """When to refresh this entry (monotonic seconds)."""
+
+
+class HomeLinks:
+    """A client's links, one for each host.
+
+    `link_to(address)` creates a link, and `used()` returns the ids of the stores that have handles.
+    """
+
+    def __init__(
+        self,
+        address: Address,
+        link_to: Callable[[Address], Link],
+        used: Callable[[], Collection[str]],
+    ) -> None:
+        hosts = address.hosts
+        offsets = range(len(hosts) if address.spread else 1)
+        self.links = [link_to(address._replace(hosts=hosts[n:] + hosts[:n])) for n in offsets]
+        """The links, in the order of the address's hosts."""
+        self._stores_in_use = used
+        self._mutex = new_lock()
+        self._by_store: dict[str, _Home] = {}
+
+    def of(self, store_id: str) -> Link:
+        """Return the link that carries a store's calls."""
+        home = self._by_store.get(store_id)
+        return self.links[0] if home is None else home.link
+
+    def is_cached(self, store_id: str, incarnation: int | None = None) -> bool:
+        """True if the store's home is cached (for `incarnation`), or if there is only one link."""
+        home = self._by_store.get(store_id)
+        if home is None:
+            return len(self.links) == 1
+        return incarnation is None or incarnation <= home.incarnation
+
+    def is_due(self, store_id: str) -> bool:
+        """True if the store's home should be looked up again, at most once per `ASK_AGAIN_S`."""
+        home = self._by_store.get(store_id)
+        if home is None or (now := time.monotonic()) < home.due:
+            return False
+        home.due = now + ASK_AGAIN_S
+        return True
+
+    def forget(self, store_id: str) -> None:
+        """Drop the cached home of a store without handles, so that a node can choose a new home."""
+        with self._mutex:
+            self._by_store.pop(store_id, None)
+
+    def assign(self, store_id: str, incarnation: int, host: int | None) -> Link:
+        """Cache the home node that the cluster chose for a store, unless one is already cached.
+
+        `host` is an index into the address's hosts. Return the store's link.
+        """
+        link = self.links[0]
+        if host is not None and 0 <= host < len(self.links):
+            link = self.links[host]
+            link.moving.make_home()
+        with self._mutex:
+            if len(self._by_store) >= STORES_MAX:
+                used = set(self._stores_in_use())
+                self._by_store = {id_: home for id_, home in self._by_store.items() if id_ in used}
+            if not self.is_cached(store_id, incarnation):
+                self._by_store[store_id] = _Home(incarnation, link, time.monotonic() + ASK_AGAIN_S)
+            return self.of(store_id)

@@ -1,0 +1,164 @@
+"""Append conditions (DCB): is there a matching event after a position? Uses indexes only.
+
+Invariant: the number of rows that a condition examines is bounded, and the bound depends only on
+the file. This limits how long an append can block the store.
+"""
+
+from typing import Any
+
+from pyesdb.engine.machine.refusals import over_limit
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model import limits
+from pyesdb.model.calls.commands import Condition
+from pyesdb.model.calls.outcomes import Refused
+from pyesdb.model.selectors import Clause
+
+_NARROW = 256
+
+
+class _ScanBudget:
+    def __init__(self) -> None:
+        self.left = limits.CONDITION_SCAN_MAX
+        self.counting = limits.CONDITION_SCAN_MAX
+
+    def spend(self, rows: int) -> bool:
+        self.left -= rows
+        return self.left >= 0
+
+
+def find_matching_position(tx: Tx, condition: Condition) -> int | Refused | None:
+    """Return the position of a matching event, or None. Refuse if the row limit is exceeded."""
+    after = condition.after
+    if after >= tx.state.position:
+        return None
+    clauses = [clause for clause in condition.clauses if _may_match(tx, clause, after)]
+    if not clauses:
+        return None
+    if any(_may_match_buffered(tx, clause) for clause in clauses):
+        tx.flush()
+    budget = _ScanBudget()
+    for clause in clauses:
+        position = _find_match(tx, clause, after, budget)
+        if position is not None:
+            return position
+        if budget.left < 0:
+            limit = limits.CONDITION_SCAN_MAX
+            return over_limit("condition_scan", limit, limit - budget.left)
+    return None
+
+
+def _may_match(tx: Tx, clause: Clause, after: int) -> bool:
+    """Whether every tag of a clause has an event after a position. Reads nothing."""
+    for tag in clause.tags:
+        id_ = tx.tags.get(tag)
+        if id_ is None or tx.newest[id_] <= after:
+            return False
+    return True
+
+
+def _may_match_buffered(tx: Tx, clause: Clause) -> bool:
+    """Whether a buffered event has every tag of the clause, and so may match the clause.
+
+    Commands of one entry seldom share tags, so their rows can usually stay in one buffer.
+    """
+    if not tx.new_events:
+        return False
+    first, newest = tx.new_events[0], tx.newest
+    return all(newest.get(tx.tags.get(tag, 0), 0) >= first for tag in clause.tags)
+
+
+def _find_match(tx: Tx, clause: Clause, after: int, budget: _ScanBudget) -> int | None:
+    streams = types = None
+    if clause.streams is not None:
+        streams = [s.id for s in map(tx.stream, clause.streams) if s is not None]
+    if clause.types is not None:
+        types = [i for i in map(tx.types.get, clause.types) if i is not None]
+    if streams == [] or types == []:
+        return None  # a name that no event has
+    if clause.tags:
+        tags = [tx.tags[tag] for tag in clause.tags]
+        return _find_by_tags(tx, tags, types, streams, after, budget)
+    if streams is not None:
+        return _find_by_streams(tx, clause, types, after, budget)
+    if types is not None:
+        for type_ in types:
+            if position := _query_position(tx, "type_after", type_, after):
+                return position
+        return None
+    return _query_position(tx, "event_after", after)
+
+
+def _query_position(tx: Tx, name: str, *args: Any) -> int | None:
+    rows = tx.all(name, *args)
+    return rows[0][0] if rows else None
+
+
+def _find_by_tags(
+    tx: Tx,
+    tags: list[int],
+    types: list[int] | None,
+    streams: list[int] | None,
+    after: int,
+    budget: _ScanBudget,
+) -> int | None:
+    """Walk the positions of the rarest tag, and look up the other tags."""
+    counts = [(0, tags[0])]
+    if len(tags) > 1:
+        counts = sorted((_count_tag(tx, tag, after, _NARROW, budget), tag) for tag in tags)
+        if counts[0][0] >= _NARROW:
+            limit = max(1, budget.left + 1)
+            counts = sorted((_count_tag(tx, tag, after, limit, budget), tag) for tag in tags)
+    rarest, other_tags = counts[0][1], [tag for _, tag in counts[1:]]
+    last = after
+    while True:
+        page = tx.all("tag_positions", rarest, last, 1000)
+        if not budget.spend(len(page)):
+            return None
+        for (position,) in page:
+            if all(tx.all("has_tag", tag, position) for tag in other_tags) and _has_type_and_stream(
+                tx, position, types, streams
+            ):
+                return position
+        if len(page) < 1000:
+            return None
+        last = page[-1][0]
+
+
+def _count_tag(tx: Tx, tag: int, after: int, limit: int, budget: _ScanBudget) -> int:
+    """Count a tag's events. Once the budget is spent, return `limit`, so tags are ordered by id."""
+    if budget.counting <= 0:
+        return limit
+    count = tx.all("count_tag", tag, after, min(limit, budget.counting))[0][0]
+    budget.counting -= count
+    return count
+
+
+def _has_type_and_stream(
+    tx: Tx, position: int, types: list[int] | None, streams: list[int] | None
+) -> bool:
+    if types is None and streams is None:
+        return True
+    type_, stream = tx.all("event_kind", position)[0]
+    return (types is None or type_ in types) and (streams is None or stream in streams)
+
+
+def _find_by_streams(
+    tx: Tx, clause: Clause, types: list[int] | None, after: int, budget: _ScanBudget
+) -> int | None:
+    """Walk the events of the streams backwards, down to position `after`."""
+    for name in clause.streams or ():
+        stream = tx.stream(name)
+        if stream is None:
+            continue
+        before = stream.last + 1
+        while True:
+            page = tx.all("stream_positions", stream.id, before, after, 1000)
+            if not budget.spend(len(page)):
+                return None
+            for _, position, type_ in page:
+                if position > after and (types is None or type_ in types):
+                    return position
+            if len(page) < 1000 or page[-1][1] <= after:
+                break
+            before = page[-1][0]
+    return None

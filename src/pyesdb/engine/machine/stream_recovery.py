@@ -1,0 +1,95 @@
+"""Undoes the last deletion or truncation of a stream, by lowering its first visible version.
+
+No event is written, so positions, counts, indexes, conditions and subscriptions stay as they are.
+
+Invariants: the visible events of a stream have no gap. Nothing returns that a scavenge has erased,
+not even a name, or that retention or an earlier deletion or truncation has hidden.
+"""
+
+from pyesdb.engine.machine.hiding import Hiding, last_hiding
+from pyesdb.engine.machine.refusals import not_found, refuse, stream_tombstoned
+from pyesdb.engine.machine.state import ACTIVE, RECOVERED_AT, TOMBSTONED, Stream
+from pyesdb.engine.machine.streams import first_created_since, increment_revision
+from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.calls.commands import RecoverStream
+from pyesdb.model.calls.outcomes import Done, Refused
+
+
+def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
+    """The outcome: the position of the last event, then the numbers of `RecoveryResult`."""
+    name, stream = command.stream, tx.stream(command.stream)
+    if stream is None or stream.is_unused:
+        return not_found(name)
+    if stream.state == TOMBSTONED:
+        return stream_tombstoned(name)
+    hiding = last_hiding(tx, stream)
+    if hiding is None:
+        return _unrecoverable("unrecorded")
+    tx.flush()
+    intact = _first_intact(tx, stream, hiding.first)
+    first = _first_retained(tx, stream, intact, min(command.now, tx.now))
+    if reason := _find_obstacle(stream, hiding, intact, first):
+        return _unrecoverable(reason)
+    stream.state, stream.first = ACTIVE, first
+    tx.touch(name, stream)
+    tx.run("drop_hiding", stream.id)
+    increment_revision(tx, stream)
+    snapshots = hiding.snapshots if hiding.deleted else _drop_snapshots(tx, name, first, hiding)
+    counts = hiding.until - first, first, intact - hiding.first, first - intact, snapshots
+    return Done([stream.last_position, *counts, bool(hiding.deadlines)])
+
+
+def _find_obstacle(stream: Stream, hiding: Hiding, intact: int, retained: int) -> str:
+    """The reason why a recorded deletion or truncation cannot be undone, or ""."""
+    has_hidden_events = hiding.first < hiding.until
+    if hiding.deleted and stream.state == ACTIVE:
+        return "written"
+    if stream.erased or (has_hidden_events and intact >= hiding.until):
+        return "scavenged"
+    if stream.first > hiding.until or (has_hidden_events and retained >= hiding.until):
+        return "retention"
+    return ""
+
+
+def _unrecoverable(reason: str) -> Refused:
+    """The refusal omits the stream's name, because a scavenge may have erased that name."""
+    return refuse("stream_not_recoverable", reason=reason)
+
+
+def _first_intact(tx: Tx, stream: Stream, start: int) -> int:
+    """The lowest version, at least `start`, from which all events are still in the file.
+
+    A scavenge skips deferred events, so `swept` may precede a gap. But every gap is a prefix of an
+    append in `pruned`, and the last such append has the last gap.
+    """
+    pruned = tx.all("last_pruned", stream.id)
+    rows = tx.all("event_created", stream.id, max(start, pruned[0][0] if pruned else 0))
+    return rows[0][1] if rows else stream.last + 1
+
+
+def _first_retained(tx: Tx, stream: Stream, start: int, now: int) -> int:
+    """The lowest version, at least `start`, that max_count and max_age leave visible."""
+    count = tx.settings.max_count if stream.max_count is None else stream.max_count
+    age = tx.settings.max_age if stream.max_age is None else stream.max_age
+    first = start if count is None else max(start, stream.last + 1 - count)
+    return first if age is None else first_created_since(tx, stream, first, now - age)
+
+
+def _drop_snapshots(tx: Tx, name: str, first: int, hiding: Hiding) -> int:
+    """Drop the snapshots that may have been computed without the truncated events; count them.
+
+    If a source had a snapshot of those events, its later snapshots most likely build on that one.
+    They stay unless they can be rebuilt, because they may be the only state of earlier events.
+    """
+    rows = tx.all("snapshots_since", name, hiding.until - 1)
+    covering = {row[0] for row in rows if row[1] < hiding.until or hiding.was_covered_by(row[0])}
+    doubtful = [
+        (source, version)
+        for source, version, created in rows
+        if version >= hiding.until
+        and (source not in covering or (first == 0 and created > hiding.time))
+    ]
+    for source, version in doubtful:
+        tx.run("drop_snapshot", name, source, version)
+    tx.set_meta(RECOVERED_AT, tx.state.position)
+    return len(doubtful)

@@ -1,0 +1,88 @@
+"""Summarizes the catalog for a round of backups, and restores templates and tokens from a summary.
+
+Invariant: a restore changes no template or token whose name the catalog knows, even a removed one.
+So a restore never undoes the removal or rotation of a token.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from pyesdb.config import settings as table
+from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.catalog import tokens as t
+from pyesdb.engine.node.lifecycle import listing
+from pyesdb.engine.node.lifecycle.handlers import Handler
+from pyesdb.engine.node.lifecycle.settings import unsupported_settings
+from pyesdb.engine.node.lifecycle.tokens import expiry_data, token_added_data
+from pyesdb.engine.node.node import Node
+from pyesdb.model.calls.administration import (
+    RestoreCatalog,
+    RestoreExpiringTokens,
+    SummarizeCatalog,
+)
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
+from pyesdb.model.errors import WrongExpectedVersion
+from pyesdb.model.names import check_template_name
+
+
+def summarize(node: Node, *, knows_expiry: bool = True) -> CatalogSummary:
+    """Summarize the catalog for an administrator. For `knows_expiry`, see `SummarizeCatalog`."""
+    templates = {name: dict(settings) for name, settings in listing.list_templates(node).items()}
+    tokens = tuple(
+        TokenDigest(
+            token.name, token.digest, token.stores, token.may, token.calls_per_second, token.expires
+        )
+        for token in sorted(node.catalog.tokens(), key=lambda token: token.name)
+        if knows_expiry or token.expires is None
+    )
+    return CatalogSummary(node.catalog.is_guarded(), tokens, templates, node.catalog.purged_by_id())
+
+
+def restore_missing(node: Node, request: RestoreCatalog) -> None:
+    """Add the missing templates and tokens, all or none. Raises RequestError, InvalidConfig."""
+    while changes := list(_missing_events(node, request)):
+        try:
+            c.append_together(node.system, changes)
+        except WrongExpectedVersion:  # another call has used one of the names meanwhile
+            continue
+        return
+
+
+def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
+    catalog = node.catalog
+    for name, settings in request.templates.items():
+        check_template_name(name)
+        if catalog.template(name) is None:
+            data = {"settings": _supported_settings(node, settings)}
+            yield c.template_stream(name), -1, c.TEMPLATE_SAVED, data
+    for name, token in {token.name: token for token in request.tokens}.items():
+        if catalog.token(name) is None:
+            expiry = {} if token.expires is None else expiry_data(node, token.expires)
+            yield t.token_stream(name), -1, t.ADDED, token_added_data(token) | expiry
+    if request.guarded and not request.tokens and not catalog.is_guarded():
+        yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
+
+
+def _supported_settings(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
+    """The settings of a template that this kind of database supports."""
+    usable = table.check_settings(settings)
+    for name in unsupported_settings(node):
+        usable.pop(name, None)
+    if node.replication is not None and usable.get("durability") == "os":
+        del usable["durability"]
+    return usable
+
+
+HANDLERS = (
+    Handler(
+        SummarizeCatalog,
+        lambda context, request: summarize(context.node, knows_expiry=request.knows_expiry),
+    ),
+    Handler(
+        RestoreExpiringTokens,
+        lambda context, request: restore_missing(
+            context.node, RestoreCatalog(tokens=request.tokens)
+        ),
+    ),
+    Handler(RestoreCatalog, lambda context, request: restore_missing(context.node, request)),
+)

@@ -1,0 +1,114 @@
+"""Remembers the last entry of each replica whose file is closed, also across restarts.
+
+A node compares all its replicas after a start and for each status. Opening 10,000 files for that
+would take longer than a request may, and would slow down all calls.
+
+Invariant: this is only a cache. A state is valid while the stamp of its file is unchanged, and the
+saved states may be lost or damaged at any time.
+"""
+
+from __future__ import annotations
+
+import zlib
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from pyesdb.model.results import CopyState
+from pyesdb.platform.files import remove_file
+from pyesdb.platform.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+FILE = ".pyesdb.copies"
+SAVE_EVERY_S = 60.0
+_CHECKSUM_BYTES = 4
+
+Stamp = tuple[int, ...]
+"""The result of `stamps.content_stamp`."""
+
+
+class FileState(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A file's cached state (see `CopyState`), valid until the file's stamp changes."""
+
+    stamp: Stamp
+    entry: int
+    chain: bytes
+    is_clean: bool
+
+    @property
+    def exists(self) -> bool:
+        """Whether the stamp describes an existing file."""
+        return self.stamp[0] > 0
+
+    @property
+    def has_log(self) -> bool:
+        """Whether the file's write-ahead log has content."""
+        return self.stamp[2] > 0
+
+    def of(self, store_id: str, incarnation: int) -> CopyState:
+        """Convert this state to the `CopyState` of a store's replica."""
+        entry, chain = self.entry, self.chain
+        marks = {entry: chain}
+        return CopyState(
+            store_id, incarnation, entry, chain.hex(), marks=marks, is_clean=self.is_clean
+        )
+
+
+class FileStates:
+    """A thread-safe cache of the file states in the directory `base`, by incarnation."""
+
+    def __init__(self, base: Path) -> None:
+        self._path = base / FILE
+        self._states: dict[int, FileState] = {}
+        self._has_changed = False
+        self._saving = new_lock()
+
+    def get(self, incarnation: int, stamp: Stamp) -> FileState | None:
+        """Return the state of a file, unless it is unknown or the file has changed."""
+        state = self._states.get(incarnation)
+        return state if state is not None and state.stamp == stamp else None
+
+    def put(self, incarnation: int, state: FileState) -> None:
+        """Remember a state. The file must have had that state when the stamp was taken."""
+        if state.exists and self._states.get(incarnation) != state:
+            self._states[incarnation], self._has_changed = state, True
+
+    def forget(self, incarnation: int) -> None:
+        """Drop the state of a file, so that the file is read when its state is next needed."""
+        if self._states.pop(incarnation, None) is not None:
+            self._has_changed = True
+
+    def incarnations(self) -> list[int]:
+        """The stores whose states are known."""
+        return list(self._states)
+
+    def load(self) -> None:
+        """Read the states that were saved."""
+        with suppress(OSError, msgspec.DecodeError):
+            content = self._path.read_bytes()
+            encoded = content[_CHECKSUM_BYTES:]
+            if content[:_CHECKSUM_BYTES] == _checksum(encoded):
+                self._states = msgspec.msgpack.decode(encoded, type=dict[int, FileState])
+
+    def save(self) -> None:
+        """Save any changes. Skip files with a WAL, which a power cut can damage undetected."""
+        with self._saving:
+            if not self._has_changed:
+                return
+            self._has_changed = False
+            states = self._states.copy()
+            synced = {key: state for key, state in states.items() if not state.has_log}
+            encoded = msgspec.msgpack.encode(synced)
+            try:
+                self._path.touch(0o600)
+                self._path.write_bytes(_checksum(encoded) + encoded)
+            except OSError as error:
+                self._has_changed = True
+                with suppress(OSError):  # on a full disk, it would take the space that was freed
+                    remove_file(self._path)
+                logger.debug("%s cannot be written: %s", self._path, error)
+
+
+def _checksum(encoded: bytes) -> bytes:
+    return zlib.crc32(encoded).to_bytes(_CHECKSUM_BYTES)

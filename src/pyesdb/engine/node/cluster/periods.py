@@ -1,0 +1,192 @@
+"""Creates the logs for a node's stores, and ends their periods on request."""
+
+from __future__ import annotations
+
+import time
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+
+from msgspec.structs import replace
+
+from pyesdb.config.settings import SETTINGS
+from pyesdb.engine.log import sharing
+from pyesdb.engine.log.periods import LogRecord, Period, PeriodLog
+from pyesdb.engine.machine.periods import PERIODS_SINCE
+from pyesdb.engine.node.catalog.catalog import Catalog
+from pyesdb.engine.node.cluster.log_records import ONLY_FIRST, LogRecords, OnWritten
+from pyesdb.engine.node.cluster.period_source import StorePeriodSource
+from pyesdb.engine.node.cluster.replication import Replication
+from pyesdb.engine.node.cluster.waking import SharedStreamWaker
+from pyesdb.engine.store.reading import progress
+from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.proposer import Proposer
+from pyesdb.model.errors import PyesdbError, StoreRemoved, Unavailable
+from pyesdb.platform.mutexes import new_lock
+
+_POLL_S = 0.005
+
+
+class Periods:
+    """The periods of a node's stores. `configure` applies the catalog's settings to a store."""
+
+    def __init__(
+        self,
+        system: StoreRuntime,
+        catalog: Catalog,
+        replication: Replication,
+        configure: Callable[[StoreRuntime], None],
+    ) -> None:
+        self._system = system
+        self._catalog = catalog
+        self._runtimes: dict[int, list[weakref.ref[StoreRuntime]]] = {}
+        """Runtimes by incarnation. A store recovered under another id may briefly have two."""
+        self._replication = replication
+        self._configure = configure
+        self.awake_max: int = SETTINGS["max_awake_stores"].default
+        self.raft_group: str = "auto"
+        """The default for stores without a `raft_group` setting."""
+        self.records = LogRecords(system, catalog.streamless, catalog.id_of)
+        self.records.listeners.append(self._advance_logs)
+        self._shared_waking = SharedStreamWaker(self.records, replication)
+        self._mutex = new_lock()
+        self._has_caught_up = False
+        self._position = 0
+        """The position in the catalog up to which `_unrecorded` is complete."""
+        self._unrecorded: set[int] = set()
+        """The existing stores whose logs are still in their first period, without a record."""
+
+    @property
+    def is_on(self) -> bool:
+        """Whether periods may end. Nodes of an earlier machine version do not support that."""
+        return self._system.applier.machine >= PERIODS_SINCE
+
+    def source(self) -> StorePeriodSource:
+        """Return the source for the log of a new runtime."""
+        catalog = self._system.queue
+        assert isinstance(catalog, Proposer)
+        return StorePeriodSource(
+            self.records,
+            self._replication,
+            catalog.log,
+            self._configure,
+            self.shares,
+            self._shared_waking,
+        )
+
+    def shares(self, incarnation: int) -> bool:
+        """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
+        if self._system.applier.machine < sharing.SHARED_SINCE:
+            return False
+        stores = self._catalog.count()[0]  # first, because it also reads new settings
+        setting = self._raft_group(incarnation)
+        is_large = stores > max(sharing.OWN_STORES_MAX, self.awake_max)
+        return setting == "shared" or (setting == "auto" and is_large)
+
+    def fits(self, incarnation: int, period: Period) -> bool:
+        """Whether an open period may continue in its stream. Raises PyesdbError.
+
+        If the cluster has become small, a store stays in its shared stream until that retires.
+        """
+        if not sharing.is_shared(period.stream):
+            return not self.shares(incarnation)
+        return (
+            period.stream in self.records.listed.streams
+            and self._raft_group(incarnation) != "own"
+            and sharing.replicas_of(period.stream) == self._replication.log_replicas(incarnation)
+        )
+
+    def _raft_group(self, incarnation: int) -> str:
+        return self._replication.raft_group(incarnation) or self.raft_group
+
+    def catch_up_once(self, timeout_s: float) -> None:
+        """Apply the catalog's entries from before this process started. Raises Unavailable."""
+        if not self._has_caught_up:
+            self._system.catch_up(timeout_s)
+            self._has_caught_up = True
+
+    def with_streams(self) -> dict[int, LogRecord]:
+        """The logs that may have streams, by incarnation. Other logs are not visited."""
+        return self._with_unrecorded(self.records.with_streams)
+
+    def due_for_upkeep(self) -> dict[int, LogRecord]:
+        """Like `with_streams`, without the stores whose only period is open in a listed stream."""
+        return self._with_unrecorded(self.records.due_for_upkeep)
+
+    def _with_unrecorded(self, recorded: Callable[[], set[int]]) -> dict[int, LogRecord]:
+        with self._mutex:
+            changed, self._position = self._catalog.changed_after(self._position)
+            catalog, stored = self._catalog, recorded()
+            self._unrecorded = {
+                candidate
+                for candidate in self._unrecorded.union([record.incarnation for record in changed])
+                if self.records.of(candidate) is ONLY_FIRST and catalog.is_ready(candidate)
+            }
+            incarnations = self._unrecorded | stored
+        return {incarnation: self.records.of(incarnation) for incarnation in incarnations}
+
+    def attach(self, source: StorePeriodSource, runtime: StoreRuntime) -> None:
+        """Connect a new runtime to its source and its record. Calls must not overlap."""
+        source.runtime = runtime
+        runtimes = [*self._live_runtimes(runtime.incarnation), runtime]
+        self._runtimes[runtime.incarnation] = [weakref.ref(live) for live in runtimes]
+
+    def _live_runtimes(self, incarnation: int) -> list[StoreRuntime]:
+        runtimes = [reference() for reference in self._runtimes.get(incarnation, ())]
+        return [runtime for runtime in runtimes if runtime is not None]
+
+    def _advance_logs(self, changed: set[int]) -> None:
+        for incarnation in changed:
+            for runtime in self._live_runtimes(incarnation):
+                log_of(runtime).advance()
+
+    def end(self, runtime: StoreRuntime, deadline: float) -> int:
+        """End the period that has the store's last applied entry, unless that period has ended.
+
+        Returns the number of the period's last entry, once that is applied here and the catalog
+        has recorded the end. Raises Unavailable at the `deadline` (monotonic).
+        """
+        entry, log = runtime.peek(progress.last_applied), log_of(runtime)
+        answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
+        while True:
+            record = self.records.of(runtime.incarnation)
+            ends = [*[period.after for period in record.periods], record.last or 0]
+            end = min([boundary for boundary in ends if boundary >= entry], default=None)
+            if end is not None and runtime.peek(progress.last_applied) >= end:
+                return end
+            if error := runtime.end_error or runtime.problem:
+                raise error
+            if self._catalog.is_erased(runtime.incarnation):
+                raise StoreRemoved(f"Store {runtime.store_id!r} was removed.")
+            remaining_s = deadline - time.monotonic()
+            if remaining_s <= 0 or runtime.is_halted:
+                raise Unavailable(
+                    f"The log of store {runtime.store_id!r} does not answer. Try again later."
+                )
+            if log.end.entry < entry:
+                log.end_period()
+            if self.record_end(runtime, answers.put):
+                with suppress(Empty):
+                    answers.get(timeout=remaining_s)
+            time.sleep(_POLL_S)
+
+    def record_end(self, runtime: StoreRuntime, on_done: OnWritten) -> bool:
+        """Ask the catalog to mark a store asleep if its period has closed; return True if sent."""
+        record, closed = self.records.of(runtime.incarnation), log_of(runtime).end.entry
+        if record.last is not None or not record.ends_with(closed, closed):
+            return False
+        state = runtime.peek(progress.read_last_state, is_brief=True)
+        if state.seq != closed:
+            return False
+        asleep = replace(record, last=closed, chain=state.chain)
+        self.records.write(runtime.incarnation, asleep, on_done)
+        return True
+
+
+def log_of(runtime: StoreRuntime) -> PeriodLog:
+    """The log of a replicated store."""
+    queue = runtime.queue
+    assert isinstance(queue, Proposer)
+    assert isinstance(queue.log, PeriodLog)
+    return queue.log

@@ -1,0 +1,168 @@
+"""Keeps the entries that a stuck replica needs, after their shared stream has been deleted.
+
+A replica without its key, or with a damaged file, applies no entries. If no majority of a store's
+replicas has a period, each stuck node saves it (`cluster.upkeep.stuck_periods`).
+
+    saved/<incarnation>.<after>.<last>   a CRC-32, then the time and the batch of each entry
+
+The batches are saved as the log has them, so the batches of an encrypted store stay encrypted.
+
+Invariant: a period is deleted only if this node's replica has synced all its entries, the store
+was erased, or this node neither has nor needs a replica.
+"""
+
+import os
+import re
+import zlib
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from pyesdb.engine.log.encoding import BatchCodec
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
+from pyesdb.model.calls.commands import Entry
+from pyesdb.model.errors import Corrupt
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.platform.files import OVERWRITE, remove_file, replace_file, write_synced
+from pyesdb.platform.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+FOLDER = "saved"
+_NAME = re.compile(r"([0-9]+)\.([0-9]+)\.([0-9]+)")
+_STAGING = "new"
+_CHECKSUM_BYTES = 4
+
+TimedBatch = tuple[int, bytes]
+"""The time of an entry (us), and its encoded batch."""
+_decode = msgspec.msgpack.Decoder(list[TimedBatch]).decode
+
+
+class SavedPeriod(NamedTuple):
+    """The entries of a store from `after` + 1 to `last`."""
+
+    incarnation: int
+    after: int
+    last: int
+
+
+class SavedPeriods:
+    """The saved periods in a node's directory. Any thread may call the methods."""
+
+    def __init__(self, base: Path) -> None:
+        self._folder = base / FOLDER
+        self._mutex = new_lock()
+        """Held while a file is written or deleted."""
+        self._periods: dict[int, frozenset[SavedPeriod]] = {}
+        """By incarnation."""
+
+    def load(self) -> None:
+        """List the files, and delete an unfinished one."""
+        with typed_errors(self._folder), suppress(FileNotFoundError):
+            remove_file(self._folder / _STAGING, missing_ok=True)
+            for match in filter(None, map(_NAME.fullmatch, os.listdir(self._folder))):
+                self._remember(SavedPeriod(*map(int, match.groups())))
+
+    def _remember(self, period: SavedPeriod) -> None:
+        self._periods[period.incarnation] = frozenset([*self.of(period.incarnation), period])
+
+    def incarnations(self) -> list[int]:
+        """The stores that have saved periods, including a period that is being written."""
+        with self._mutex:
+            return list(self._periods)
+
+    def of(self, incarnation: int) -> list[SavedPeriod]:
+        """The saved periods of a store, oldest first. Never blocks."""
+        return sorted(self._periods.get(incarnation, ()))
+
+    def _path(self, period: SavedPeriod) -> Path:
+        return self._folder / ".".join(map(str, period))
+
+    def add(
+        self, period: SavedPeriod, batches: Sequence[TimedBatch], is_needed: Callable[[], bool]
+    ) -> None:
+        """Save a period durably. `is_needed` runs under the mutex, so no erasure misses it."""
+        assert len(batches) == period.last - period.after
+        encoded, staging = msgspec.msgpack.encode(batches), self._folder / _STAGING
+        with self._mutex, typed_errors(self._folder):
+            if not is_needed():
+                return
+            self._folder.mkdir(mode=0o700, exist_ok=True)
+            try:
+                write_synced(staging, _checksum(encoded) + encoded, OVERWRITE)
+                replace_file(staging, self._path(period))
+            finally:
+                remove_file(staging, missing_ok=True)
+            try:
+                files.sync(self._folder)
+                files.sync(self._folder.parent)
+            except BaseException:  # a remembered period must be durable
+                remove_file(self._path(period))
+                raise
+            self._remember(period)
+
+    def delete(self, incarnation: int, up_to: int = POSITION_MAX) -> None:
+        """Delete the periods of a store that have no entry after `up_to`."""
+        with self._mutex, typed_errors(self._folder):
+            periods = self.of(incarnation)
+            unneeded = [period for period in periods if period.last <= up_to]
+            if not unneeded:
+                return
+            for period in unneeded:
+                remove_file(self._path(period), missing_ok=True)
+            files.sync(self._folder)
+            if remaining := frozenset(periods).difference(unneeded):
+                self._periods[incarnation] = remaining
+            else:
+                del self._periods[incarnation]
+
+    def apply(self, incarnation: int, applier: Applier, path: Path, codec: BatchCodec) -> bool:
+        """Apply the periods that continue the closed replica at `path`, and delete them.
+
+        Returns whether the replica has got entries. Raises PyesdbError.
+        """
+        with closing(applier), in_sqlite():
+            before, _ = applier.begin()
+            applier.rollback()
+            try:
+                for period in self.of(incarnation):
+                    if period.after <= applier.applied < period.last:
+                        self._apply_period(period, applier, codec)
+            except CommitInDoubtError as error:
+                raise error.error from error
+            last = applier.applied
+            with typed_errors(path), suppress(FileNotFoundError):
+                files.sync(Path(f"{path}-wal"))
+        self.delete(incarnation, last)
+        return last > before
+
+    def _apply_period(self, period: SavedPeriod, applier: Applier, codec: BatchCodec) -> None:
+        try:
+            batches = self._read(period)
+        except Corrupt as error:  # another node's replica may have the entries
+            logger.error("%s", error)
+            return
+        for number, (time_us, batch) in enumerate(batches, period.after + 1):
+            if number > applier.applied:
+                applier.deliver(Entry(number, time_us, codec.decode(batch)))
+            elif time_us > applier.clock:  # the replica has applied an entry that the log lost
+                logger.error("%s does not continue its store's replica.", self._path(period))
+                return
+
+    def _read(self, period: SavedPeriod) -> list[TimedBatch]:
+        path = self._path(period)
+        with typed_errors(path):
+            content = path.read_bytes()
+        encoded = content[_CHECKSUM_BYTES:]
+        if content[:_CHECKSUM_BYTES] != _checksum(encoded):
+            raise Corrupt(f"{path} is damaged, so this node needs another node's replica.")
+        return _decode(encoded)
+
+
+def _checksum(encoded: bytes) -> bytes:
+    return zlib.crc32(encoded).to_bytes(_CHECKSUM_BYTES)

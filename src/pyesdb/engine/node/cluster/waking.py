@@ -1,0 +1,141 @@
+"""Records the next period of a sleeping store, in a new stream of its own or in a shared stream.
+
+No method blocks. `on_done(None)` means only that the catalog has answered: if the store still
+sleeps, its log asks again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from pyesdb.engine.log import sharing
+from pyesdb.engine.log.periods import LogRecord, OnDone, Period
+from pyesdb.engine.node.cluster.log_records import LogRecords, OnWritten
+from pyesdb.engine.node.cluster.replication import NewStream, Replication
+from pyesdb.model.errors import PyesdbError
+from pyesdb.platform.mutexes import new_lock
+
+
+class StreamOffer:
+    """Creates a NATS stream and offers it to the catalog, one at a time.
+
+    After an error, the same stream is offered again. A node whose catalog keeps failing would
+    otherwise leak several streams per second.
+    """
+
+    def __init__(self, records: LogRecords, replication: Replication, *, is_shared: bool) -> None:
+        self._records = records
+        self._replication = replication
+        self._is_shared = is_shared
+        self._in_doubt: tuple[int, NewStream] | None = None
+        """A stream that the catalog may have recorded, and the place for which it was offered."""
+
+    def make(
+        self,
+        place: int,
+        replicas: int,
+        write: Callable[[NewStream, OnWritten], None],
+        on_done: OnDone,
+    ) -> None:
+        """Offer a stream for a `place`: the entry before a period, or a version of the list."""
+
+        def on_created(stream: NewStream | PyesdbError) -> None:
+            if isinstance(stream, PyesdbError):
+                on_done(stream)
+            else:
+                write(stream, partial(on_written, stream))
+
+        def on_written(stream: NewStream, answer: bool | PyesdbError) -> None:  # noqa: FBT001
+            if isinstance(answer, PyesdbError):
+                self._in_doubt = place, stream
+            elif not answer and self._in_doubt != (place, stream):
+                self._replication.discard_stream(stream.key)
+            on_done(None if isinstance(answer, bool) else answer)
+
+        offered_for, previous = self._in_doubt or (None, None)
+        if previous is None or offered_for != place or self._records.now() >= previous.until:
+            previous = None
+        self._replication.new_stream(replicas, previous, on_created, is_shared=self._is_shared)
+
+
+class OwnStreamWaker:
+    """Begins the periods of one store in new streams."""
+
+    def __init__(self, records: LogRecords, replication: Replication) -> None:
+        self._records = records
+        self._replication = replication
+        self._offer = StreamOffer(records, replication, is_shared=False)
+
+    def wake(
+        self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone
+    ) -> None:
+        """Add a period to `record`. `chain` is this replica's chain after the entry `after`."""
+
+        def write(record: LogRecord, stream: NewStream, on_written: OnWritten) -> None:
+            def on_answer(answer: bool | PyesdbError) -> None:  # noqa: FBT001
+                newer = self._records.of(incarnation)
+                still_sleeps = newer.ends_with(after, after) and not newer.contradicts(after, chain)
+                if answer is False and newer.version > record.version and still_sleeps:
+                    write(newer, stream, on_written)  # only an end or a deletion was recorded
+                else:
+                    on_written(answer)
+
+            updated = _with_period(record, stream.key, after, chain)
+            self._records.write(incarnation, updated, on_answer, stream.until)
+
+        replicas = self._replication.log_replicas(incarnation)
+        self._offer.make(after, replicas, partial(write, record), on_done)
+
+
+class SharedStreamWaker:
+    """Begins the periods of a node's stores in listed streams, and adds streams to the list."""
+
+    def __init__(self, records: LogRecords, replication: Replication) -> None:
+        self._records = records
+        self._replication = replication
+        self._mutex = new_lock()
+        self._offers: dict[int, StreamOffer] = {}
+        self._waiting: dict[int, list[OnDone]] = {}
+        """The offer, and the stores that wait for it, by the number of replicas."""
+
+    def wake(
+        self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone
+    ) -> None:
+        """See `OwnStreamWaker.wake`."""
+        records, replicas = self._records, self._replication.log_replicas(incarnation)
+        listed = records.listed
+        for key in listed.streams:
+            if sharing.replicas_of(key) == replicas and records.has_room(key):
+                records.write(
+                    incarnation,
+                    _with_period(record, key, after, chain),
+                    lambda answer: on_done(None if isinstance(answer, bool) else answer),
+                    listed=listed,
+                )
+                return
+        self._add_stream(listed, replicas, on_done)
+
+    def _add_stream(self, listed: sharing.SharedList, replicas: int, on_done: OnDone) -> None:
+        def write(stream: NewStream, on_written: OnWritten) -> None:
+            extended_list = sharing.SharedList(listed.version, (*listed.streams, stream.key))
+            self._records.write_list(extended_list, on_written, stream.until)
+
+        with self._mutex:
+            self._waiting.setdefault(replicas, []).append(on_done)
+            if len(self._waiting[replicas]) > 1:
+                return
+        offer = StreamOffer(self._records, self._replication, is_shared=True)
+        offer = self._offers.setdefault(replicas, offer)
+        offer.make(listed.version, replicas, write, partial(self._on_offered, replicas))
+
+    def _on_offered(self, replicas: int, error: PyesdbError | None) -> None:
+        with self._mutex:
+            waiting = self._waiting.pop(replicas)
+        for on_done in waiting:
+            on_done(error)
+
+
+def _with_period(record: LogRecord, key: str, after: int, chain: bytes) -> LogRecord:
+    period = Period(key, after, record.chain or chain)
+    return LogRecord(record.version, (*record.periods, period), None)

@@ -1,1 +1,0 @@
-"""Crash recovery: completes or cleans up interrupted work when a database is opened."""

@@ -1,0 +1,197 @@
+"""Staging: a store with initial content is completed as a draft before the catalog records it.
+
+    drafts/<name>/store.db   being filled; later moved to stores/<id> (reconcile)
+    drafts/<name>.lock       held by the process that fills it, until that process ends
+
+    stores/.<id>.<incarnation>.new/   an empty store, created under its store's lock (reconcile)
+
+A draft is deleted when its owner has ended and no StoreCreated refers to it. The sweep takes the
+draft's lock first and then reads the catalog, because an owner that lost its lock cannot record the
+draft any more.
+
+Invariant: no draft is deleted whose owner is alive or that the catalog refers to.
+"""
+
+import os
+import re
+import time
+from collections.abc import Generator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from pyesdb.engine.node.catalog.catalog import CREATED
+from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.directory import Layout
+from pyesdb.engine.node.encrypted import encryption_data
+from pyesdb.engine.node.locking import run_locked
+from pyesdb.engine.sqlite import cipher, files, rekeying
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.forking import register_child_hook
+from pyesdb.engine.sqlite.locks import LockFile
+from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
+from pyesdb.model.keys import Key
+from pyesdb.platform.files import remove_tree
+from pyesdb.platform.mutexes import new_lock
+from pyesdb.runtime.telemetry.log import logger
+
+_TRIES = 10
+_LOCK = ".lock"
+_NAME = re.compile("[0-9a-f]{32}")
+_EMPTY = re.compile(r"\.(.+)\.([0-9]+)\.new")
+
+_own_locks: set[Path] = set()
+"""Lock files of this process's drafts: a record lock does not exclude its own process."""
+_mutex = new_lock()
+
+
+class Draft:
+    """A staging directory in which a new store is built."""
+
+    def __init__(self, layout: Layout, lock: LockFile) -> None:
+        self.name = lock.path.name.removesuffix(_LOCK)
+        self.lock = lock
+        self.folder = layout.draft_dir(self.name)
+        self.file = self.folder / "store.db"
+
+    def sync(self) -> None:
+        """Make the draft durable."""
+        with typed_errors(self.folder):
+            files.sync(self.file)
+            files.sync(self.folder)
+            files.sync(self.folder.parent)
+
+
+def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict[str, Any]:
+    """Encrypt a draft with the key of its future id; returns data for StoreCreated.
+
+    `key` is the draft's present key. Raises AccessDenied rather than decrypt encrypted content.
+    """
+    new_key = node.keys.for_new(store_id)
+    if new_key is None and key is None:
+        return {}
+    if new_key is None:
+        raise missing_key_error(store_id)
+    if key not in node.keys.keys_for(store_id):
+        rekeying.rekey_staging(draft.file, lambda: [key] if key else [], new_key)
+    check = cipher.read_check(draft.file)
+    assert check is not None
+    return encryption_data(node, store_id, check)
+
+
+def missing_key_error(store_id: str) -> AccessDenied:
+    """The error for encrypted content whose new store has no key."""
+    return AccessDenied(
+        f"The content of store {store_id!r} is encrypted, and no key was given for {store_id!r}: "
+        'open the database with config={"encryption": {...}} that provides this key.'
+    )
+
+
+@contextmanager
+def new_draft(node: Context) -> Generator[Draft]:
+    """A draft for the duration of a block; at its end the draft is deleted unless it is in use."""
+    delete_orphans(node)
+    draft = _create_draft(node.layout)
+    try:
+        yield draft
+    finally:
+        _clean_up_draft(node, draft)
+
+
+def _create_draft(layout: Layout) -> Draft:
+    for _ in range(_TRIES):
+        path = layout.drafts / f"{uuid4().hex}{_LOCK}"
+        with _mutex:
+            _own_locks.add(path)
+        lock: LockFile | None = None
+        try:
+            with typed_errors(path):
+                lock = LockFile(path)
+                draft = Draft(layout, lock)
+                if lock.try_acquire(lock) and lock.in_place():
+                    draft.folder.mkdir(mode=0o700)
+                    return draft
+        except BaseException:
+            _release(path, lock)
+            raise
+        _release(path, lock)  # a sweep took the lock first and deletes the file
+    raise Unavailable(
+        f"{layout.drafts}: no temporary directory for a new store could be locked: try again."
+    )
+
+
+def _release(path: Path, lock: LockFile | None) -> None:
+    if lock is not None:
+        lock.close()
+    with _mutex:
+        _own_locks.discard(path)
+
+
+def _clean_up_draft(node: Context, draft: Draft) -> None:
+    """Delete what is left of a draft. In a forked child the catalog raises Forked, so it stays."""
+    try:
+        if draft.name not in _referenced_drafts(node):
+            remove_tree(draft.folder, ignore_errors=True)
+        draft.lock.delete()
+    except (PyesdbError, OSError) as error:  # the next sweep cleans up
+        logger.warning("Draft %s could not be removed: %s", draft.folder, error)
+    finally:
+        _release(draft.lock.path, draft.lock)
+
+
+def _reset_after_fork(_: object) -> None:
+    """Reset the draft locks in a forked child, because the drafts belong to the parent."""
+    global _mutex
+    _mutex = new_lock()
+    _own_locks.clear()
+
+
+register_child_hook(_reset_after_fork)
+
+
+def _referenced_drafts(node: Context) -> set[str]:
+    return {record.draft for record in node.catalog.records().values() if record.last == CREATED}
+
+
+def delete_orphans(node: Context) -> None:
+    """Delete drafts left behind by processes that have exited."""
+    with typed_errors(node.layout.drafts):
+        names = {name.removesuffix(_LOCK) for name in os.listdir(node.layout.drafts)}
+        for name in filter(_NAME.fullmatch, sorted(names)):
+            path = node.layout.drafts / f"{name}{_LOCK}"
+            with _mutex:
+                own = path in _own_locks
+            if not own:
+                _delete_if_orphaned(node, path, name)
+
+
+def _delete_if_orphaned(node: Context, path: Path, name: str) -> None:
+    lock = LockFile(path)
+    try:
+        if lock.try_acquire(lock) and name not in _referenced_drafts(node):
+            remove_tree(node.layout.draft_dir(name), ignore_errors=True)
+            lock.delete()
+    finally:
+        lock.close()
+
+
+def sweep_empty(node: Context) -> None:
+    """Delete empty stores whose creation a crash has interrupted, unless creation will resume."""
+    with typed_errors(node.layout.stores):
+        names = os.listdir(node.layout.stores)
+    for match in filter(None, map(_EMPTY.fullmatch, names)):
+        sweep_one = partial(_sweep_empty, node, node.layout.stores / match[0], *match.groups())
+        try:
+            run_locked(node, match[1], time.monotonic(), sweep_one)
+        except PyesdbError as error:
+            # another process may be creating the store; the next open tries again
+            logger.info("Leftover files in %s could not be removed: %s", match[0], error)
+
+
+def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
+    """Delete an unfinished store unless the catalog needs it. The caller holds the lock."""
+    record = node.catalog.get(store_id)
+    if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):
+        remove_tree(folder, ignore_errors=True)

@@ -1,0 +1,84 @@
+"""Unpacks a backup into a new file, and verifies it."""
+
+from contextlib import closing
+from pathlib import Path
+
+from pyesdb.engine.machine.state import MACHINE_VERSION, newest_state
+from pyesdb.engine.sqlite import backup, backup_format, cipher, other_programs
+from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
+from pyesdb.engine.sqlite.backup_format import Manifest
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.store.checking.verify import verify_file
+from pyesdb.model.errors import Corrupt, NewerFormat
+from pyesdb.model.keys import Key
+
+
+def unpack(
+    source: Path, target: Path, key: Key | None = None, check: cipher.KeyCheck | None = None
+) -> Manifest:
+    """Extract another node's replica from a backup to a new file. Raises Corrupt.
+
+    `key` and `check` belong to an encrypted store.
+    """
+    manifest = backup_format.read_manifest(source)
+
+    def keys() -> list[Key]:
+        return [] if key is None else [key]
+
+    backup.run_steps(backup_format.extract(source, manifest, target), None)
+    if check is not None:
+        with typed_errors(target):
+            cipher.write_key_check(target, check)
+            cipher.write_owner(target, cipher.Owner(manifest.database, manifest.incarnation))
+    backup.enable_wal(target, keys)
+    verify_backup(source, manifest, target, keys, None)
+    return manifest
+
+
+def verify_backup(
+    source: Path,
+    manifest: Manifest,
+    path: Path,
+    keys: Keys,
+    progress: Progress | None,
+    cluster_version: int | None = None,
+) -> None:
+    """Verify pages, indexes, digests and counters, and that the history matches the manifest.
+
+    `cluster_version`: the machine version of the cluster that receives the store.
+    """
+    with closing(FileSnapshot(path, read_only=False, keys=keys)) as snapshot:
+        if not other_programs.has_no_executable_schema(snapshot.connection):
+            raise Corrupt(
+                f"{source} has triggers or virtual tables, which a store never has. Use another "
+                "backup."
+            )
+        machine, state = snapshot.identity.get("machine", 0), newest_state(snapshot.all)
+    if int(machine) > MACHINE_VERSION:
+        raise NewerFormat(
+            f"{source} has machine version {machine}, but this pyesdb supports only up to "
+            f"{MACHINE_VERSION}: upgrade pyesdb."
+        )
+    if cluster_version is not None and int(machine) > cluster_version:
+        raise NewerFormat(
+            f"The backup has machine version {machine}, but this cluster has {cluster_version}. "
+            "Nothing was restored. Run `pyesdb cluster upgrade` when all nodes have the new "
+            "release."
+        )
+
+    def on_progress(done: int, total: int) -> None:
+        if progress is not None:
+            progress(manifest.bytes + manifest.bytes * done // total, 0)
+
+    identity = {"database": manifest.database, "incarnation": manifest.incarnation}
+    result = verify_file(path, identity, on_progress, keys=keys)
+    if not result.ok:
+        first = result.problems[0]
+        raise Corrupt(
+            f"{source} is damaged ({first.where}: {first.what}; {len(result.problems)} in total): "
+            "use another backup."
+        )
+    history = (state.position, state.seq, state.chain.hex())
+    if history != (manifest.position, manifest.seq, manifest.chain):
+        raise Corrupt(f"{source}: its history does not match its manifest: use another backup.")

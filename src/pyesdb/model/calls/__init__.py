@@ -1,0 +1,1 @@
+"""Every call as data: commands, queries and administrative requests, with their answers."""

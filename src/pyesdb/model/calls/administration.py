@@ -1,0 +1,790 @@
+"""Administrative requests: the operations of `Database` on whole stores, as data.
+
+The public classes make a request, and the backend answers it. A request's base class declares what
+`administer(request)` returns. It also declares the right that it needs, its routing, and the checks
+of its fields, which run in the client and before its handler. Class names are tags on the wire.
+"""
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from functools import partial
+from os import PathLike
+from typing import Annotated, Any, ClassVar, Generic, Literal, TypeVar
+
+import msgspec
+
+from pyesdb.model import limits
+from pyesdb.model.access import AccessToken, Need, Right
+from pyesdb.model.backup_folders import BackupFolder, Lineage, check_folder
+from pyesdb.model.calls.commands import encoded_size
+from pyesdb.model.calls.feeds import (
+    ConsumerId,
+    Credit,
+    FedSubscription,
+    FeedRequest,
+    Pulled,
+    Settlement,
+)
+from pyesdb.model.calls.queries import Page
+from pyesdb.model.calls.worker_reports import WorkerReport
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
+from pyesdb.model.checks import check_int
+from pyesdb.model.config import StoreConfig, StoreSettings
+from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, PlannedStore, RestoredStore
+from pyesdb.model.errors import RequestError
+from pyesdb.model.members import MemberList
+from pyesdb.model.names import SYSTEM, check_label, check_store_id, check_tags, check_template_name
+from pyesdb.model.redaction import DATA, Replacements, check_replacements
+from pyesdb.model.results import (
+    BackupInfo,
+    ClientFigures,
+    ClusterState,
+    ClusterUpgrade,
+    CopyState,
+    LogRecovery,
+    RecoveryResult,
+    RedactionResult,
+    RemoteLogServer,
+    ScavengeResult,
+    ServerState,
+    StoreFigures,
+    StoreInfo,
+    StoreReport,
+    TrashedStore,
+    VerifyResult,
+)
+from pyesdb.model.selectors import Selector, check_selector
+
+T = TypeVar("T")
+ReplicaState = Literal["running", "current", "current if possible"]
+
+
+def _check_id_or_system(store_id: object) -> str:
+    return SYSTEM if store_id == SYSTEM else check_store_id(store_id)
+
+
+# A check returns the value to use. `config.validation` has those that are named by a string.
+StoreId = Annotated[str, check_store_id]
+StoreIdOrSystem = Annotated[str, _check_id_or_system]
+TemplateName = Annotated[str, check_template_name]
+Folder = Annotated[BackupFolder, check_folder]
+Settings = Annotated[Mapping[str, Any], "settings"]
+SettingChanges = Annotated[Mapping[str, Any], "setting changes"]
+
+
+class Request(msgspec.Struct, Generic[T], frozen=True, tag=True):
+    """A request whose answer is a T."""
+
+    LONG: ClassVar[bool] = False
+    """Whether the request may take minutes, and so must not run in a small thread pool."""
+
+    CHANGES: ClassVar[bool] = True
+    """Whether the request changes stores or templates."""
+
+    FROZEN: ClassVar[bool] = False
+    """Whether the store that the request restores or copies begins frozen."""
+
+    RIGHT: ClassVar[Right | None] = "admin"
+    """The right required on `store_id`. If None, the server must filter the answer instead."""
+
+    ROUTE: ClassVar[Literal["any node", "this node", "catalog", "client"] | None] = None
+    """Where it runs. By default, a change runs on any node, and another request on this node.
+
+    "catalog": on this node, which catches up first if the client reads with consistency "latest".
+    "client": it names a path, so the client transfers the file instead of sending the request.
+    """
+
+    REPLICA: ClassVar[tuple[str, ReplicaState] | None] = None
+    """A field with a store's id, and the state that this node's replica of that store must have."""
+
+    def needs(self) -> list[Need]:
+        """The rights that a client needs. Override this if `RIGHT` is not enough."""
+        store_id = SYSTEM if self.RIGHT == "admin" else getattr(self, "store_id", SYSTEM)
+        return [] if self.RIGHT is None else [(self.RIGHT, store_id)]
+
+    def may_be_forwarded(self) -> bool:
+        """Whether another node may run the request if this node cannot."""
+        return self.CHANGES if self.ROUTE is None else self.ROUTE == "any node"
+
+    def needs_newest_catalog(self) -> bool:
+        """Whether a node catches up with the catalog before it runs the request."""
+        return self.CHANGES
+
+
+class CreateStore(Request[None], frozen=True):
+    """Create a store. When this is answered, the store is running and survives a crash."""
+
+    RIGHT = "manage"
+
+    store_id: StoreId
+    settings: Settings
+    exist_ok: bool = False
+    template: TemplateName | None = None
+
+    def needs_newest_catalog(self) -> bool:
+        """Skip the catch-up with `exist_ok`, so that a store is found even without a majority."""
+        return not self.exist_ok
+
+
+class RemoveStore(Request[None], frozen=True):
+    """Move a store to the trash, or erase it (`purge`)."""
+
+    RIGHT = "manage"
+    REPLICA = "store_id", "running"
+
+    store_id: StoreIdOrSystem
+    missing_ok: bool
+    purge: bool
+
+
+class RecoverStore(Request[str], frozen=True):
+    """Take a store out of the trash; the answer is its id."""
+
+    store_id: StoreId
+    as_: StoreId | None
+
+    def needs(self) -> list[Need]:
+        """Require `manage` on both the old and the new id, because recovery changes both."""
+        return [("manage", self.store_id), ("manage", self.as_ or self.store_id)]
+
+
+class EraseFromTrash(Request[None], frozen=True):
+    """Erase the removed stores that had an id, or one of them. Never touches a live store."""
+
+    RIGHT = "manage"
+
+    store_id: StoreId
+    incarnation: Annotated[int, partial(check_int, what="incarnation")] | None
+
+
+class ListTrash(Request[list[TrashedStore]], frozen=True):
+    """The stores that can be recovered."""
+
+    CHANGES = False
+    RIGHT = None
+    ROUTE = "catalog"
+
+
+class ListStores(Request[dict[str, StoreInfo]], frozen=True):
+    """The stores that exist, by id."""
+
+    CHANGES = False
+    RIGHT = None
+    ROUTE = "catalog"
+
+    prefix: str | None
+    tags: Annotated[Iterable[str], check_tags] | None
+    system: bool
+
+
+class ChangedStores(Request[StoreReport], frozen=True):
+    """The stores created, removed, changed or written since `cursor`; all for unknown cursors."""
+
+    CHANGES = False
+    RIGHT = None
+
+    prefix: str
+    tags: tuple[str, ...]
+    cursor: bytes
+
+
+class Pull(Request[Pulled | None], frozen=True):
+    """A worker's request for the news of all its stores. None: the node does not have the feed.
+
+    A feed belongs to one connection, and claims as `consumer`. After any failed request, the worker
+    opens a new feed under another id. With `leaves`, the feed ends after this answer.
+    """
+
+    CHANGES = False
+    RIGHT = None
+
+    consumer: ConsumerId
+    credits: Annotated[list[Credit], msgspec.Meta(max_length=limits.FEED_CONSUMERS_MAX)]
+    opens: FeedRequest | None = None
+    subscriptions: list[FedSubscription] = []
+    settlements: list[Settlement] = []
+    leaves: bool = False
+    report: WorkerReport | None = None
+
+
+class DescribeStore(Request[StoreInfo], frozen=True):
+    """Status, settings and incarnation of a store."""
+
+    CHANGES = False
+    RIGHT = "read"
+    ROUTE = "catalog"
+
+    store_id: StoreIdOrSystem
+
+
+class UpdateStore(Request[StoreConfig], frozen=True):
+    """Change settings of a store; the answer has all of the store's settings."""
+
+    LONG = True  # the update may index the stored events
+    RIGHT = "manage"
+
+    store_id: StoreIdOrSystem
+    settings: SettingChanges
+
+
+class SetFrozen(Request[None], frozen=True):
+    """Freeze or thaw a store."""
+
+    RIGHT = "manage"
+
+    store_id: StoreIdOrSystem
+    frozen: bool
+
+
+class SaveTemplate(Request[None], frozen=True):
+    """Save settings under a name."""
+
+    LONG = True  # applies the settings to the stores that have the template
+
+    name: TemplateName
+    settings: Settings
+
+
+class ListTemplates(Request[dict[str, StoreSettings]], frozen=True):
+    """The templates by name."""
+
+    CHANGES = False
+    RIGHT = None
+    ROUTE = "catalog"
+
+
+class RemoveTemplate(Request[None], frozen=True):
+    """Remove a template."""
+
+    name: TemplateName
+
+
+class BackUpStore(Request[BackupInfo], frozen=True):
+    """Write a store into one new file."""
+
+    CHANGES = False
+    LONG = True
+    RIGHT = "manage"
+    ROUTE = "client"
+
+    store_id: str
+    path: str | PathLike[str]
+
+
+class CompareBackup(Request[bool], frozen=True):
+    """Whether a new backup of a store would match the backup that `manifest` describes."""
+
+    CHANGES = False
+    LONG = True  # like a backup, it checks the pages of the store's file
+    RIGHT = "manage"
+
+    store_id: str
+    manifest: bytes
+    """The manifest as JSON."""
+
+
+class RestoreBackup(Request[str], frozen=True):
+    """Create a store from a backup; the answer is its id."""
+
+    LONG = True
+    ROUTE = "client"
+
+    path: str | PathLike[str]
+    as_: str | None
+    frozen: bool = False
+
+
+class DescribeBackup(Request[BackupStatus], frozen=True):
+    """The state of continuous backup on this node."""
+
+    CHANGES = False
+
+
+class StopBackup(Request[None], frozen=True):
+    """Switch continuous backup off."""
+
+    LONG = True
+
+
+class ListBackupWindows(Request[list[BackupWindow]], frozen=True):
+    """The times to which continuous backup can restore each store, or the stores of one id."""
+
+    CHANGES = False
+    LONG = True  # waits for the bucket
+
+    store_id: StoreId | None
+
+    def needs(self) -> list[Need]:
+        """Only an administrator may list all stores."""
+        return [("admin", SYSTEM) if self.store_id is None else ("manage", self.store_id)]
+
+
+class RestoreToTime(Request[RestoredStore], frozen=True):
+    """Create a store from the continuous backup, as it was at a time; None is the latest time."""
+
+    LONG = True
+
+    store_id: StoreId
+    at: datetime | None
+    as_: StoreId | None
+
+    def needs(self) -> list[Need]:
+        """Require `manage` even on the source, because a restore can bring back deleted events."""
+        return [("manage", self.store_id), ("manage", self.as_ or self.store_id)]
+
+
+class RestoreToTimeFrozen(RestoreToTime, Request[RestoredStore], frozen=True):
+    """The new store begins frozen. As a field, an older server would ignore that."""
+
+    FROZEN = True
+
+
+class PlanRestoreToTime(Request[PlannedStore], frozen=True):
+    """The dry run of `RestoreToTime`. As a field, an older server would ignore it, and restore."""
+
+    CHANGES = False
+    LONG = True
+
+    store_id: StoreId
+    at: datetime | None
+    as_: StoreId | None
+
+    def needs(self) -> list[Need]:
+        """The rights of the restore."""
+        return RestoreToTime(self.store_id, self.at, self.as_).needs()
+
+
+class EraseBackups(Request[None], frozen=True):
+    """Record that the continuous backup must drop the history of all stores with an id."""
+
+    LONG = True  # waits for the bucket
+    RIGHT = "manage"
+
+    store_id: StoreId
+
+
+class FinishBackupErasure(Request[bool], frozen=True):
+    """Wait briefly until the bucket has dropped an id's purged and erased data. True on success."""
+
+    CHANGES = False
+    LONG = True
+    RIGHT = "manage"
+
+    store_id: StoreId
+
+    def needs_newest_catalog(self) -> bool:
+        """Always catch up, because another node may have recorded the erasure."""
+        return True
+
+
+class ExplainBackupErasure(Request[list[str]], frozen=True):
+    """Why buckets keep an id's erased data until an operator acts. The answer names their URLs."""
+
+    CHANGES = False
+    LONG = True  # waits for the bucket
+
+    store_id: StoreId
+
+
+class BeginBucketRestore(Request[None], frozen=True):
+    """Record the folder that all stores are about to be restored from."""
+
+    folder: Folder
+    written: int
+    """The time of the folder's last pack."""
+    lineage: Lineage
+    window: int
+    is_latest: bool
+    chosen: str = ""
+    """See `Lineage.chosen`."""
+
+
+class FinishBucketRestore(Request[None], frozen=True):
+    """Record that the database has every store of a folder."""
+
+    folder: Folder
+
+
+class RecordStoreSource(Request[None], frozen=True):
+    """Record that a store was restored from the store `source_id` in a folder."""
+
+    store_id: StoreId
+    folder: Folder
+    source_id: StoreId
+
+
+class RecordFolderErasure(Request[bool], frozen=True):
+    """Record that a former folder has lost a store, or all (None). False for an unknown folder."""
+
+    folder: Folder
+    store_id: StoreId | None
+
+
+class CopyStore(Request[None], frozen=True):
+    """Create a store from all or part of another store."""
+
+    LONG = True
+    REPLICA = "source", "current"
+
+    source: StoreIdOrSystem
+    target: StoreId
+    select: Annotated[Selector, check_selector] | None
+    as_of: int | datetime | None
+
+    def needs(self) -> list[Need]:
+        """Require `read` on the source and `manage` on the target."""
+        return [("read", self.source), ("manage", self.target)]
+
+
+class CopyStoreFrozen(CopyStore, Request[None], frozen=True):
+    """The new store begins frozen. As a field, an older server would ignore that."""
+
+    FROZEN = True
+
+
+class AddToken(Request[None], frozen=True):
+    """Add an access token. The request carries only its digest."""
+
+    name: str
+    digest: bytes
+    stores: tuple[str, ...]
+    may: tuple[str, ...]
+    calls_per_second: int | None = None
+
+
+class AddExpiringToken(Request[None], frozen=True):
+    """Add a token that expires. An older server would ignore a further field of `AddToken`."""
+
+    token: AddToken
+    expires: datetime | float
+    """A time, or seconds from now."""
+
+
+class RotateToken(Request[None], frozen=True):
+    """Replace an access token by a new one with the same rights and expiry."""
+
+    name: str
+    digest: bytes
+
+
+class RenewToken(Request[None], frozen=True):
+    """Replace an access token by a new one with the same rights, and with another expiry."""
+
+    name: str
+    digest: bytes
+    expires: datetime | float | None
+    """A time, or seconds from now. None if the new token never expires."""
+
+
+class RemoveToken(Request[None], frozen=True):
+    """Remove an access token."""
+
+    name: str
+
+
+class ListTokens(Request[list[AccessToken]], frozen=True):
+    """The access tokens by name."""
+
+    CHANGES = False
+    ROUTE = "catalog"
+
+
+class SummarizeCatalog(Request[CatalogSummary], frozen=True):
+    """Templates, access tokens and erasures, for a round of backups."""
+
+    CHANGES = False
+    RIGHT = None
+
+    knows_expiry: bool = False
+    """Otherwise expiring tokens are left out: an older client would record them as permanent."""
+
+
+class RestoreCatalog(Request[None], frozen=True):
+    """Add the templates and access tokens whose names the catalog does not know.
+
+    `guarded`: from now on clients need a token, even if there is none.
+    """
+
+    templates: dict[str, dict[str, Any]] = {}
+    tokens: tuple[TokenDigest, ...] = ()
+    guarded: bool = False
+
+
+class RestoreExpiringTokens(Request[None], frozen=True):
+    """Like `RestoreCatalog`, if a token expires. An older server refuses this request."""
+
+    tokens: tuple[TokenDigest, ...]
+
+
+class Audit(Request[Page], frozen=True):
+    """The next lifecycle events after a position.
+
+    `before`: where the audit ends. Pass the position after the `head` of the first answer.
+    """
+
+    CHANGES = False
+    ROUTE = "catalog"
+
+    after: int
+    store_id: str | None
+    before: int | None = None
+
+    def needs(self) -> list[Need]:
+        """Without a store, the server limits the answer to the visible stores."""
+        return [] if self.store_id is None else [("read", self.store_id)]
+
+
+class ListFigures(Request[list[StoreFigures]], frozen=True):
+    """The statistics of all stores, by id, for monitoring."""
+
+    CHANGES = False
+    RIGHT = None
+
+
+class ListCopies(Request[list[CopyState]], frozen=True):
+    """The replicas on this cluster node, including the catalog's."""
+
+    CHANGES = False
+
+    store_id: str | None = None
+    """List only this store."""
+    durable: bool = False
+    """Sync the replicas first, so that the reported state survives a power cut."""
+    marks: bool = False
+    """Include the chain after earlier entries, so that active replicas can be compared."""
+    removed: bool = False
+    """Include the stores in the trash."""
+    store_ids: tuple[str, ...] | None = None
+    """List only these stores. A node of an earlier release lists all."""
+
+
+class ListClients(Request[list[ClientFigures]], frozen=True):
+    """The clients of a server. A directory has none."""
+
+    CHANGES = False
+    RIGHT = None
+
+
+class DescribeServer(Request[ServerState], frozen=True):
+    """The version and the clock of the process that answers."""
+
+    CHANGES = False
+
+
+class DescribeCluster(Request[ClusterState], frozen=True):
+    """A cluster's nodes and the progress of their replicas. Only a running node can answer."""
+
+    CHANGES = False
+
+    stores: str = "*"
+    """A pattern for the ids of the stores to describe."""
+
+
+class DrainNode(Request[None], frozen=True):
+    """Move a node's stores to the other nodes, or cancel the drain."""
+
+    node: str
+    drained: bool = True
+
+
+class DescribeMembers(Request[MemberList], frozen=True):
+    """The newest list of members that a node knows."""
+
+    CHANGES = False
+
+    node: str = ""
+    """The sender's name, if the sender is a node."""
+    members: MemberList | None = None
+    """The newest list that the sender knows."""
+
+
+class AddNodes(Request[MemberList], frozen=True):
+    """Record nodes as joining. Each becomes active by itself once it runs. Can be repeated."""
+
+    nodes: str
+    """The nodes, in the syntax of `--nodes`."""
+
+
+class RemoveNodes(Request[MemberList], frozen=True):
+    """Drain nodes and record them as leaving. The cluster finishes the removal. Can be repeated."""
+
+    LONG = True
+
+    names: tuple[str, ...]
+
+
+class UpgradeCluster(Request[ClusterUpgrade], frozen=True):
+    """Raise a cluster to the newest machine version of its nodes, if all nodes support it."""
+
+
+class DescribeLogs(Request[int], frozen=True):
+    """How many times the cluster's logs have been started, as far as this node knows.
+
+    The answer is 0 if this node has a different `database`. A caller without a database sends "".
+    """
+
+    CHANGES = False
+
+    database: str
+
+
+class ListLogServers(Request[list[RemoteLogServer]], frozen=True):
+    """The log servers to which the log server of a node is connected."""
+
+    CHANGES = False
+
+
+class PlanRecovery(Request[LogRecovery], frozen=True):
+    """Report what `RecoverLogs` would do, as a dry run."""
+
+    CHANGES = False
+    LONG = True
+
+
+class RecoverLogs(Request[LogRecovery], frozen=True):
+    """Create new logs for the stores of a cluster whose logs are lost."""
+
+    LONG = True
+    ROUTE = "this node"
+
+
+class SetCopyAside(Request[None], frozen=True):
+    """Move a node's replica of a store to its trash, and fetch a new one from another node."""
+
+    ROUTE = "this node"
+
+    store_id: str
+    incarnation: int
+
+
+class AbandonStream(Request[CopyState | None], frozen=True):
+    """Apply no further entry of a period's stream. The answer is the state of the replica."""
+
+    CHANGES = False
+
+    store_id: str
+    incarnation: int
+    stream: str
+
+
+class AbandonSharedStream(Request[dict[int, CopyState | None]], frozen=True):
+    """Like `AbandonStream`, for some stores of a shared stream. The answer may omit stores."""
+
+    CHANGES = False
+
+    stream: str
+    incarnations: tuple[int, ...]
+
+
+class SavePeriod(Request[None], frozen=True):
+    """Make a node save the period that begins after an entry, because its replica is stuck."""
+
+    CHANGES = False
+
+    incarnation: int
+    after: int
+
+
+class FinishErasure(Request[bool], frozen=True):
+    """Wait briefly until all nodes have erased the purged stores with this id. True if so."""
+
+    CHANGES = False
+    LONG = True
+    RIGHT = "manage"
+
+    store_id: StoreIdOrSystem
+
+
+class EraseTraces(Request[str], frozen=True):
+    """Remove a node's traces of erased data. The answer describes what remains, or is ""."""
+
+    CHANGES = False
+    LONG = True
+
+    store_id: str
+    incarnation: int = 0
+    """The store that was scavenged; 0 for the purged stores of the id."""
+    last: int = 0
+    """The last entry of the period in which the scavenge ended."""
+
+
+class VerifyCopy(Request[VerifyResult], frozen=True):
+    """Verify the integrity of a store's replica on one node."""
+
+    CHANGES = False
+    LONG = True
+
+    node: str
+    store_id: str
+
+
+class VerifyCatalog(Request[VerifyResult], frozen=True):
+    """Verify the integrity of the catalog's file."""
+
+    CHANGES = False
+    LONG = True
+
+
+class Job(msgspec.Struct, Generic[T], frozen=True, tag=True):
+    """Long work on one store, whose answer is a T. It reports its progress and can be cancelled."""
+
+    CHANGES: ClassVar[bool] = False
+    """Whether the job changes the store."""
+
+    RIGHT: ClassVar[Right] = "admin"
+
+
+class Verify(Job[VerifyResult], frozen=True):
+    """Verify the integrity of the store's file."""
+
+    RIGHT = "read"
+
+
+class Redaction(Job[RedactionResult], frozen=True):
+    """Replace values inside the selected events, or inside the events at some positions."""
+
+    CHANGES = True
+    RIGHT = "manage"
+
+    target: Selector | tuple[int, ...]
+    replacements: Replacements
+    reason: str
+    keep_snapshots: bool
+    dry_run: bool
+
+    def check(self) -> None:
+        """Raise RequestError for invalid fields. The client and the node both call this."""
+        check_replacements(self.replacements)
+        positions = self.target if isinstance(self.target, tuple) else ()
+        for position in positions:
+            check_int(position, "A position", least=1)
+        if DATA in self.replacements and len(positions) != 1:
+            raise RequestError("The whole data can be replaced for only one position at a time.")
+        if self.reason != "":
+            check_label(self.reason, "The reason")
+        elif not self.dry_run:
+            raise RequestError("A redaction needs a reason for the audit, such as a ticket number.")
+        if encoded_size(self) > limits.CONTROL_CALL_BYTES_MAX:
+            raise RequestError(
+                "The selector or the positions of a redaction and its new values may have "
+                f"{limits.CONTROL_CALL_BYTES_MAX:,} bytes together. Split it."
+            )
+
+
+class RecoverStream(Job[RecoveryResult], frozen=True):
+    """Undo the last deletion or truncation of a stream. A repetition has the same `command_id`."""
+
+    CHANGES = True
+    RIGHT = "manage"
+
+    command_id: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
+    stream: str
+
+
+class Scavenge(Job[ScavengeResult], frozen=True):
+    """Remove hidden events. `rewrite`: whether the file is rewritten at the end; None: if small."""
+
+    CHANGES = True
+    RIGHT = "manage"
+
+    rewrite: bool | None

@@ -1,0 +1,389 @@
+"""Queries describe a store's reads as data, just as commands describe its writes.
+
+The public classes check the arguments and make a query; `store.reading.answers` answers it on one
+read connection. A query's base class declares what `ask(query)` returns. A query holds plain values
+only, so it can be sent to another process.
+
+A read of many events is several queries: the answer to `ReadStream` or `ReadAll` is its first page,
+and says how `ContinueRead` gets the next page.
+"""
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Generic, NamedTuple, TypeVar
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.results import Snapshot, StoreStats, StreamInfo
+from pyesdb.model.selectors import Selector
+from pyesdb.model.sql import Parameters, SqlResult
+from pyesdb.model.states import StreamVersion
+from pyesdb.model.subscriptions import Kept, ParkedEvent, SubscriptionInfo
+
+T = TypeVar("T")
+
+accepts_lag = ContextVar("accepts_lag", default=False)
+"""Whether this thread or task is inside `from_any_replica`."""
+
+
+@contextmanager
+def from_any_replica() -> Generator[None]:
+    """Let a lagging node answer the block's queries, despite `consistency=linearizable`."""
+    token = accepts_lag.set(True)
+    try:
+        yield
+    finally:
+        accepts_lag.reset(token)
+
+
+class Query(msgspec.Struct, Generic[T], frozen=True, tag=True):
+    """A query whose answer is a T."""
+
+
+class Head(Query[int], frozen=True):
+    """The position of the newest event."""
+
+
+class Reached(NamedTuple):
+    """The progress of a store."""
+
+    applied: int
+    """The number of the last entry."""
+    position: int
+    """The position of the newest event."""
+
+
+class Progress(Query[Reached], frozen=True):
+    """The last entry and the newest event."""
+
+
+# -- events
+
+
+class ReadState(msgspec.Struct, frozen=True, array_like=True):
+    """Where a read continues. Its end was fixed by the first page."""
+
+    low: int
+    """For a stream the next version, else the position after which to read."""
+    high: int
+    """For a stream the last version, else the position before which to read."""
+    head: int
+    left: int | None
+    """How many more events the read may return."""
+    last: int
+    """The position of the last event that was returned."""
+    page: int
+    """The size of the next page, in rows."""
+    version: int = -1
+    stream: int = 0
+    """The stream's numeric id within its store."""
+    hide: bool = False
+    """Whether events of system streams are left out."""
+
+
+class Page(msgspec.Struct, frozen=True):
+    """One page of a read. An empty page does not mean that the read is finished."""
+
+    events: list[RecordedEvent]
+    version: StreamVersion
+    """The stream's last version when the read began; NO_STREAM for a read of all streams."""
+    head: int
+    """The position up to which the read has examined the store."""
+    following: ReadState | None
+    """Where the read continues; None at its end."""
+
+
+class ReadStream(Query[Page], frozen=True):
+    """A stream's events by version. Raises StreamNotFound, StreamDeleted, StreamTombstoned."""
+
+    stream: str
+    first: int | None = None
+    last: int | None = None
+    limit: int | None = None
+    backwards: bool = False
+    missing_ok: bool = False
+    until: int | None = None
+    """Read the stream as it was at this position."""
+    until_time: int | None = None
+    """Read the stream as it was at this time (microseconds, compared with `created`)."""
+
+
+class ReadAll(Query[Page], frozen=True):
+    """Events of all streams by position, optionally filtered by a selector."""
+
+    after: int = 0
+    before: int | None = None
+    select: Selector | None = None
+    limit: int | None = None
+    backwards: bool = False
+    system: bool = False
+    """Whether events of system streams are included."""
+    until: int | None = None
+    until_time: int | None = None
+    hidden: bool | UnsetType = UNSET
+    """False leaves out deleted, truncated and expired events; see `WithoutHidden`."""
+
+
+class ContinueRead(Query[Page], frozen=True):
+    """The next page of a read."""
+
+    read: ReadStream | ReadAll
+    state: ReadState
+    columns: bool = False
+    """Whether the answer may be a `ColumnPage`. An older server ignores this field."""
+
+
+class Examined(msgspec.Struct, frozen=True):
+    """The result of one scan by a follower."""
+
+    events: list[RecordedEvent]
+    scanned: int
+    """The last position examined, selected or not."""
+    position: int
+    """The position of the newest event of the store."""
+    page: int
+    """The size of the next scan, in rows."""
+    scanned_id: bytes = b""
+    """The id of the event at `scanned`, if a selector has left that event out."""
+
+
+class Examine(Query[Examined], frozen=True):
+    """The next events after a position, as a follower reads them.
+
+    It examines a bounded part of the store, so the answer may have no events although there are
+    more to examine.
+    """
+
+    after: int
+    select: Selector | None
+    system: bool
+    page: int
+    hidden: bool | UnsetType = UNSET
+
+
+class Columns(msgspec.Struct, frozen=True):
+    """Events in columnar form. Each field concatenates the values of all events, in order.
+
+    Numbers are decimal and separated by commas. Bytes follow each other without a separator.
+    """
+
+    stream_names: dict[int, str]
+    """Maps the numeric ids in `streams` to stream names."""
+    type_names: dict[int, str]
+    positions: bytes
+    streams: bytes
+    versions: bytes
+    types: bytes
+    created: bytes
+    ids: bytes
+    data: bytes
+    data_sizes: bytes
+    metadata: bytes
+    metadata_sizes: bytes
+    tags: bytes
+    tags_sizes: bytes
+    times: bytes
+    """A JSON object that maps positions to times, for events with an explicit time."""
+    content_types: bytes
+    """A JSON object that maps positions to content types, for non-JSON events."""
+
+
+class ColumnPage(msgspec.Struct, frozen=True, array_like=True):
+    """A `Page` for another process, whose decoder creates the events."""
+
+    events: Columns
+    version: StreamVersion
+    head: int
+    following: ReadState | None
+
+
+class EventsAt(Query[list[RecordedEvent]], frozen=True):
+    """Read the events at these positions, in order, skipping removed events.
+
+    The answer may end earlier if they are large. Then ask for the positions after its last event.
+    """
+
+    positions: list[int]
+    hidden: bool | UnsetType = UNSET
+
+
+# -- streams
+
+
+class LastVersion(Query[StreamVersion], frozen=True):
+    """The last version of a stream; NO_STREAM if it is missing, deleted or tombstoned."""
+
+    stream: str
+
+
+class StreamDetails(Query[StreamInfo], frozen=True):
+    """Versions, state and retention of a stream; raises StreamNotFound."""
+
+    stream: str
+
+
+class StreamNames(Query[tuple[list[str], str]], frozen=True):
+    """The stream names after `after`, and the name to continue after ("" at the end)."""
+
+    prefix: str
+    after: str
+    limit: int
+    system: bool
+
+
+class TrackedPosition(Query[int | None], frozen=True):
+    """The position that an append recorded for a source."""
+
+    source: str
+
+
+class Recorded(NamedTuple):
+    """The stored record of a command."""
+
+    outcome: Outcome | None
+    streams: list[str]
+    """Names of the streams that the command appended to."""
+    applied: int
+    """The last log entry that was applied when the query ran."""
+
+
+class CommandOutcome(Query[Recorded], frozen=True):
+    """The recorded outcome of a command."""
+
+    command_id: bytes
+
+
+class Snapshots(Query[list[Snapshot]], frozen=True):
+    """List snapshots by stream, source and version. A source or stream of None matches all."""
+
+    source: str | None
+    stream: str | None
+
+
+class SnapshotAt(Query[Snapshot], frozen=True):
+    """The snapshot at a version (None: the newest); raises SnapshotNotFound."""
+
+    source: str
+    stream: str
+    version: int | None
+
+
+class SnapshotToLoad(Query[Snapshot | None], frozen=True):
+    """The snapshot that a load starts from, at most at version `to_version`.
+
+    None if events after the snapshot are hidden, because skipping them would produce a state that
+    never existed. Repeat the query after reading the events, to confirm that the read had no gap.
+    """
+
+    source: str
+    stream: str
+    to_version: int | None
+
+
+class Statistics(Query[StoreStats], frozen=True):
+    """The statistics of the store."""
+
+
+class LastChange(Query[int], frozen=True):
+    """When a stream was last created, truncated, deleted or scavenged (us); 0: never."""
+
+
+class Subscriptions(Query[list[SubscriptionInfo]], frozen=True):
+    """All persistent subscriptions, by name."""
+
+
+class SubscriptionNamed(Query[SubscriptionInfo], frozen=True):
+    """One persistent subscription; raises SubscriptionNotFound."""
+
+    name: str
+
+
+class ParkedEvents(Query[list[ParkedEvent]], frozen=True):
+    """The next parked events of a subscription after a position; raises SubscriptionNotFound."""
+
+    name: str
+    after: int
+    limit: int
+
+
+class Sql(Query[SqlResult], frozen=True):
+    """One SELECT on the views `events` and `streams`; raises InvalidSql, DeadlineExceeded.
+
+    It is answered by a child process (`store.reading.sql`), not on a read connection.
+    """
+
+    sql: str
+    parameters: Parameters
+
+
+# -- consumers
+
+
+class SubscriptionRow(NamedTuple):
+    """The fields of a persistent subscription that consumers need."""
+
+    number: int
+    select: Selector
+    kept: Kept
+    cursor: int
+
+
+class SubscriptionToConsume(Query[SubscriptionRow], frozen=True):
+    """Look up a subscription when a consumer starts. Raises SubscriptionNotFound."""
+
+    name: str
+
+
+class PollResult(msgspec.Struct, frozen=True):
+    """What a poll found. `wait_s`: seconds until something is due; None: nothing is scheduled."""
+
+    kept: Kept
+    cursor: int
+    scanned: int
+    events: list[RecordedEvent]
+    more: bool
+    """Whether the store has more events to examine."""
+    due: bool
+    """Whether a delivery is due that this consumer can claim."""
+    late: bool
+    """Whether a lease has expired."""
+    full: bool
+    """Whether the subscription's window is full."""
+    idle: bool
+    """Whether there is nothing to claim for any consumer."""
+    wait_s: float | None
+    defers: bool = False
+    """Whether the store accepts deferred events. An older server omits this field."""
+
+
+class Poll(Query[PollResult | None], frozen=True):
+    """A consumer's poll: up to `most` events after the position that it has examined.
+
+    None if the subscription no longer exists. `settling`: how many events the consumer's next claim
+    will settle.
+    """
+
+    number: int
+    consumer: bytes
+    select: Selector | None
+    most: int
+    settling: int
+    cursor: int
+    scanned: int
+    hidden: bool | UnsetType = UNSET
+    shows_after: int | UnsetType = UNSET
+    """`hidden` applies only up to this position. An older server ignores this field."""
+
+
+class WithoutHidden(Query[None], frozen=True):
+    """The envelope in which a query with `hidden=False` is sent to another process.
+
+    An older server ignores unknown fields of a query, and would return the hidden events. Such a
+    server does not know this envelope, so it refuses the query.
+    """
+
+    query: ReadAll | ContinueRead | Examine | EventsAt | Poll

@@ -1,0 +1,1 @@
+"""Conversions to and from standard formats: JSON, CloudEvents, times, ETags and trace context."""

@@ -1,0 +1,309 @@
+"""Encodes and decodes user values. This runs in the caller's thread, outside every lock.
+
+Invariants: no value changes silently (NaN, two keys with one text), and every encoded value can be
+decoded again.
+"""
+
+import json
+import math
+from collections.abc import Mapping
+from typing import Any, get_origin
+
+import msgspec
+
+from pyesdb.model import limits
+from pyesdb.model.error_text import A_STR, advice
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.formats.all_fields import with_omitted_fields
+from pyesdb.model.formats.json_keys import check_keys
+from pyesdb.model.formats.json_text import explain_malformed
+from pyesdb.model.formats.pydantic_models import build_decoder, dump, is_model
+from pyesdb.model.refusals import over_limit
+
+JSON = "application/json"
+OCTETS = "application/octet-stream"
+_SEE_BYTES = advice("; its bytes are in .data", "see_bytes")
+
+
+def _encode_hook(value: Any) -> Any:
+    if isinstance(value, msgspec.Raw):  # only reached by the check of numbers
+        return _decoder.decode(value)
+    if is_model(value.__class__):
+        return dump(value)
+    if isinstance(value, Mapping):
+        items: Mapping[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
+        return dict(items)
+    raise TypeError(f"a {type(value).__name__} cannot be encoded as JSON")
+
+
+def _keep_digits(number: str) -> msgspec.Raw:
+    _decoder.decode(number)  # refuses a number that readers cannot decode: 1e400
+    return msgspec.Raw(number)
+
+
+_encoder = msgspec.json.Encoder(enc_hook=_encode_hook)
+_decoder = msgspec.json.Decoder()
+_exact_decoder = msgspec.json.Decoder(float_hook=_keep_digits)
+
+
+def _check_numbers(value: Any) -> None:
+    if isinstance(value, float):
+        if not math.isfinite(value):
+            raise ValueError(f"{value} is not a JSON number: use None or a string")
+    elif isinstance(value, (dict, list, tuple)):
+        items: Any = value.values() if isinstance(value, dict) else value  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]
+        for item in items:
+            _check_numbers(item)
+
+
+def _round_trips(value: object, encoded: bytes) -> bool:
+    """True if decoding returns an equal value. A fast path around the checks in `encode`."""
+    try:
+        return _decoder.decode(encoded) == value
+    except Exception:  # noqa: BLE001  (the `__eq__` of a user's class may raise anything)
+        return False
+
+
+def encode(value: Any, what: str) -> bytes:
+    """Encode anything that msgspec or pydantic supports as JSON. Raises InvalidEvent."""
+    try:
+        encoded = _encoder.encode(value)
+        if value.__class__ is dict and _round_trips(value, encoded):
+            return encoded
+        # a dict without a second brace contains no object, so no field was omitted
+        if value.__class__ is not dict or encoded.find(b"{", 1) > 0:
+            original, value = value, with_omitted_fields(value)
+            if value is not original:
+                encoded = _encoder.encode(value)
+            check_keys(value)
+        else:
+            try:
+                "".join(value)  # the fastest test that all keys are strings
+            except TypeError:
+                check_keys(value)
+        if encoded.find(b"null") >= 0:  # how msgspec writes NaN and Infinity; `in` is slower
+            _check_numbers(msgspec.to_builtins(value, enc_hook=_encode_hook))
+    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+        raise InvalidEvent(f"{what} cannot be encoded: {error}") from error
+    if (reason := json_problem(encoded)) is not None:  # msgspec copies a Raw without checking it
+        raise InvalidEvent(f"{what} is not JSON ({reason}): check the msgspec.Raw in it.")
+    return encoded
+
+
+def to_builtins(value: Any, what: str) -> Any:
+    """The dicts, lists and scalars that `encode` writes for a value. Raises InvalidEvent."""
+    encode(value, what)
+    return msgspec.to_builtins(with_omitted_fields(value), enc_hook=_encode_hook)
+
+
+def encode_data(data: Any, content_type: str | None, what: str = "data") -> tuple[bytes, str]:
+    """The stored bytes and content type of event or snapshot data; raises InvalidEvent."""
+    if content_type is not None:
+        check_content_type(content_type)
+        content_type = str.__str__(content_type)  # a subclass cannot be encoded
+    if isinstance(data, (bytes, bytearray, memoryview)):
+        raw = bytes(data)  # pyright: ignore[reportUnknownArgumentType]
+        if content_type is not None and is_json(content_type):
+            _check_json(raw, content_type, what)
+        return raw, content_type or OCTETS
+    encoded = encode({} if data is None else data, what)
+    if _MASK in encoded and _has_masked_secret(data, encoded):
+        raise InvalidEvent(
+            f"{what} has a secret that pydantic shows as {_MASK.decode()} (SecretStr): its value "
+            "would be lost; use a plain type or a field_serializer that returns get_secret_value()."
+        )
+    return encoded, content_type or JSON
+
+
+_MASK = b'"**********"'
+
+
+def _has_masked_secret(data: object, encoded: bytes) -> bool:
+    """Whether encoding changed a pydantic model because pydantic masks secrets."""
+    try:
+        return is_model(type(data)) and build_decoder(type(data))(encoded) != data
+    except ValueError:
+        return True
+
+
+_skip = msgspec.json.Decoder(msgspec.Raw).decode
+
+
+def json_problem(data: bytes) -> str | None:
+    """The reason why bytes are not JSON (RFC 8259); None if they are."""
+    try:
+        _skip(data.decode())
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        return explain_malformed(data, error)
+    return None
+
+
+def _check_json(data: bytes, content_type: str, what: str) -> None:
+    """Refuse invalid JSON, because one such event breaks queries over the JSON of all events."""
+    why = json_problem(data)
+    if why is not None:
+        raise InvalidEvent(
+            f"{what} is declared as {content_type} but is not JSON ({why}): {data[:40]!r}; correct "
+            f"it, or omit content_type to store it as {OCTETS}"
+        )
+
+
+def check_content_type(content_type: object) -> None:
+    """Check a content type. Raises InvalidEvent."""
+    if not isinstance(content_type, str):
+        raise InvalidEvent("content_type must be " + A_STR + f", not {type(content_type).__name__}")
+    size = len(content_type.encode("utf-8", "replace"))
+    if not content_type.isprintable() or not 0 < size <= limits.CONTENT_TYPE_BYTES_MAX:
+        raise InvalidEvent(
+            f"content_type must be 1-{limits.CONTENT_TYPE_BYTES_MAX} printable characters."
+        )
+
+
+def encode_metadata(metadata: object, what: str = "metadata") -> bytes:
+    """JSON bytes of a mapping with string keys, b"" for none; raises InvalidEvent.
+
+    A JSON object that is given as `msgspec.Raw` is kept as written.
+    """
+    if metadata is None:
+        return b""
+    if isinstance(metadata, msgspec.Raw):
+        if len(metadata) > limits.EVENT_BYTES_MAX:  # decoding it could take much memory
+            raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, len(metadata))
+        return _check_decodable(bytes(metadata), what)
+    if not isinstance(metadata, Mapping):
+        raise InvalidEvent(f"{what} must be a mapping, not {type(metadata).__name__}.")
+    pairs: dict[Any, Any] = dict(metadata)  # pyright: ignore[reportUnknownArgumentType]
+    for key in pairs:
+        if not isinstance(key, str):
+            raise InvalidEvent(f"{what} keys must be strings, not {key!r:.60}.")
+    return _check_decodable(encode(pairs, what), what) if pairs else b""
+
+
+def _check_decodable(metadata: bytes, what: str) -> bytes:
+    """Refuse metadata that readers could not decode into a dict, such as the number 1e400."""
+    try:
+        document = _decoder.decode(metadata)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        cause = explain_malformed(metadata, error)
+        raise InvalidEvent(f"{what} is not JSON that can be read again: {cause}") from error
+    if not isinstance(document, dict):
+        raise InvalidEvent(f"{what} must be a JSON object.")
+    return metadata if document else b""
+
+
+def is_json(content_type: str) -> bool:
+    """True for a JSON content type, including one with the suffix +json (RFC 6839)."""
+    base = content_type.partition(";")[0].strip().lower()
+    return base == JSON or base.endswith("+json") or base == "text/json"
+
+
+def decode_json(data: bytes, what: str, of: object = None) -> Any:
+    """Decode JSON. Raises InvalidEvent.
+
+    The error message begins with "`what` of `of`". `of` is formatted only for the error, because
+    that takes longer than decoding.
+    """
+    try:
+        return _decoder.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        what = what if of is None else f"{what} of {of!r}"
+        raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
+
+
+def decode_exactly(data: bytes, what: str) -> Any:
+    """Like `decode_json`, but preserve every digit, for values that will be re-encoded.
+
+    Numbers that are not integers are `msgspec.Raw` instead of floats.
+    """
+    try:
+        return _exact_decoder.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
+
+
+def original_if_lossy(data: bytes, decoded: Any) -> bytes:
+    """Return `data` if encoding `decoded` would change it (1.10 to 1.1), else b""."""
+    return b"" if not data or _encoder.encode(decoded) == data else data
+
+
+def decode_hook(cls: Any, value: Any) -> Any:
+    """Decode a pydantic model inside another object: msgspec calls this for unknown types."""
+    if is_model(cls):
+        return build_decoder(cls)(_encoder.encode(value))
+    if isinstance(value, get_origin(cls) or cls):  # Iterable[int]
+        return value
+    raise TypeError(f"a {cls.__name__} has no JSON representation")
+
+
+def decode_as(data: bytes, type_: type[Any], what: str, of: object = None) -> Any:
+    """Decode `data` as a pydantic or msgspec type. For `what` and `of`, see `decode_json`."""
+    try:
+        if is_model(type_):
+            return build_decoder(type_)(data)
+        return msgspec.json.decode(data, type=type_, dec_hook=decode_hook)
+    except (msgspec.MsgspecError, TypeError, ValueError, NameError, RuntimeError) as error:
+        what = what if of is None else f"{what} of {of!r}"
+        raise InvalidEvent(f"{what} is not a {type_.__name__}: {error}") from error
+
+
+def encode_tags(tags: tuple[str, ...]) -> bytes:
+    """The stored form of tags: a JSON array, b"" for none."""
+    return _encoder.encode(tags) if tags else b""
+
+
+def payload_key(value: Any) -> str | None:
+    """Return a JSON scalar's canonical text, for comparisons; None for arrays and objects.
+
+    Numbers compare by value (1 == 1.0), booleans and null only with themselves.
+    """
+    match value:
+        case None:
+            return "null"
+        case bool():
+            return f"b:{value}"
+        case int():
+            return f"n:{value}"
+        case float():
+            return f"n:{int(value)}" if value.is_integer() else f"n:{value!r}"
+        case str():
+            return f"s:{value}"
+        case _:
+            return None
+
+
+def scalar_of_key(key: str) -> Any:
+    """The inverse of `payload_key`. Infinity stays a string, because JSON cannot express it."""
+    kind, _, text = key.partition(":")
+    if kind == "s" or text.endswith("inf"):
+        return text
+    return json.loads(text.lower() or "null")
+
+
+_NO_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")
+
+
+def deeper_than(data: bytes, limit: int) -> bool:
+    """Whether brackets in JSON text nest deeper than a limit. Brackets in strings count, too."""
+    depth = 0
+    for byte in data.translate(None, _NO_BRACKETS):
+        if byte in b"[{":
+            depth += 1
+            if depth > limit:
+                return True
+        else:
+            depth -= 1
+    return False
+
+
+_MISSING = object()
+
+
+def payload_value(document: Any, path: str) -> str | None:
+    """Look up a dotted path in a JSON document. Return the scalar's `payload_key`, or None."""
+    if isinstance(document, dict) and path in document:
+        return payload_key(document[path])
+    for part in path.split("."):
+        if not isinstance(document, dict):
+            return None
+        document = document.get(part, _MISSING)  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]
+    return None if document is _MISSING else payload_key(document)

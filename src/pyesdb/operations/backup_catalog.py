@@ -1,0 +1,121 @@
+"""Saves templates and token digests with each backup round, because store backups lack them.
+
+Each database has a file of its own. A new server that backs up into the same directory before the
+restore must not overwrite the record that the restore needs.
+
+Invariant: a record is replaced as a whole, and a changed byte is detected by its checksum.
+"""
+
+from datetime import datetime
+from hashlib import sha256
+from pathlib import Path
+from urllib.parse import quote
+from uuid import uuid4
+
+import msgspec
+from msgspec.structs import replace
+
+import pyesdb
+from pyesdb.api.sync.database import backend_of
+from pyesdb.engine.sqlite import files
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.model.calls.administration import SummarizeCatalog
+from pyesdb.model.catalog_summary import CatalogSummary, any_expires
+from pyesdb.model.durations import to_datetime
+from pyesdb.platform.files import remove_file, replace_file, write_synced
+from pyesdb.runtime.telemetry.clock import now_us
+
+VERSION = 2
+"""Only a record with an expiring token has version 2, so that earlier releases refuse it."""
+
+
+class CatalogRecord(msgspec.Struct, frozen=True):
+    """The summary of a database's catalog at the time `written`, without its erasures."""
+
+    database: str
+    written: datetime
+    catalog: CatalogSummary
+
+
+class _File(msgspec.Struct, frozen=True):
+    version: int
+    sha256: str
+    """The checksum of the raw bytes of `record`."""
+    record: msgspec.Raw
+
+
+def identity_of(db: pyesdb.Database) -> str:
+    """The id of a database, as recorded in the manifests of its backups."""
+    return backend_of(db).identity
+
+
+def summarize(db: pyesdb.Database) -> CatalogSummary | None:
+    """The summary of a database's catalog; None if its server is too old for summaries."""
+    try:
+        return backend_of(db).administer(SummarizeCatalog(knows_expiry=True))
+    except pyesdb.NewerFormat:
+        return None
+
+
+def path_of(directory: Path, database: str) -> Path:
+    """Return the path of a database's catalog record."""
+    return directory / f"catalog.{quote(database, safe='')}.json"
+
+
+def write(directory: Path, database: str, summary: CatalogSummary, *, always: bool = True) -> None:
+    """Durably replace a database's record. Skip an unchanged record unless `always` is set."""
+    try:
+        previous = read(directory, database)
+    except pyesdb.Corrupt:
+        previous = None
+    # A catalog that was lost and rebuilt does not know that there were tokens.
+    guarded = summary.guarded or (previous is not None and previous.catalog.guarded)
+    catalog = replace(summary, guarded=guarded, erased={})
+    encode = msgspec.json.encode  # compared as JSON, which has no tuples
+    if not always and previous is not None and encode(previous.catalog) == encode(catalog):
+        return
+    body = msgspec.json.format(encode(CatalogRecord(database, to_datetime(now_us()), catalog)))
+    version = VERSION if any_expires(catalog.tokens) else 1
+    content = encode(_File(version, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
+    _replace_file(path_of(directory, database), content)
+
+
+def _replace_file(path: Path, content: bytes) -> None:
+    part = path.with_name(f"{path.name}.{uuid4().hex}.part")
+    with typed_errors(path):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        try:
+            write_synced(part, content)
+            replace_file(part, path)
+        finally:
+            remove_file(part, missing_ok=True)
+        files.sync(path.parent)
+
+
+def read(directory: Path, database: str) -> CatalogRecord | None:
+    """The record of a database; None if there is none. Raises Corrupt, NewerFormat."""
+    path = path_of(directory, database)
+    with typed_errors(path):
+        if not path.exists():
+            return None
+        content = path.read_bytes()
+    try:
+        envelope = msgspec.json.decode(content, type=_File)
+        if envelope.version > VERSION:
+            raise pyesdb.NewerFormat(
+                f"{path} is a record of version {envelope.version}, but this pyesdb supports "
+                f"version {VERSION}. Upgrade pyesdb."
+            )
+        if sha256(envelope.record).hexdigest() != envelope.sha256:
+            raise _damage_error(path, "its checksum is wrong")
+        return msgspec.json.decode(envelope.record, type=CatalogRecord)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise _damage_error(path, str(error)) from None
+
+
+def _damage_error(path: Path, reason: str) -> pyesdb.Corrupt:
+    return pyesdb.Corrupt(
+        f"The record of templates and access tokens, {path}, is damaged ({reason}). Nothing was "
+        "restored. Replace the file with an intact copy. Alternatively, move the file away to "
+        "restore only the stores, and add access tokens before you start a server."
+    )

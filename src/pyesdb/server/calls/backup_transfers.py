@@ -1,0 +1,362 @@
+"""Manages backup downloads and uploads, which are kept in temporary files on the server.
+
+A client never specifies a path on the server. Each transfer has a staging directory
+(`node.staging`). The directory is deleted when the transfer completes or fails, when its
+client is gone, and after a crash.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Generator, Iterable
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+
+from pyesdb.api.backend import OnProgress
+from pyesdb.embedded.database import EmbeddedDatabase
+from pyesdb.engine.node import staging
+from pyesdb.engine.node.backups.backup import (
+    find_in_trash,
+    refuse_outdated_backup,
+    write_backup,
+    write_trash_backup,
+)
+from pyesdb.engine.node.node import Node
+from pyesdb.engine.sqlite.backup_format import read_manifest
+from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.files import size_with_wal
+from pyesdb.model.access import Need
+from pyesdb.model.calls import administration as a
+from pyesdb.model.error_text import message_of
+from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
+from pyesdb.model.results import BackupInfo
+from pyesdb.runtime.concurrency.timer import timer
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.access.templates import check_template
+from pyesdb.server.calls.disk_space import SpaceClaim, TransferSpace
+from pyesdb.wire import files
+
+TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
+"""The limits on concurrent transfers, for all clients and for one token."""
+UNUSED_S = 600.0
+"""A transfer is abandoned after this time without a call from its client."""
+AWAY_S = 60.0
+"""How long a disconnected client may take to resume. Most calls stop reconnecting sooner."""
+CHECK_S = 10.0
+"""The interval between checks for abandoned transfers."""
+PARTS_AHEAD = 16
+"""How many parts a client may send without waiting for an answer."""
+COPIES = 2
+"""Files per transfer: a backup and the restored store, or a store's copy and its compacted form."""
+
+
+class TransferClient(Protocol):
+    """The connected client that uses a transfer."""
+
+    identity: Identity
+    closed: bool
+    gone: bool
+    """True if the client will not reconnect."""
+
+    def guard(self, needs: list[Need]) -> None:
+        """Raise AccessDenied unless the client has these rights."""
+
+
+class Transfer:
+    """One file that is being uploaded or downloaded."""
+
+    def __init__(self, node: Node, client: TransferClient) -> None:
+        self.mutex = threading.Lock()
+        self.used = time.monotonic()
+        """When the transfer's client last made a call, or lost its connection."""
+        self.client = client
+        self.over = False
+        """True if the file is deleted, or will be once it is no longer in use."""
+        self.restoring = False
+        """True while a store is restored from the file. A disconnect does not stop the restore."""
+        limited = "admin" not in client.identity.rights
+        self.claim = SpaceClaim(client.identity.name, is_limited=limited)
+        self._stack = ExitStack()
+        folder = self._stack.enter_context(staging.new_draft(node)).folder
+        self.path = Path(os.path.abspath(folder / "backup"))
+        self.written: BackupInfo | None = None
+        """The backup in the file, once it is complete."""
+        self.size = 0
+        """The number of contiguous bytes received from the start of the file."""
+        self._out_of_order: dict[int, int] = {}
+        """The end offsets of parts that arrived out of order, by start offset."""
+
+    def is_unused(self, now: float) -> bool:
+        """True if the client will probably not resume."""
+        if self.restoring:
+            return False
+        if self.client.closed:
+            return self.client.gone or now >= self.used + AWAY_S
+        return now >= self.used + UNUSED_S and not self.mutex.locked()
+
+    def read(self, offset: int) -> files.Part:
+        """Return the part of the file that starts at an offset."""
+        with typed_errors(self.path), self.path.open("rb") as file:
+            file.seek(offset)
+            return files.new_part(offset, file.read(files.PART_BYTES))
+
+    def write(self, part: files.Part, total: int, space: TransferSpace) -> int:
+        """Write a part, and return the number of contiguous bytes received.
+
+        Repeated parts are ignored. `total` is the file size that the client has announced.
+        """
+        data = files.check_part(part)
+        end = part.offset + len(data)
+        if part.offset > self.size and len(self._out_of_order) >= PARTS_AHEAD:
+            raise RequestError(
+                f"A part of the file arrived too early: it begins at byte {part.offset:,}, but "
+                f"only {self.size:,} bytes were received in order."
+            )
+        if part.offset >= self.size and part.offset not in self._out_of_order:
+            if (min_size := max(total, end)) > self.claim.size:
+                space.claim(self.claim, min_size, COPIES * min_size)
+            space.check(len(data))
+            with (
+                typed_errors(self.path),
+                self.path.open("r+b" if self.claim.used else "wb") as file,
+            ):
+                file.seek(part.offset)
+                file.write(data)
+            self.claim.used += len(data)
+            self._out_of_order[part.offset] = end
+        while self.size in self._out_of_order:
+            self.size = self._out_of_order.pop(self.size)
+        return self.size
+
+    def close(self) -> None:
+        """Delete the file."""
+        self._stack.close()
+
+
+class Transfers:
+    """The transfers of all clients, by client and id."""
+
+    def __init__(self, database: EmbeddedDatabase, space: TransferSpace) -> None:
+        self._database = database
+        self.space = space
+        self._mutex = threading.Lock()
+        self._transfers: dict[tuple[str, bytes], Transfer] = {}
+        self._failures: dict[tuple[str, bytes], PyesdbError] = {}
+        """Why recent transfers failed. Parts that are still in flight get the same error."""
+        self._is_timer_set = False
+        """Whether the timer will call `_on_timer`."""
+
+    def answer(
+        self,
+        client: TransferClient,
+        request: files.TransferRequest,
+        on_step: OnProgress,
+        *,
+        is_stale: bool = False,
+    ) -> Any:
+        """Run one step of a transfer. After an error, its file is deleted.
+
+        If `is_stale`, a backup that is written now may lack acknowledged events.
+        """
+        key = client.identity.name, request.transfer
+        try:
+            match request:
+                case files.WriteBackup() | files.WriteTrashBackup():
+                    return self._write_backup(client, request, on_step, is_stale=is_stale)
+                case files.FetchPart():
+                    with self._lock(client, request) as transfer:
+                        return transfer.read(request.offset)
+                case files.SendPart():
+                    return self._receive_part(client, request)
+                case files.RestoreSent():
+                    return self._restore(client, request, on_step)
+                case files.EndTransfer():
+                    return self._end(key)
+        except BaseException as error:
+            if isinstance(error, PyesdbError):
+                self._record_failure(key, error)
+            self._end(key)
+            raise
+
+    def _record_failure(self, key: tuple[str, bytes], error: PyesdbError) -> None:
+        with self._mutex:
+            if key in self._transfers:
+                self._failures.setdefault(key, _copy_error(error))
+            if len(self._failures) > TRANSFERS_MAX:
+                del self._failures[next(iter(self._failures))]
+
+    def _write_backup(
+        self,
+        client: TransferClient,
+        request: files.WriteBackup | files.WriteTrashBackup,
+        on_step: OnProgress,
+        *,
+        is_stale: bool,
+    ) -> BackupInfo:
+        self._begin(client, request)
+        node = self._database.node
+        with self._lock(client, request) as transfer, _hide_path(transfer.path, request.name):
+
+            def step(done: int, total: int) -> None:
+                if transfer.over:
+                    raise _abandoned_error()
+                transfer.claim.used = done
+                self.space.check()
+                on_step(done, total)
+
+            if transfer.written is None:  # a repeated request reuses the file
+                if isinstance(request, files.WriteTrashBackup):
+                    record, source = find_in_trash(node, request.store_id, request.incarnation)
+                    write = partial(write_trash_backup, node, record, source)
+                else:
+                    if is_stale and not client.identity.is_peer:
+                        refuse_outdated_backup(node, request.store_id)
+                    source = node.layout.file(request.store_id)
+                    write = partial(write_backup, node, request.store_id)
+                size = size_with_wal(source)
+                self.space.claim(transfer.claim, size, COPIES * size)
+                transfer.written = replace(write(transfer.path, step), stale=is_stale)
+                size = transfer.written.bytes
+                transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
+            return replace(transfer.written, path=request.name)
+
+    def _receive_part(self, client: TransferClient, request: files.SendPart) -> int:
+        if "manage" not in client.identity.rights:
+            raise AccessDenied(f"{client.identity.name} may not restore backups.")
+        if not request.part.offset:
+            self._begin(client, request)
+        with self._lock(client, request) as transfer:
+            return transfer.write(request.part, request.total, self.space)
+
+    def _restore(
+        self, client: TransferClient, request: files.RestoreSent, on_step: OnProgress
+    ) -> str:
+        node = self._database.node
+        with self._lock(client, request) as transfer, _hide_path(transfer.path, request.name):
+            transfer.restoring = True
+            manifest = read_manifest(transfer.path)
+            store_id = request.as_ or manifest.store_id
+            client.guard([("manage", store_id)])
+            if manifest.template is not None and manifest.database == self._database.identity:
+                check_template(node, client.identity, manifest.template)
+            if node.keys.for_new(store_id) is not None:  # encryption may need one more copy
+                size = transfer.size
+                self.space.claim(transfer.claim, size, (COPIES + 1) * size)
+
+            def step(done: int, total: int) -> None:
+                transfer.claim.used = transfer.size + min(done, manifest.bytes)
+                self.space.check()
+                on_step(done, total)
+
+            restore_request = a.RestoreBackup(str(transfer.path), request.as_, request.FROZEN)
+            restored_id = self._database.administer(restore_request, step)
+        self._end((client.identity.name, request.transfer))
+        return restored_id
+
+    # -- lifecycle
+
+    def _begin(self, client: TransferClient, request: files.TransferRequest) -> None:
+        """Create a transfer, unless its client has already begun the transfer."""
+        key = client.identity.name, request.transfer
+        with self._mutex:
+            if key in self._transfers:
+                return
+            token_transfers = sum(name == key[0] for name, _ in self._transfers)
+            if len(self._transfers) >= TRANSFERS_MAX or token_transfers >= TOKEN_TRANSFERS_MAX:
+                raise Unavailable("The server is transferring too many backups. Try again later.")
+            self._failures.pop(key, None)
+            self._transfers[key] = Transfer(self._database.node, client)
+            if not self._is_timer_set:
+                self._is_timer_set = timer().at(time.monotonic() + CHECK_S, self._on_timer)
+
+    @contextmanager
+    def _lock(self, client: TransferClient, request: files.TransferRequest) -> Generator[Transfer]:
+        key = client.identity.name, request.transfer
+        transfer = self._transfers.get(key)
+        if transfer is None:
+            raise self._ended_error(key)
+        transfer.client, transfer.used = client, time.monotonic()
+        with transfer.mutex:
+            if transfer.over:
+                raise self._ended_error(key)
+            try:
+                yield transfer
+            finally:
+                transfer.used = time.monotonic()
+
+    def _ended_error(self, key: tuple[str, bytes]) -> PyesdbError:
+        error = self._failures.get(key)
+        return _abandoned_error() if error is None else _copy_error(error)
+
+    def _end(self, key: tuple[str, bytes]) -> None:
+        """Delete the file of a transfer, once the file is no longer in use."""
+        transfer = self._transfers.get(key)
+        if transfer is None:
+            return
+        transfer.over = True
+        with transfer.mutex:
+            transfer.close()
+        self.space.release(transfer.claim)
+        with self._mutex:
+            if self._transfers.get(key) is transfer:
+                del self._transfers[key]
+
+    def on_disconnect(self, client: TransferClient) -> None:
+        """On the event loop: note that a connection has ended."""
+        now = time.monotonic()
+        for transfer in list(self._transfers.values()):
+            if transfer.client is client:
+                transfer.used = now
+        if client.gone:
+            self._end_unused()
+
+    def _end_unused(self) -> None:
+        now = time.monotonic()
+        unused = [key for key, t in self._transfers.copy().items() if t.is_unused(now)]
+        if unused:
+            with suppress(RuntimeError):  # if no thread can be started, the timer retries
+                threading.Thread(target=self._end_all, args=(unused,), daemon=True).start()
+
+    def _end_all(self, keys: Iterable[tuple[str, bytes]]) -> None:
+        """On a thread: end transfers. Deleting a large file can be slow."""
+        for key in keys:
+            self._end(key)
+
+    def _on_timer(self) -> float | None:
+        """On the timer's thread: end abandoned transfers. Returns the time of the next check."""
+        self._end_unused()
+        with self._mutex:
+            self._is_timer_set = bool(self._transfers)
+            return time.monotonic() + CHECK_S if self._is_timer_set else None
+
+    def close(self) -> None:
+        """Delete all files."""
+        timer().drop(self._on_timer)
+        self._end_all(list(self._transfers))
+
+
+def _copy_error(error: PyesdbError) -> PyesdbError:
+    """Copy an error without its traceback, which would keep a part of the file in memory."""
+    return error_for(error.code, message_of(error), error.__dict__)
+
+
+def _abandoned_error() -> Unavailable:
+    return Unavailable("The server has abandoned this transfer, or was restarted. Try again.")
+
+
+@contextmanager
+def _hide_path(path: Path, name: str) -> Generator[None]:
+    """Replace the server's path in errors with the name of the client's file."""
+    try:
+        yield
+    except PyesdbError as error:
+        if str(path) not in str(error):
+            raise
+        text = message_of(error).map(lambda part: part.replace(str(path), name))
+        raise error_for(error.code, text, error.__dict__) from error

@@ -1,0 +1,74 @@
+"""Throttles the HTTP work that a token causes outside its database calls."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from pyesdb.model import limits
+from pyesdb.server.access.rights import Identity
+from pyesdb.server.calls.quotas import PAUSE_S, TokenShares
+
+_CHECK_S = 0.02
+REQUEST_S, BYTE_S = 5e-4, 1e-7
+"""What a request costs beyond its calls, in seconds: a fixed part, and a part for each byte that is
+converted from or to JSON or protobuf."""
+
+
+class Traffic:
+    """Tracks one token's connections and unsent responses, and schedules its event loop work."""
+
+    def __init__(self, shares: TokenShares, identity: Identity) -> None:
+        self._shares, self.identity = shares, identity
+        self.share = shares.join(identity)
+        self.leave()
+        self.unsent = 0
+        """The size in bytes of the responses that are being sent."""
+        self._starts, self._steps = asyncio.Lock(), asyncio.Lock()
+
+    def join(self) -> None:
+        """Count a connection. Raises Unavailable if there are too many."""
+        self._shares.join(self.identity)
+
+    def leave(self) -> None:
+        """Stop counting a connection."""
+        self._shares.leave(self.share)
+
+    async def start(self) -> None:
+        """Wait to start a request. One request starts per turn of the loop, so turns stay short."""
+        await self._starts.acquire()
+        asyncio.get_running_loop().call_soon(self._starts.release)
+        self.share.add_cost(time.monotonic(), REQUEST_S)
+        await self.yield_if_expensive()
+
+    def charge_conversion(self, size: int) -> None:
+        """Charge the token for encoding or decoding `size` bytes."""
+        self.share.add_cost(time.monotonic(), size * BYTE_S)
+
+    async def yield_if_expensive(self) -> None:
+        """Yield to other tokens if this token counts as expensive."""
+        if self.share.is_expensive():
+            await self.step()
+
+    async def step(self, *, is_long: bool = False) -> None:
+        """Wait before a step of large work. The token's steps take turns, and yield to others.
+
+        An expensive token leaves the loop idle before a long step. A loop that never blocks reads
+        new calls only after that step, and keeps the interpreter lock from threads that commit.
+        """
+        async with self._steps:
+            if is_long and self.share.is_expensive():
+                await asyncio.sleep(PAUSE_S)
+            await self.share.yield_on_loop()
+
+    @property
+    def is_full(self) -> bool:
+        """True if the token's unsent responses exceed the limit, so large results must wait."""
+        return self.unsent > limits.TOKEN_UNREAD_BYTES_MAX
+
+    async def make_room(self) -> None:
+        """Wait until a request of the token may get a large answer from the database."""
+        await self.step(is_long=True)
+        while self.is_full:
+            await asyncio.sleep(_CHECK_S)
+            await self.step()
