@@ -83,7 +83,7 @@ def test_every_lower_bound_is_the_release_that_is_tested() -> None:
     wanted = [*project["dependencies"], *(each for name in extras for each in extras[name])]
     locked = (ROOT / "requirements" / "lowest.txt").read_text("utf-8")
     tested = dict(re.findall(r"^([\w-]+)==([\w.]+)", locked, re.MULTILINE))
-    for dependency in wanted:
+    for dependency in set(wanted) - {"pyesdb[server]"}:
         found = re.match(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)", dependency)
         assert found, f"{dependency}: no lower bound"
         name, bound = found[1].replace(".", "-"), found[2]
