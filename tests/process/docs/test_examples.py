@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 
 from tests.support.docs.examples import (
-    BLOCK,
     NEEDS,
     PROGRAMS,
     ROOT,
     WITHOUT_A_PAGE,
+    files,
     program,
     run,
 )
@@ -47,7 +47,7 @@ def case(page: Path) -> Any:
 
 
 SHOPS = {path.stem.removeprefix("with_"): path for path in ROOT.glob("examples/shops/with_*.py")}
-WITH_CODE = [page for page in PAGES if page.stem in SHOPS or BLOCK.search(page.read_text("utf-8"))]
+WITH_CODE = [page for page in PAGES if page.stem in SHOPS or program(page).strip()]
 
 
 @pytest.mark.parametrize("page", [case(page) for page in WITH_CODE])
@@ -68,6 +68,11 @@ def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
 def test_every_check_has_its_page() -> None:
     checked = {path.stem.removeprefix("check_") for path in PROGRAMS.glob("check_*.py")}
     assert set(NEEDS) - {"pandas-duckdb"} <= checked <= {page.stem for page in WITH_CODE}
+
+
+def test_blocks_that_are_files_are_on_pages_with_their_own_test() -> None:
+    """Those tests are test_tutorial.py and test_outbox.py."""
+    assert {page.stem for page in PAGES if files(page)} == {"tutorial-2", "postgresql-kafka"}
 
 
 @pytest.mark.slow

@@ -17,7 +17,17 @@ BLOCK = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
 ADDRESS = "pyesdb://127.0.0.1:2115"
-"""The README's block with this address needs a server, so test_readme_server.py runs it."""
+"""Where a server listens by default. Tests replace it with the address of their own server."""
+
+
+FILE = re.compile(r"# (\w+\.py)\n")
+"""The first line of a block that is a file of its own. Its page has its own test."""
+
+
+def files(page: Path) -> dict[str, str]:
+    """The blocks of a page that are files, by name."""
+    blocks = BLOCK.findall(page.read_text("utf-8"))
+    return {named[1]: block for block in blocks if (named := FILE.match(block))}
 
 
 def program(page: Path) -> str:
@@ -25,7 +35,8 @@ def program(page: Path) -> str:
     text = page.read_text("utf-8")
     lines = [""] * (text.count("\n") + 1)
     for block in BLOCK.finditer(text):
-        if page.name == "README.md" and ADDRESS in block[1]:
+        needs_server = page.name == "README.md" and ADDRESS in block[1]  # in released READMEs
+        if needs_server or FILE.match(block[1]):
             continue
         first = text.count("\n", 0, block.start(1))
         for offset, line in enumerate(block[1].splitlines()):
