@@ -1,4 +1,4 @@
-"""The section "Server" of the README runs as it is written, except for the port."""
+"""The README's example runs through a server as the README says, except for the port."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from pyesdb.cli import main
 from tests.support.docs.examples import ADDRESS, BLOCK, ROOT
 
 README = (ROOT / "README.md").read_text("utf-8")
-SECTION = README.partition("\n## Server\n")[2].partition("\n## ")[0]
-(COMMANDS,) = re.findall(r"^```text\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL)
+(EXAMPLE,) = BLOCK.findall(README)
+(COMMANDS,) = re.findall(r"^```text\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
 INSTALL, SERVE = map(shlex.split, COMMANDS.splitlines())
 
 
@@ -33,27 +33,22 @@ def test_the_address_is_where_the_server_listens_by_default() -> None:
     assert serve is not None
     options = serve.make_context("serve", SERVE[2:]).params
     assert "pyesdb://{host}:{port}".format(**options) == ADDRESS
+    assert f'open `"{ADDRESS}"` instead of `"shop-data"`' in README
 
 
-def test_a_second_process_appends_follows_and_consumes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Twice: the second run meets what the first has left."""
-    (program,) = [block for block in BLOCK.findall(README) if ADDRESS in block]
-    assert program in SECTION
+def test_the_example_runs_through_a_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     with subprocess.Popen([*SERVE, "--port", "0"], stdout=subprocess.PIPE, text=True) as server:
         assert server.stdout is not None
         try:
-            url = server.stdout.readline().split()[-1]
-            client = [sys.executable, "-W", "error", "-c", program.replace(ADDRESS, url)]
-            for _ in range(2):
-                printed = subprocess.check_output(client, text=True, timeout=60)
-                assert printed.splitlines() == re.findall(r"print\(.*# (.*)", program)
+            program = EXAMPLE.replace("shop-data", server.stdout.readline().split()[-1])
+            assert "pyesdb://127.0.0.1:" in program
+            client = [sys.executable, "-W", "error", "-c", program]
+            printed = subprocess.check_output(client, text=True, timeout=60)
         finally:
             server.terminate()
+    assert printed.splitlines() == ["0 OrderPlaced {'total': 30}", "1 OrderPaid {'by': 'card'}"]
     with pyesdb.open("shop-data", create=False) as db:
-        assert db.store_stats("shop").events == 2
-        assert db.store("shop").subscription_info("invoices").lag == 0
+        assert db.store_stats("tenant-acme").events == 2

@@ -6,29 +6,26 @@ import shlex
 
 import pytest
 
-from tests.support.docs.examples import ADDRESS, BLOCK, ROOT
+from tests.support.docs.examples import BLOCK, ROOT
 from tests.support.windows.processes import PYESDB, last_word, output_of, python, running
 
 README = (ROOT / "README.md").read_text("utf-8")
-FIRST, CLIENT = BLOCK.findall(README)
+(EXAMPLE,) = BLOCK.findall(README)
+PRINTED = ["0 OrderPlaced {'total': 30}", "1 OrderPaid {'by': 'card'}"]
 
 
 def test_the_first_program_and_the_commands() -> None:
-    assert output_of(*python(FIRST)).splitlines() == [
-        "0 OrderPlaced {'total': 30}",
-        "1 OrderPaid {'by': 'card'}",
-    ]
+    assert output_of(*python(EXAMPLE)).splitlines() == PRINTED
     (block,) = re.findall(r"^```sh\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
-    stores, _, events, streams = [output_of(*shlex.split(line)) for line in block.splitlines()]
+    stores, events = [output_of(*shlex.split(line)) for line in block.splitlines()]
     assert "tenant-acme" in stores
     assert "OrderPaid" in events
-    assert "order-2" in streams
 
 
 def test_the_server_and_its_client() -> None:
     with running(*PYESDB, "serve", "--data", "shop-data", "--port", "0") as server:
-        printed = output_of(*python(CLIENT.replace(ADDRESS, last_word(server))))
-    assert printed.splitlines() == re.findall(r"print\(.*# (.*)", CLIENT)
+        printed = output_of(*python(EXAMPLE.replace("shop-data", last_word(server))))
+    assert printed.splitlines() == PRINTED
 
 
 @pytest.mark.timeout(600)
