@@ -52,6 +52,7 @@ def test_every_command_line_is_one(page: Path, tmp_path: Path) -> None:
 
 def test_every_metric_exists(tmp_path: Path) -> None:
     text = (HOWTO / "server-monitoring.md").read_text("utf-8")
+    text += (HOWTO.parent / "reference" / "server.md").read_text("utf-8")
     for file in ("prometheus/pyesdb.rules.yaml", "grafana/pyesdb.json"):
         text += (DEPLOY / file).read_text("utf-8")
     named = set(re.findall(r"\bpyesdb_[a-z_]+", text))
