@@ -50,8 +50,13 @@ def number(value: float) -> str:
     return f"{value:,.0f}" if abs(value) >= 100 or value == round(value) else f"{value:.3g}"
 
 
+def is_ours(who: str) -> bool:
+    """Whether a contestant is PyESDB, in any setup or release."""
+    return who.startswith("pyesdb")
+
+
 def _kind(who: str, label: str) -> str:
-    if who.startswith("pyesdb"):
+    if is_ours(who):
         return "ours"
     return "limit" if "(limit)" in label else "peer"
 

@@ -1,4 +1,7 @@
-"""The goals of the rows, and how far a result is from them."""
+"""The goals of the rows, and how far a result is from them.
+
+A figure has at most one goal, and a goal compares only contestants that do the same work.
+"""
 
 from dataclasses import dataclass
 
@@ -24,6 +27,7 @@ from benchmarks import (
     slow_effects,
     tenants,
     tenants_cluster,
+    volume,
 )
 from benchmarks.results import Result
 
@@ -63,57 +67,24 @@ class Verdict:
 _TASKS, _THREADS, _UMA = "pyesdb tasks", "pyesdb threads", "umadb threads"
 
 
-def _ahead(key: str, row: str, case: str) -> list[Goal]:
-    """Ahead of every peer that has no goal of its own."""
-    return [
-        Goal(f"{key}-eventsourcing", row, case, "pyesdb", "eventsourcing", 1.0),
-        Goal(f"{key}-eventsourcing-pg", row, case, "pyesdb", "eventsourcing pg", 1.0),
-        Goal(f"{key}-message-db", row, case, "pyesdb", "message-db", 1.0),
-    ]
-
-
-def _batches(size: int) -> list[Goal]:
-    case = f"{size} events"
-    return [
-        Goal(f"batch{size}-apsw", "batches", case, "pyesdb", "apsw", 1.0),
-        Goal(f"batch{size}-umadb", "batches", case, "pyesdb", "umadb", 1.0),
-        *_ahead(f"batch{size}", "batches", case),
-    ]
-
-
-def _reads(key: str, case: str) -> list[Goal]:
-    return [
-        Goal(f"{key}-apsw", "reads", case, "pyesdb", "apsw", 1.0),
-        Goal(f"{key}-umadb", "reads", case, "pyesdb", "umadb", 1.0),
-        *_ahead(key, "reads", case),
-    ]
-
-
-def _replays(key: str, case: str) -> list[Goal]:
-    return [
-        Goal(f"{key}", "reads", case, "pyesdb", None, 40_000, beside="apsw"),
-        Goal(f"{key}-umadb", "reads", case, "pyesdb", "umadb", 1.0),
-        *_ahead(key, "reads", case),
-    ]
-
-
 def _conditions(key: str, case: str, ours: str, theirs: str, factor: float) -> list[Goal]:
-    """So many times as fast, in the large store and in the small one, and flat within 15 %."""
+    """The same goal in the large store and in the small one."""
     return [
-        Goal(f"condition-{key}-umadb", "conditions", case, ours, theirs, factor),
-        Goal(
-            f"condition-{key}-umadb-10k", "conditions", case, f"{ours} 10k", f"{theirs} 10k", factor
-        ),
-        Goal(f"condition-{key}-flat", "conditions", case, ours, f"{ours} 10k", 0.85),
+        Goal(f"condition-{key}", "conditions", case, ours, theirs, factor),
+        Goal(f"condition-{key}-10k", "conditions", case, f"{ours} 10k", f"{theirs} 10k", factor),
     ]
 
 
-def _soon(who: str) -> list[Goal]:
-    """A millisecond, with the commit, and sooner than the other follower."""
-    key = f"follow-{who.removeprefix('pyesdb').strip() or 'thread'}"
+def _following() -> list[Goal]:
+    """A latency includes the commit of the append."""
+    f, row = following, "following"
     return [
-        Goal(key, "following", following.SOON, who, None, 1000, at_most=True),
-        Goal(f"{key}-umadb", "following", following.SOON, "umadb", who, 1.0),  # its time to ours
+        Goal("follow-thread", row, f.SOON, "pyesdb", None, 1000, beside="umadb", at_most=True),
+        Goal("follow-tasks", row, f.SOON, _TASKS, None, 1000, beside="umadb", at_most=True),
+        Goal("given", row, f.GIVEN, "pyesdb", None, 1000, at_most=True),
+        Goal("acked", row, f.HANDLED, "pyesdb", None, 1000, at_most=True),
+        Goal("follow-umadb", row, f.FOLLOW, "pyesdb", "umadb", 1.0),
+        Goal("consume", row, f.CONSUME, "pyesdb", None, 30_000),
     ]
 
 
@@ -124,6 +95,7 @@ def _served() -> list[Goal]:
     return [
         Goal("served-single", "server", "1 event", "pyesdb", "umadb", 1.5),
         *(Goal(f"served-{key}", "server", "64 writers", who, _UMA, 2.0) for key, who in pairs),
+        Goal("served-stores", "server", concurrent_writers.SPREAD, _TASKS, _UMA, 0.5),
         *(
             Goal(f"served-batch{n}", "server", f"{n} events", "pyesdb", "umadb", 1.0)
             for n in (100, 1000)
@@ -137,26 +109,24 @@ def _served() -> list[Goal]:
     ]
 
 
-def _milestones() -> list[Goal]:
-    """Nearer goals for the cases that are furthest from theirs. `against.py` has some more."""
-    spread = concurrent_writers.SPREAD
+def _protocols() -> list[Goal]:
+    """What HTTP and KurrentDB's protocol may cost a server, beside the native protocol."""
+    h, k = http_api, kurrent
     return [
-        Goal("milestone-single", "server", "1 event", "pyesdb", "umadb", 1.1),
-        Goal("milestone-tasks", "server", "64 writers", _TASKS, _UMA, 1.5),
-        Goal("milestone-threads", "server", "64 writers", _THREADS, _UMA, 0.9),
-        Goal("milestone-batch100", "server", "100 events", "pyesdb", "umadb", 0.85),
-        Goal("milestone-all", "server", reads.ALL, "pyesdb", "umadb", 0.85),
-        Goal("milestone-stores", "server", spread, _TASKS, _UMA, 0.5),
-        Goal("milestone-growth", "growth", growth.TASKS, "pyesdb 10M", "pyesdb 10k", 0.8),
+        Goal("http-append", "http_api", h.APPEND, h.HTTP, h.NATIVE, 2.5, at_most=True),
+        Goal("http-memory", "http_api", h.ADDED, h.HTTP, None, 10, at_most=True),
+        Goal("kurrent-append", "kurrent", k.APPEND, k.KURRENT, k.NATIVE, 5, at_most=True),
+        Goal("kurrent-read", "kurrent", k.READ, k.KURRENT, k.NATIVE, 6, at_most=True),
     ]
 
 
-def _replicated() -> list[Goal]:
-    """A majority has synced each append, and it is still ahead of a single server."""
-    pairs = ("tasks", _TASKS), ("threads", _THREADS)
+def _volume() -> list[Goal]:
+    """On the real disk, the goal means "no slower", with an allowance for noise."""
+    v, row = volume, "volume"
     return [
-        *(Goal(f"cluster-{key}", "cluster", "64 writers", who, _UMA, 2.0) for key, who in pairs),
-        Goal("cluster-jetstream", "cluster", "64 writers", _TASKS, "jetstream", 0.6),
+        Goal("volume-many", row, v.case_name(v.MANY, v.EMULATED), v.OURS, _UMA, 1.3),
+        Goal("volume-closed", row, v.case_name(v.HALF_CLOSED, v.EMULATED), v.OURS, v.RELEASED, 2),
+        Goal("disk-closed", row, v.case_name(v.HALF_CLOSED, v.REAL), v.OURS, v.RELEASED, 0.95),
     ]
 
 
@@ -178,7 +148,7 @@ def _recovery(who: str) -> list[Goal]:
 
 
 def _backup() -> list[Goal]:
-    """Memory is flat if the small store needs at least 0.8 of the large store's."""
+    """Memory is flat if the large store needs at most a quarter more than the small one."""
     b, row = continuous_backup, "continuous_backup"
     return [
         Goal("backup-one", row, b.APPENDS[tenants.ONE], b.WITH, b.WITHOUT, 0.9),
@@ -186,7 +156,9 @@ def _backup() -> list[Goal]:
         Goal("backup-puts", row, b.PUTS, b.WITH, None, 1, at_most=True),
         Goal("backup-restore", row, b.RESTORE, b.LARGE, None, 50_000),
         *(
-            Goal(f"backup-memory-{key}", row, b.memory_of(step), b.SMALL, b.LARGE, 0.8)
+            Goal(
+                f"backup-memory-{key}", row, b.memory_of(step), b.LARGE, b.SMALL, 1.25, at_most=True
+            )
             for key, step in {"base": b.BASE, "restore": b.RESTORE, "replay": b.REPLAY}.items()
         ),
     ]
@@ -278,44 +250,31 @@ def _journey() -> list[Goal]:
 
 GOALS = [
     Goal("single-apsw", "single_writer", "1 event", "pyesdb", "apsw", 0.8),
-    Goal("single-umadb", "single_writer", "1 event", "pyesdb", "umadb", 1.5),
-    *_ahead("single", "single_writer", "1 event"),
     Goal("tasks64-umadb", "concurrent_writers", "64 writers", _TASKS, _UMA, 2.2),
     Goal("threads64-umadb", "concurrent_writers", "64 writers", _THREADS, _UMA, 1.0),
     Goal(
         "tasks512-tasks64", "concurrent_writers", "512 writers", _TASKS, _TASKS, 0.9, "64 writers"
     ),
-    *_batches(100),
-    *_batches(1000),
-    *_reads("all", reads.ALL),
-    *_reads("backwards", reads.BACKWARDS),
-    *_replays("together", reads.TOGETHER),
-    *_replays("apart", reads.APART),
+    Goal("batch100-apsw", "batches", "100 events", "pyesdb", "apsw", 1.0),
+    Goal("batch1000-apsw", "batches", "1000 events", "pyesdb", "apsw", 1.0),
+    Goal("all-apsw", "reads", reads.ALL, "pyesdb", "apsw", 1.0),
+    Goal("backwards-apsw", "reads", reads.BACKWARDS, "pyesdb", "apsw", 1.0),
+    Goal("together", "reads", reads.TOGETHER, "pyesdb", None, 40_000, beside="apsw"),
+    Goal("apart", "reads", reads.APART, "pyesdb", None, 40_000, beside="apsw"),
     *_conditions("alone", conditions.ALONE, "pyesdb", "umadb", 2.0),
     *_conditions("threads", conditions.MANY, _THREADS, _UMA, 1.0),
     *_conditions("tasks", conditions.MANY, _TASKS, _UMA, 1.3),
-    *_soon("pyesdb"),
-    *_soon(_TASKS),
-    Goal("given", "following", following.GIVEN, "pyesdb", None, 1000, at_most=True),
-    Goal("acked", "following", following.HANDLED, "pyesdb", None, 1000, at_most=True),
-    Goal("follow-umadb", "following", following.FOLLOW, "pyesdb", "umadb", 1.0),
-    Goal("consume", "following", following.CONSUME, "pyesdb", None, 30_000),
-    Goal("consume-umadb", "following", following.CONSUME, "pyesdb", "umadb", 1.0),
+    *_following(),
     *_served(),
-    *_milestones(),
-    # the ratio of the times, so at most 2.5 times the CPU time
-    Goal("http-append", "http_api", http_api.APPEND, http_api.NATIVE, http_api.HTTP, 0.4),
-    Goal("http-memory", "http_api", http_api.ADDED, http_api.HTTP, None, 10, at_most=True),
-    # at most 5 and 6 times the CPU time
-    Goal("kurrent-append", "kurrent", kurrent.APPEND, kurrent.NATIVE, kurrent.KURRENT, 0.2),
-    Goal("kurrent-read", "kurrent", kurrent.READ, kurrent.NATIVE, kurrent.KURRENT, 0.167),
+    *_protocols(),
     Goal("console-pages", "console", console.SLOWEST, console.WHO, None, 300, at_most=True),
-    *_replicated(),
+    Goal("cluster-jetstream", "cluster", "64 writers", _TASKS, "jetstream", 0.6),
     Goal("many-create", "many_stores", many_stores.CREATE, "pyesdb", None, 500, beside="fdatasync"),
     Goal("many-start", "many_stores", many_stores.START, "pyesdb", None, 5_000, at_most=True),
     Goal("many-resident", "many_stores", many_stores.RESIDENT, "pyesdb", None, 400, at_most=True),
     Goal("many-reopen", "many_stores", many_stores.REOPEN, "pyesdb", None, 5_000, at_most=True),
     *_tenants(),
+    *_volume(),
     *_journey(),
     Goal(
         "outbox-batch",
@@ -353,7 +312,7 @@ GOALS = [
 
 
 def judge(goal: Goal, result: Result) -> Verdict:
-    """Compare medians; a ratio is the median over the rounds."""
+    """The figure of a goal, its ratio, and whether it is met."""
     case = result.case(goal.case)
     figure = results.figure(case, goal.ours)
     if figure is None:
@@ -369,10 +328,7 @@ def judge(goal: Goal, result: Result) -> Verdict:
     if other is None:
         why = other_case.absent.get(goal.theirs, "not measured")
         return Verdict(goal, case.unit, figure, None, None, None, f"{goal.theirs}: {why}")
-    if other_case is case:
-        ratio = results.ratio(case.samples[goal.ours], case.samples[goal.theirs])
-    else:  # measured one after the other, so no round of one belongs to a round of the other
-        ratio = figure / other
+    ratio = results.ratio(case.samples[goal.ours], other_case.samples[goal.theirs])
     met = ratio <= goal.factor if goal.at_most else ratio >= goal.factor
     return Verdict(goal, case.unit, figure, other, ratio, met)
 

@@ -26,6 +26,7 @@ ROWS = (
     "cluster",
     "many_stores",
     "tenants",
+    "volume",
     "journey",
     "slow_effects",
     "growth",

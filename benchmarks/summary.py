@@ -1,6 +1,8 @@
-"""The short page of the manual: the main figures of each setup beside those of the peers."""
+"""The main figures beside those of the peers: the manual's page, and the README's table."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from statistics import median
 
 from benchmarks import (
     busy_callers,
@@ -12,15 +14,17 @@ from benchmarks import (
     failover,
     following,
     growth,
+    journey,
     reads,
     recovery,
     results,
     sleeping_stores,
     tenants,
     tenants_cluster,
+    volume,
+    volume_emulator,
 )
 from benchmarks.results import Result
-from benchmarks.rounds import Case
 
 PEERS = {
     "umadb": "UmaDB",
@@ -34,6 +38,7 @@ SETUPS = {
     "kurrent": "server",
     "console": "server",
     "tenants": "embedded and server",
+    "volume": "server",
     "journey": "server",
     "slow_effects": "embedded and server",
     "continuous_backup": "embedded and server",
@@ -62,14 +67,16 @@ PostgreSQL. `eventsourcing` on SQLite is embedded. Each event has 256 bytes of J
 append is on disk before it returns. Peers use threads where PyESDB uses asyncio tasks.
 
 Each figure is the median of alternating rounds. The best figure of a row is bold, and a dash means
-not measured. The last column divides PyESDB's figure by that of the best peer.
+not measured. The last column is the ratio of PyESDB to the best peer. It is the median of the
+rounds' own ratios, so it can differ from the quotient of the two figures.
 
 ## Throughput
 
 Higher is better. {rates}
 
-UmaDB has no acknowledgements, so its figure for consuming is that of a plain subscription.
-
+Some rows have no ratio, because the peer does less work: UmaDB has no acknowledgements, so it only
+subscribes, and it keeps one copy where a cluster keeps three.
+{emulated}
 ## Latency and cost
 
 Lower is better. {costs}
@@ -88,9 +95,13 @@ make bench
 make bench BENCH="--quick --row server"
 ```
 
-Run these commands in a clone. `benchmarks/RESULTS.md` has all cases with their spread, charts,
+Run these commands in a clone. `benchmarks/RESULTS.md` has more cases, with their charts,
 goals and versions, and `benchmarks/DESIGN.md` describes the method. `python -m benchmarks --docs`
 generates this page from the stored results. To test your own disk, see [](../howto/measuring.md).
+"""
+_EMULATED = f"""
+**The cloud volume is emulated.** A library delays the syncs of both servers as a volume would
+({volume_emulator.DESCRIPTION}), and does not delay reads. No real cloud volume was measured.
 """
 
 
@@ -105,6 +116,10 @@ class Line:
     variants: tuple[str, ...] = ("",)
     setup: str = ""
     """Replaces the setup of a row that measures several."""
+    is_alike: bool = True
+    """False if the peers do less work. The line then has their figures, but no ratio."""
+    stand_in: "Line | None" = None
+    """The same workload in another row. It is shown while this line's row has no result."""
 
 
 def _many(text: str, row: str, case: str = "64 writers") -> list[Line]:
@@ -126,16 +141,35 @@ def _tenants(text: str, setup: str, figure: str, who: str = tenants.MANY) -> Lin
 
 def _active(setup: str) -> list[Line]:
     return [
-        _tenants("64 asyncio tasks over 2,000 stores", setup, tenants.APPEND),
         _tenants("`handle` over 2,000 stores", setup, tenants.HANDLE),
         _tenants("appends to 10,000 stores by Zipf's law", setup, tenants.APPEND, tenants.ZIPF),
     ]
 
 
+def _on_both_disks(text: str, load: str, stand_in: Line) -> list[Line]:
+    real, emulated = (volume.case_name(load, disk) for disk in (volume.REAL, volume.EMULATED))
+    line = Line(text, "volume", real, volume.OURS, (" threads",))
+    return [
+        replace(line, stand_in=stand_in),
+        replace(line, text=f"{text}, emulated cloud volume", case=emulated),
+    ]
+
+
+_OVER_MANY = "64 asyncio tasks over 2,000 stores"
+_SERVED_TASKS, _SERVED_THREADS = _many("", "server")
+_ONE_STORE = _on_both_disks("64 asyncio tasks", volume.ONE, _SERVED_TASKS)
+_MANY_STORES = _on_both_disks(
+    _OVER_MANY, volume.MANY, _tenants(_OVER_MANY, tenants.SERVER, tenants.APPEND)
+)
+_JOURNEY = Line("from a command to the read model, 2,000 tenants", "journey", journey.MANY)
+_ONE_WRITER = Line("one writer", "single_writer", "1 event")
+
+HEADLINES = [_JOURNEY, *_MANY_STORES, *_ONE_STORE, _ONE_WRITER]
 RATES = [
-    Line("one writer", "single_writer", "1 event"),
+    _ONE_WRITER,
     *_many("", "concurrent_writers"),
     _spread("concurrent_writers"),
+    _tenants(_OVER_MANY, tenants.DIRECTORY, tenants.APPEND),
     *_active(tenants.DIRECTORY),
     *_many("conditional, ", "conditions", conditions.MANY),
     Line("batches of 100", "batches", "100 events"),
@@ -148,7 +182,7 @@ RATES = [
     ),
     Line("read all", "reads", reads.ALL),
     Line("read a stream of ten events", "reads", reads.APART),
-    Line("consume and acknowledge", "following", following.CONSUME),
+    Line("consume and acknowledge", "following", following.CONSUME, is_alike=False),
     Line("64 asyncio tasks, 10 million events stored", "growth", growth.TASKS, "pyesdb 10M"),
     Line(
         "restore a store from its continuous backup",
@@ -157,14 +191,18 @@ RATES = [
         continuous_backup.LARGE,
     ),
     Line("one writer", "server", "1 event"),
-    *_many("", "server"),
-    _spread("server"),
+    _SERVED_THREADS,
+    *_ONE_STORE,
+    *_on_both_disks("64 asyncio tasks over 50 stores", volume.FEW, _spread("server")),
+    *_MANY_STORES,
     *_active(tenants.SERVER),
+    _JOURNEY,
+    Line("the same with one read model in PostgreSQL", "journey", journey.MANY, journey.POSTGRES),
     Line("batches of 100", "server", "100 events"),
     Line("read all", "server", reads.ALL),
     Line("read a stream of ten events", "server", reads.APART),
-    Line("one writer", "cluster", "1 event"),
-    *_many("", "cluster"),
+    Line("one writer", "cluster", "1 event", is_alike=False),
+    *(replace(line, is_alike=False) for line in _many("", "cluster")),
     Line(
         "64 asyncio tasks over 1,000 stores",
         "tenants_cluster",
@@ -176,6 +214,7 @@ RATES = [
 ]
 COSTS = [
     Line("from an append to a follower", "following", following.SOON),
+    Line("from a lone command to the read model", "journey", journey.DELAY),
     Line("file size", "disk_usage", disk_usage.FILE),
     Line("written to disk by one writer", "disk_usage", disk_usage.ALONE),
     Line("restart after a kill", "recovery", recovery.PROCESS, "pyesdb 1M"),
@@ -197,53 +236,90 @@ COSTS = [
 ]
 
 
-def setup_of(row: str) -> str:
-    """Return "embedded", "server" or "cluster"."""
-    return SETUPS.get(row, "embedded")
+def cases_of(row: str) -> set[str]:
+    """The cases of a row that the manual's page shows."""
+    return {line.case for line in [*RATES, *COSTS] if line.row == row}
 
 
-def _figure_of(peer: str, line: Line, case: Case) -> float | None:
-    names = [peer + variant for variant in line.variants if peer + variant in case.samples]
-    return results.figure(case, names[0]) if names else None
+def measured(lines: list[Line], found: dict[str, Result]) -> list[Line]:
+    """The lines whose rows have a result, and the stand-ins of the others."""
+    chosen = [line if line.row in found else line.stand_in for line in lines]
+    return [line for line in chosen if line and line.row in found]
 
 
-def _cells(line: Line, case: Case) -> tuple[list[str], bool | None]:
-    """Return the cells of a line, and whether a peer is better (None without a peer)."""
-    ours = results.figure(case, line.ours)
-    peers = [_figure_of(peer, line, case) for peer in PEERS]
+@dataclass(frozen=True)
+class _Compared:
+    """The figures of a line. `rival` is the best peer, if the work is alike and both took part."""
+
+    setup: str
+    workload: str
+    ours: float | None
+    peers: dict[str, float]
+    rival: str | None = None
+    ratio: str = "-"
+    has_lost: bool = False
+
+
+def _compare(line: Line, found: dict[str, Result]) -> _Compared:
+    case = found[line.row].case(line.case)
+    rounds = {
+        peer: case.samples[peer + variant]
+        for peer in PEERS
+        for variant in reversed(line.variants)
+        if peer + variant in case.samples
+    }
+    peers, ours = {p: median(r) for p, r in rounds.items()}, results.figure(case, line.ours)
+    setup = line.setup or SETUPS.get(line.row, "embedded")
+    compared = _Compared(setup, f"{line.text} ({case.unit})", ours, peers)
+    if ours is None or not peers or not line.is_alike:
+        return compared
     choose = max if chart.more_is_better(case) else min
-    rival = choose((figure for figure in peers if figure is not None), default=None)
-    best, ratio, lost = None, "-", None
-    if ours is not None and rival is not None:
-        best = choose(ours, rival)
-        ratio, lost = f"{ours / rival:.2f}", best != ours
+    rival = choose(peers, key=lambda peer: peers[peer])
+    ratio = results.ratio(case.samples[line.ours], rounds[rival])
+    return replace(compared, rival=rival, ratio=f"{ratio:.2f}", has_lost=choose(ratio, 1) != ratio)
 
-    def shown(figure: float | None) -> str:
-        if figure is None:
-            return "-"
-        return f"**{chart.number(figure)}**" if figure == best else chart.number(figure)
 
-    workload = f"{line.text} ({case.unit})"
-    return [line.setup or setup_of(line.row), workload, *map(shown, [ours, *peers]), ratio], lost
+def _number(figure: float | None, *, is_best: bool = False) -> str:
+    if figure is None:
+        return "-"
+    return f"**{chart.number(figure)}**" if is_best else chart.number(figure)
+
+
+def _markdown(head: list[str], rows: list[list[str]]) -> str:
+    rule = ["---", "---", *["---:"] * (len(head) - 2)]
+    return "\n".join(f"| {' | '.join(cells)} |" for cells in [head, rule, *rows])
 
 
 def _table(lines: list[Line], found: dict[str, Result]) -> str:
-    rows = [_cells(line, found[line.row].case(line.case)) for line in lines if line.row in found]
-    losses = [lost for _, lost in rows if lost is not None]
-    head = ["setup", "workload", "PyESDB", *PEERS.values(), "ratio"]
-    rule = ["---", "---", *["---:"] * (len(head) - 2)]
-    table = [f"| {' | '.join(cells)} |" for cells in [head, rule, *(cells for cells, _ in rows)]]
-    score = f"A peer is better than PyESDB in {sum(losses)} of {len(losses)} comparisons."
-    return "\n".join([score, "", *table])
+    compared = [_compare(line, found) for line in measured(lines, found)]
+    rows = [
+        [
+            c.setup,
+            c.workload,
+            _number(c.ours, is_best=bool(c.rival) and not c.has_lost),
+            *(_number(c.peers.get(peer), is_best=c.has_lost and peer == c.rival) for peer in PEERS),
+            c.ratio,
+        ]
+        for c in compared
+    ]
+    losses = [c.has_lost for c in compared if c.rival]
+    table = _markdown(["setup", "workload", "PyESDB", *PEERS.values(), "ratio"], rows)
+    return f"A peer is better than PyESDB in {sum(losses)} of {len(losses)} comparisons.\n\n{table}"
 
 
-def _machine(used: dict[str, Result]) -> str:
+def _distinct(used: dict[str, Result], key: str) -> str:
+    return " and ".join(sorted({str(result.machine[key]) for result in used.values()}))
+
+
+def _results_of(lines: list[Line], found: dict[str, Result]) -> dict[str, Result]:
+    return {line.row: found[line.row] for line in measured(lines, found)}
+
+
+def machine(used: dict[str, Result]) -> str:
+    """What these results were measured on, and which of them come from quick runs."""
     if not used:
         return "Nothing has been measured yet."
-
-    def distinct(key: str) -> str:
-        return " and ".join(sorted({str(result.machine[key]) for result in used.values()}))
-
+    distinct = partial(_distinct, used)
     syncs = sorted(float(str(result.machine["fdatasync_us"])) for result in used.values())
     text = (
         f"{distinct('cpu')} with {distinct('cores')} cores, {distinct('system')}, "
@@ -260,7 +336,32 @@ def _machine(used: dict[str, Result]) -> str:
 
 def page(found: dict[str, Result]) -> str:
     """Return the page. The same results always give the same text."""
-    used = {line.row: found[line.row] for line in [*RATES, *COSTS] if line.row in found}
     return _PAGE.format(
-        rates=_table(RATES, found), costs=_table(COSTS, found), machine=_machine(used)
+        rates=_table(RATES, found),
+        emulated=_EMULATED if "volume" in found else "",
+        costs=_table(COSTS, found),
+        machine=machine(_results_of([*RATES, *COSTS], found)),
     )
+
+
+def headlines(found: dict[str, Result]) -> str:
+    """The README's table, with a paragraph about its method."""
+    compared = [_compare(line, found) for line in measured(HEADLINES, found)]
+    rows = [
+        [c.setup, c.workload, _number(c.ours), rival, c.ratio]
+        for c in compared
+        for rival in [f"{PEERS[c.rival]}: {_number(c.peers[c.rival])}" if c.rival else "-"]
+    ]
+    used = _results_of(HEADLINES, found)
+    cores = f"{_distinct(used, 'cores')} {_distinct(used, 'cpu')} cores"
+    notes = [f"Clients and servers shared {cores}, and each append was synced to disk."]
+    if "volume" in used:
+        notes.append(f"The cloud volume is emulated: {volume_emulator.DESCRIPTION}.")
+    if any(result.size == results.QUICK for result in used.values()):
+        notes.append("Some figures come from quick runs.")
+    notes.append(
+        "A ratio is the median over alternating rounds. "
+        "The [benchmarks](docs/reference/benchmarks.md) have the method and more cases."
+    )
+    table = _markdown(["setup", "workload", "PyESDB", "best peer", "ratio"], rows)
+    return f"{table}\n\n{' '.join(notes)}"

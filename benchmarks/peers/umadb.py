@@ -110,8 +110,8 @@ def _connect(module: Any, url: str, server: subprocess.Popen[bytes]) -> Any:
 
 
 @contextmanager
-def server(folder: Path, *, tagged: bool = False) -> Iterator[Uma]:
-    """Start a server on a free local port, connect, and stop it at the end."""
+def server(folder: Path, *, tagged: bool = False, prefix: Sequence[str] = ()) -> Iterator[Uma]:
+    """Start a server on a free local port, and connect. `prefix`: a command that runs it."""
     if importlib.util.find_spec("umadb") is None:
         raise Missing("umadb is not installed: install requirements/bench.txt")
     import umadb
@@ -120,7 +120,7 @@ def server(folder: Path, *, tagged: bool = False) -> Iterator[Uma]:
     data = folder / "data"
     data.mkdir(exist_ok=True)
     child = subprocess.Popen(
-        [sys.executable, "-c", _SERVE, "--listen", listen, "--db-path", str(data)],
+        [*prefix, sys.executable, "-c", _SERVE, "--listen", listen, "--db-path", str(data)],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )

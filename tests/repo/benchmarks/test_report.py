@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import re
 import tomllib
-from datetime import UTC, datetime
+from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
 
 from benchmarks import __main__ as bench
-from benchmarks import chart, report, results, summary
+from benchmarks import chart, journey, report, results, summary, volume
 from benchmarks.goals import GOALS
+from benchmarks.results import Result
 from benchmarks.rounds import Case
 from tests.support.benchmarks.samples import ROW, result, slowed
 
@@ -20,35 +21,41 @@ SVG = "{http://www.w3.org/2000/svg}"
 
 
 def test_the_docs_are_what_the_results_say() -> None:
-    assert report.stale(results.shown(results.KEPT)) == []
+    found = results.shown(results.KEPT)
+    assert report.stale(found) == []
+    assert summary.headlines(found) in (report.ROOT / report.README).read_text("utf-8")
 
 
 def test_a_figure_typed_by_hand_is_noticed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(report, "ROOT", tmp_path)
-    report.write(results.shown(results.KEPT))
+    readme = tmp_path / report.README
+    readme.write_text(f"Before\n{report.START}\nold\n{report.END}\nAfter\n", "utf-8")
+    found = results.shown(results.KEPT)
+    report.write(found)
+    block = f"{report.START}\n{summary.headlines(found)}\n{report.END}"
+    assert readme.read_text("utf-8") == f"Before\n{block}\nAfter\n"
     monkeypatch.setattr("sys.argv", ["benchmarks", "--check-docs"])
     assert bench.main() == 0
     picture = next((tmp_path / report.CHARTS).glob("*.svg"))
-    for path in (tmp_path / report.SUMMARY, tmp_path / report.RESULTS, picture):
+    for path in (tmp_path / report.SUMMARY, tmp_path / report.RESULTS, readme, picture):
         path.write_text(re.sub(r"\d(?=\D*$)", "7x", path.read_text("utf-8")), "utf-8")
     (picture.parent / "gone.svg").touch()
     assert bench.main() == 1
     said = capsys.readouterr().out
-    assert all(name in said for name in ("benchmarks.md", "RESULTS.md", picture.name, "gone.svg"))
+    names = "benchmarks.md", "RESULTS.md", "README.md", picture.name, "gone.svg"
+    assert [name for name in names if name not in said] == []
 
 
 def test_a_full_result_is_shown_before_a_quick_one(tmp_path: Path) -> None:
-    results.save(result(), results.place(tmp_path, "quick"))
-    assert results.shown(tmp_path)[ROW].size == "quick"
-    assert "All results come from quick runs" in report._kinds(results.shown(tmp_path))
-    results.save(result(size="full"), tmp_path)
-    assert results.shown(tmp_path)[ROW].size == "full"
-    assert report._kinds(results.shown(tmp_path)) == "All results come from full runs."
-    both = results.shown(tmp_path) | {"concurrent_writers": result()}
-    assert "Only quick runs" in report._kinds(both)
-    assert report._kinds(both).endswith("exist for: One writer.")
+    full = results.load(results.KEPT)[ROW]
+    results.save(replace(full, size="quick"), results.place(tmp_path, "quick"))
+    for page in (report.page, summary.page, summary.headlines):
+        assert "quick runs" in page(results.shown(tmp_path))
+    results.save(full, tmp_path)
+    for page in (report.page, summary.page, summary.headlines):
+        assert "quick" not in page(results.shown(tmp_path)).replace("--quick --row server", "")
 
 
 @pytest.mark.parametrize(
@@ -65,34 +72,88 @@ def test_the_summary_compares_with_the_best_peer(unit: str, cells: str, losses: 
     assert f"better than PyESDB in {losses} of 1 comparisons" in page
 
 
+def measured(row: str, *cases: Case) -> dict[str, Result]:
+    """A result with these cases, on the machine of the stored ones."""
+    return {row: replace(results.load(results.KEPT)[ROW], row=row, cases=list(cases))}
+
+
+def test_all_pages_show_the_median_of_the_rounds_ratios() -> None:
+    ours, theirs = [100.0, 300.0, 900.0], [200.0, 100.0, 300.0]  # the medians' quotient is 1.5
+    samples = {"pyesdb": ours, "apsw": theirs, "umadb": theirs}
+    found = measured(ROW, Case("1 event", "appends/s", samples))
+    for page in (report.page, report.table, summary.page, summary.headlines):
+        assert " 3.00" in page(found)
+        assert " 1.50" not in page(found)
+
+
+def test_unlike_work_has_figures_but_no_ratio() -> None:
+    samples = {"pyesdb": [100.0], "umadb": [400.0]}
+    found = measured("cluster", Case("1 event", "events/s", samples), Case("64 writers", "a/s"))
+    assert "| cluster | one writer (events/s) | 100 | 400 | - | - | - | - |" in summary.page(found)
+    assert "| 1 event (events/s) | 100 | 400 |" in report.page(found)
+
+
+def with_journey_and_volume() -> dict[str, Result]:
+    rates = [
+        Case(volume.case_name(load, disk), "appends/s", {volume.OURS: [rate], volume.UMADB: [10.0]})
+        for load in volume.STORES
+        for disk, rate in ((volume.REAL, 71.0), (volume.EMULATED, 77.7))
+    ]
+    samples = {journey.OURS: [30.0], journey.POSTGRES: [20.0], journey.PEER: [10.0]}
+    whole = Case(journey.MANY, "events/s", samples), Case(journey.DELAY, "ms", samples)
+    return results.shown(results.KEPT) | measured("volume", *rates) | measured("journey", *whole)
+
+
+def test_the_headlines_start_with_the_journey_and_have_both_disks() -> None:
+    lines = summary.headlines(with_journey_and_volume()).splitlines()
+    assert len([report.START, *lines, report.END]) <= 12
+    assert lines[2].endswith("tenants (events/s) | 30 | eventsourcing, PostgreSQL: 10 | 3.00 |")
+    assert [line.split(" | ")[2] for line in lines[3:7]] == ["71", "77.7"] * 2
+
+
+def test_each_figure_of_the_volume_is_marked_as_emulated() -> None:
+    found = with_journey_and_volume()
+    for page in (report.page, report.table, summary.page, summary.headlines):
+        lines = [line for line in page(found).splitlines() if " 77.7 " in line.replace("*", "")]
+        assert lines
+        assert [line for line in lines if "emulated" not in line] == []
+
+
+def test_a_workload_has_one_line_with_and_without_the_volume() -> None:
+    found = with_journey_and_volume()
+    for rows in (found, {row: found[row] for row in found.keys() - {"volume", "journey"}}):
+        page = summary.page(rows)
+        for workload in ("", " over 50 stores", " over 2,000 stores"):
+            assert page.count(f"| server | 64 asyncio tasks{workload} (") == 1
+        assert ("emulated" in page) is ("volume" in rows)
+
+
 def test_every_line_of_the_summary_has_a_figure() -> None:
     found = results.shown(results.KEPT)
-    for line in [*summary.RATES, *summary.COSTS]:
+    for line in summary.measured([*summary.RATES, *summary.COSTS], found):
         assert results.figure(found[line.row].case(line.case), line.ours), line
 
 
-def test_a_note_says_whether_it_is_of_this_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    notes = tmp_path / "notes.toml"
-    monkeypatch.setattr(report, "NOTES", notes)
-    slow = slowed(result(), 0.5)
-    for since, shown in [
-        ("2026-01-01 00:00", "short: the disk"),
-        ("2025-12-31 23:59", "short: the disk (written for an earlier run)"),
-    ]:
-        notes.write_text(f'[short."{since}"]\nsingle-apsw = "the disk"\n', "utf-8")
-        assert f"  {shown}\n" in report.table({ROW: slow})
-    notes.write_text("[short]\n", "utf-8")
-    assert "no reason has been written down yet" in report.table({ROW: slow})
+def test_a_reason_is_shown_only_while_its_goal_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
+    met = measured(ROW, *result().cases)
+    missed = {ROW: slowed(met[ROW], 0.5)}
+    monkeypatch.setattr(report, "reasons", lambda: {"single-apsw": "The disk is slow."})
+    assert "The disk is slow." not in report.page(met)
+    assert "(at least 0.8): missed |\n\n- The disk is slow.\n" in report.page(missed)
+    monkeypatch.setattr(report, "reasons", dict)
+    assert 'Missed, and not profiled: "1 event"' in report.page(missed)
 
 
-def test_notes_are_of_goals_and_times() -> None:
-    assert report.notes().keys() - {goal.key for goal in GOALS} == set()
-    groups = tomllib.loads(report.NOTES.read_text("utf-8"))["short"]
-    assert sum(map(len, groups.values())) == len(report.notes())
-    for since in groups:
-        datetime.strptime(since, "%Y-%m-%d %H:%M").replace(tzinfo=UTC)
+def test_the_page_says_why_a_contestant_has_no_figure() -> None:
+    found = measured(ROW, *result(absent={"umadb": "failed: no answer"}).cases)
+    assert "- UmaDB: failed: no answer." in report.page(found)
+
+
+def test_notes_belong_to_goals_and_rows() -> None:
+    assert report.reasons().keys() - {goal.key for goal in GOALS} == set()
+    notes = tomllib.loads(report.NOTES.read_text("utf-8"))["missed"]
+    assert sum(len(note["goals"]) for note in notes) == len(report.reasons())
+    assert report.methods().keys() == set(results.ROWS)
 
 
 def drawn(case: Case) -> ET.Element:

@@ -11,7 +11,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from benchmarks import disk_usage, growth, recovery, report, results, slow_effects, syncs
+from benchmarks import (
+    disk_usage,
+    growth,
+    recovery,
+    report,
+    results,
+    slow_effects,
+    syncs,
+    volume_emulator,
+)
 from benchmarks.conditions import Deciding
 from benchmarks.goals import GOALS
 from benchmarks.peers.durable import make_durable
@@ -19,6 +28,11 @@ from benchmarks.peers.umadb import Uma
 from benchmarks.plan import SMALL
 from benchmarks.work import BODIES, stream_name
 from tests.support.benchmarks.plans import tiny
+
+
+def test_a_figure_has_at_most_one_goal() -> None:
+    figures = Counter((goal.row, goal.case, goal.ours) for goal in GOALS)
+    assert [figure for figure, goals in figures.items() if goals > 1] == []
 
 
 def test_goals_have_keys_and_labels_of_their_own() -> None:
@@ -81,6 +95,7 @@ LONG_ROWS = {
     "console",
     "cluster",
     "tenants",
+    "volume",
     "journey",
     "continuous_backup",
     "failover",
@@ -114,9 +129,8 @@ def test_a_row_measures_us_and_says_why_others_are_missing(
     monkeypatch.setattr(growth, "LONGEST", SMALL)
     cases = import_module(f"benchmarks.{row}").run(tiny(tmp_path))
     for case in cases:
-        is_uncountable = (
-            syncs.UNAVAILABLE in case.absent.values() or case.name == slow_effects.REBUILD
-        )
+        lacks_tool = {syncs.UNAVAILABLE, volume_emulator.UNAVAILABLE} & {*case.absent.values()}
+        is_uncountable = lacks_tool or case.name == slow_effects.REBUILD
         assert is_uncountable or any(who.startswith("pyesdb") for who in case.samples), case
         assert all(sample > 0 for samples in case.samples.values() for sample in samples)
         assert [why for why in case.absent.values() if "failed" in why] == []
