@@ -20,7 +20,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.node.replicas.catalog import mark_outdated
-from pyesdb.engine.node.replicas.progress import read_progress
+from pyesdb.engine.node.replicas.files import read_progress
 from tests.support.cluster.copies import are_equal, fill, last_entry
 from tests.support.cluster.cut_logs import cut
 from tests.support.cluster.nodes import Nodes

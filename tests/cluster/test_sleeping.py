@@ -22,8 +22,8 @@ from pyesdb.engine.node.cluster.file_states import FileStates
 from pyesdb.engine.node.cluster.period_source import call_later
 from pyesdb.engine.node.lifecycle.listing import status_of
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline.commit import commit_into, last_entry
 from pyesdb.model.calls.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes

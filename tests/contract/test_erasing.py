@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations, select
-from pyesdb.engine.node import erased_texts, scavenging
+from pyesdb.engine.node import scavenging, trash
 from pyesdb.engine.store import leftovers
 from tests.support.contract.erasing import MARKER, found
 from tests.support.targets import REPLICATED
@@ -248,7 +248,7 @@ def test_words_that_an_erasure_has_left_go_with_the_next_open(
 ) -> None:
     """As after a crash that followed the erasure, or an erasure by an older version."""
     with monkeypatch.context() as older, pyesdb.open(data_dir) as db:
-        older.setattr(erased_texts, "redact", lambda node: None)
+        older.setattr(trash, "erase_texts", lambda node: None)
         db.create_store("acme", description=MARKER)
         db.create_store("globex", description="Globex")
         db.remove_store("acme", purge=True)

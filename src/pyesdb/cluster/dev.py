@@ -23,7 +23,7 @@ from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import Fault, InvalidTarget, RequestError
-from pyesdb.model.system_entries import is_system_entry
+from pyesdb.platform.files import is_system_entry
 from pyesdb.platform.processes import DETACHED
 from pyesdb.platform.signals import kill
 from pyesdb.wire.local import is_loopback

@@ -32,7 +32,7 @@ from pyesdb.config.text import decode_file
 from pyesdb.engine.sqlite.files import sync
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
-from pyesdb.model.system_entries import is_system_entry
+from pyesdb.platform.files import is_system_entry
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.wire.certificates import WARN_BEFORE
 

@@ -12,9 +12,8 @@ from pyesdb.config.keys import KeySource
 from pyesdb.config.load import Config, LoadedConfig, load
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, check_settings
-from pyesdb.engine.node import file_systems
 from pyesdb.engine.node.cluster.replication import Replication
-from pyesdb.engine.node.directory import is_database
+from pyesdb.engine.node.directory import check_local, is_database
 from pyesdb.engine.node.lifecycle.settings import check_cluster_setting
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.registry import open_memory, open_node
@@ -107,7 +106,7 @@ def open_target(
         exists = is_database(base)
         if not exists:
             _reject_unexpanded_variable(location)
-        file_systems.check_local(base, exists=exists, allowed=_allows_any_file_system(loaded))
+        check_local(base, exists=exists, allowed=_allows_any_file_system(loaded))
         if exists and keys is not None and (fault := keys.fault()):
             warnings.warn(f"{fault}: encrypted stores cannot be opened.", UserWarning, stacklevel=4)
         node = open_node(
@@ -140,7 +139,7 @@ def resolve_unopened(
     loaded = load(config, os.environ)
     keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
     base = directory(location, depth=2)
-    file_systems.check_local(base, exists=True, allowed=_allows_any_file_system(loaded))
+    check_local(base, exists=True, allowed=_allows_any_file_system(loaded))
     return base, keys
 
 

@@ -22,8 +22,7 @@ except ModuleNotFoundError as error:
 
 from pyesdb.eventsourcing.aggregates import PyesdbAggregateRecorder
 from pyesdb.eventsourcing.applications import PyesdbApplicationRecorder, PyesdbSubscription
-from pyesdb.eventsourcing.base import PyesdbRecorder
-from pyesdb.eventsourcing.datastore import PyesdbDatastore
+from pyesdb.eventsourcing.datastore import PyesdbDatastore, PyesdbRecorder
 from pyesdb.eventsourcing.dcb import PyesdbDCBRecorder, PyesdbDCBSubscription
 from pyesdb.eventsourcing.factory import PyesdbFactory
 from pyesdb.eventsourcing.snapshots import PyesdbSnapshotRecorder

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from eventsourcing.persistence import AggregateRecorder, StoredEvent
 
-from pyesdb.eventsourcing.base import PyesdbRecorder
+from pyesdb.eventsourcing.datastore import PyesdbRecorder
 from pyesdb.eventsourcing.errors import translate_errors
 
 

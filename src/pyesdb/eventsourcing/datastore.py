@@ -9,9 +9,10 @@ import weakref
 from os import PathLike
 from typing import Any
 
-from eventsourcing.persistence import ProgrammingError
+from eventsourcing.persistence import ProgrammingError, Recorder
 
 import pyesdb
+from pyesdb import Store
 from pyesdb.eventsourcing.errors import translate_errors
 from pyesdb.eventsourcing.streams import OriginatorIdType, Streams
 
@@ -118,3 +119,16 @@ class PyesdbDatastore:
                 f"{application!r}: set {application.upper()}_PYESDB_STORE_ID to the id of the "
                 "intended store."
             )
+
+
+class PyesdbRecorder(Recorder):
+    """A recorder of one application. Subclasses can record other data in `store`."""
+
+    def __init__(self, datastore: PyesdbDatastore, purpose: str = "events") -> None:
+        self.datastore = datastore
+        self.streams = datastore.streams(purpose)
+
+    @property
+    def store(self) -> Store:
+        """The store, with the full interface of pyesdb."""
+        return self.streams.store

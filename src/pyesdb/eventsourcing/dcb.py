@@ -14,7 +14,7 @@ from eventsourcing.dcb.api import (
 from eventsourcing.persistence import ProgrammingError
 
 from pyesdb import AppendCondition, NewEvent, Query, QueryItem, RecordedEvent, Selector
-from pyesdb.eventsourcing.base import PyesdbRecorder
+from pyesdb.eventsourcing.datastore import PyesdbRecorder
 from pyesdb.eventsourcing.errors import translate_errors
 from pyesdb.eventsourcing.streams import content_type
 

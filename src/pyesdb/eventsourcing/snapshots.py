@@ -17,8 +17,7 @@ from eventsourcing.persistence import (
 )
 
 from pyesdb import Snapshot, SnapshotNotFound
-from pyesdb.eventsourcing.base import PyesdbRecorder
-from pyesdb.eventsourcing.datastore import PyesdbDatastore
+from pyesdb.eventsourcing.datastore import PyesdbDatastore, PyesdbRecorder
 from pyesdb.eventsourcing.errors import translate_errors
 from pyesdb.eventsourcing.streams import FIRST, VERSION
 

@@ -10,7 +10,7 @@ from eventsourcing.persistence import ProcessRecorder, Tracking, TrackingRecorde
 
 from pyesdb import AppendResult, NewEvent
 from pyesdb.eventsourcing.applications import PyesdbApplicationRecorder
-from pyesdb.eventsourcing.base import PyesdbRecorder
+from pyesdb.eventsourcing.datastore import PyesdbRecorder
 from pyesdb.eventsourcing.errors import translate_errors
 from pyesdb.eventsourcing.streams import to_tracking
 

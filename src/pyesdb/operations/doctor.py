@@ -13,7 +13,6 @@ from typing import Any
 
 import pyesdb
 from pyesdb.model.error_text import Message, message_of
-from pyesdb.model.system_entries import is_system_entry
 from pyesdb.opening import is_address
 from pyesdb.operations.access import check_expiries, tokens
 from pyesdb.operations.catalog import verify_catalog
@@ -22,6 +21,7 @@ from pyesdb.operations.diagnosis import Diagnosis, Finding, name_list
 from pyesdb.operations.environment import check_disk, check_environment, check_permissions
 from pyesdb.operations.keys import check_keys
 from pyesdb.operations.node_directory import check_members, is_node_directory, node_files
+from pyesdb.platform.files import is_system_entry
 
 WAL_LARGE = 256 << 20
 NEARLY = 0.9

@@ -15,12 +15,12 @@ from importlib import metadata
 from pathlib import Path
 
 import pyesdb
-from pyesdb.model.system_entries import is_system_entry
 from pyesdb.operations.diagnosis import Finding, name_list
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import (
     belongs_to_another_user,
     is_open_to_others,
+    is_system_entry,
     is_writable,
     open_unnamed,
     write_at,

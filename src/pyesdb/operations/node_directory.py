@@ -8,7 +8,7 @@ import msgspec
 
 import pyesdb
 from pyesdb.engine.node.directory import CLUSTER_FILES, CLUSTERED, read_marker
-from pyesdb.engine.sqlite.advice import NODE_FILE
+from pyesdb.engine.sqlite.errors import NODE_FILE
 from pyesdb.model.error_text import message_of
 from pyesdb.operations.diagnosis import Finding
 

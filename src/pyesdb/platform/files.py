@@ -59,6 +59,13 @@ Name = str | os.PathLike[str]
 
 flush_data: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 """Sync a file's content, without its times where the system can omit them."""
+_NAMES = frozenset({
+    ".DS_Store", ".localized", ".fseventsd", ".Spotlight-V100", ".TemporaryItems", ".Trashes",
+    ".DocumentRevisions-V100", ".VolumeIcon.icns", "Icon\r",  # macOS
+    "lost+found", ".directory", ".Trash",  # Linux
+    "Thumbs.db", "desktop.ini", "$RECYCLE.BIN", "System Volume Information",  # Windows
+    ".snapshot", ".snapshots", ".zfs", "@eaDir",  # file systems and storage appliances
+})  # fmt: skip
 
 
 class FileInUseError(OSError):
@@ -242,3 +249,8 @@ def is_open_to_others(status: os.stat_result) -> bool:
 def is_writable(path: Name) -> bool:
     """Whether this process may write to a file or directory."""
     return os.access(path, os.W_OK, effective_ids=os.access in os.supports_effective_ids)
+
+
+def is_system_entry(name: str) -> bool:
+    """Return True if an entry with this name does not count as content of its folder."""
+    return name in _NAMES or name.startswith(("._", ".Trash-"))

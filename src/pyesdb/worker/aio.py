@@ -8,7 +8,7 @@ from os import PathLike
 from typing import Any, TypeVar, cast
 
 import pyesdb
-from pyesdb.api.handles import database_types
+from pyesdb.api.for_workers import database_types
 from pyesdb.model.durations import seconds
 from pyesdb.platform.sockets import new_loop_for_drivers
 from pyesdb.projections import AsyncProjection

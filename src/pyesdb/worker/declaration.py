@@ -12,8 +12,7 @@ from typing import Any, Literal, Self, TypeVar, Unpack, cast, overload
 
 import pyesdb
 from pyesdb.api import requests
-from pyesdb.api.for_workers import EitherDatabase
-from pyesdb.api.handles import database_types
+from pyesdb.api.for_workers import EitherDatabase, database_types
 from pyesdb.api.sync.consumer import check_run, is_handler_kind
 from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model.checks import check_bool

@@ -8,13 +8,14 @@ from pyesdb.model.errors import (
     SubscriptionAlreadyExists,
     SubscriptionNotFound,
 )
+from pyesdb.model.formats.encoding import scalar_of_key
+from pyesdb.model.selectors import Clause, Selector
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.declaration import ConsumerPlan
 from pyesdb.worker.renaming import find_gained_names, follow_renaming
-from pyesdb.worker.selector_text import format_selector
 
 
 def is_superseded(error: BaseException) -> bool:
@@ -100,3 +101,22 @@ async def find_subscription(store: EitherStore, name: str) -> SubscriptionInfo |
         return await result_of(store.subscription_info(name))
     except SubscriptionNotFound:
         return None
+
+
+def format_selector(selector: Selector) -> str:
+    """Return a text such as `select.event_type('Paid') & select.tags('eu')`."""
+    return " | ".join(map(_format_clause, selector.clauses)) or "(no events)"
+
+
+def _format_clause(clause: Clause) -> str:
+    parts: list[str] = []
+    if clause.streams:
+        streams = " | ".join(f"select.stream({stream!r})" for stream in clause.streams)
+        parts.append(f"({streams})" if len(clause.streams) > 1 else streams)
+    for function, names in ("event_type", clause.types), ("tags", clause.tags):
+        if names:
+            parts.append(f"select.{function}({', '.join(map(repr, names))})")
+    parts += [f"select.pattern(stream={pattern!r})" for pattern in clause.stream_patterns]
+    parts += [f"select.pattern(type={pattern!r})" for pattern in clause.type_patterns]
+    parts += [f"select.payload({ {path: scalar_of_key(key)} })" for path, key in clause.payload]
+    return " & ".join(parts) or "select.everything"

@@ -3,8 +3,7 @@
 from typing import cast
 
 from pyesdb.api import requests
-from pyesdb.api.for_workers import EitherStore, store_backend
-from pyesdb.api.handles import store_types
+from pyesdb.api.for_workers import EitherStore, store_backend, store_types
 from pyesdb.api.typed import Types
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.errors import SubscriptionAlreadyExists

@@ -8,10 +8,10 @@ from pyesdb.api.for_workers import (
     EitherDatabase,
     EitherStore,
     bind_to,
+    handle_with,
     store_backend,
     watched_backend,
 )
-from pyesdb.api.handles import handle_with
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.commands import AppendEvents
 from pyesdb.model.context_metadata import ContextMetadata, to_context

@@ -6,7 +6,7 @@ from functools import partial
 from os import PathLike
 
 import pyesdb
-from pyesdb.api.handles import database_types
+from pyesdb.api.for_workers import database_types
 from pyesdb.api.sync.consumer import run_threads
 from pyesdb.model.durations import seconds
 from pyesdb.projections import Projection

@@ -16,7 +16,7 @@ from pyesdb import operations
 from pyesdb.cli import main
 from pyesdb.config.load import load
 from pyesdb.config.settings import SERVER
-from pyesdb.engine.node.cluster.census import RaftGroupCensus
+from pyesdb.engine.node.cluster.periods import RaftGroupCensus
 from pyesdb.model.results import CertificateState
 from pyesdb.projections import Projection
 from pyesdb.server.access.rights import Identity

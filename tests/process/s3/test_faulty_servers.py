@@ -22,8 +22,9 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.keyring import Keyring
+from pyesdb.engine.shipping import bucket as bucket_module
 from pyesdb.engine.shipping import bucket as buckets
-from pyesdb.engine.shipping import cloud_errors, folding, probe, replay, silence, span_reader
+from pyesdb.engine.shipping import cloud_errors, folding, probe, replay, span_reader
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.parallel import call_interruptibly
 from pyesdb.engine.shipping.shipper import Shipper
@@ -379,14 +380,14 @@ def test_a_command_waits_once_for_a_silent_server(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(buckets, "REQUEST_S", 0.2)
     monkeypatch.setattr(buckets._library, "silences", {})
-    monkeypatch.setattr(silence, "monotonic", lambda: now)
+    monkeypatch.setattr(bucket_module, "monotonic", lambda: now)
     fake_s3.intercept, now = hang, time.monotonic()
     fake_s3.requests.clear()
     answer = run_here(*words.replace("URL", fake_s3.url).split())
     assert ("in time" in answer.err, bool(answer.code)) == (True, "--purge" not in words), answer
     assert len(fake_s3.requests) <= 1
     released.set()
-    now += silence.PAUSE_S
+    now += bucket_module.SILENCE_S
     monkeypatch.setattr(buckets, "REQUEST_S", 30.0)
     operations.ship(shop, fake_s3.url)
 
@@ -404,7 +405,7 @@ def test_a_restore_does_not_wait_for_each_store_of_a_silent_server(
     for number in range(10):
         write(shop, f"tenant-{number}", "a")
     operations.ship(shop, fake_s3.url)
-    monkeypatch.setattr(silence, "PAUSE_S", 3600.0)
+    monkeypatch.setattr(bucket_module, "SILENCE_S", 3600.0)
     monkeypatch.setattr(buckets._library, "silences", {})
     with replay.open_source(fake_s3.url, node_of(shop).database, None, None) as source:
         monkeypatch.setattr(buckets, "REQUEST_S", 0.05)

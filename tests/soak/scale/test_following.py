@@ -21,7 +21,7 @@ from pyesdb import NewEvent, select
 from pyesdb.api.following import FollowState
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.engine.node.upkeep import poller
-from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.model.calls import queries
 from pyesdb.runtime.concurrency.signals import HeadSignal, Signal, SyncWaiter
 from tests.support.contract.following import taken

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import pyesdb
-from pyesdb.engine.sqlite.advice import FOR_REPLICA, NODE_FILE
+from pyesdb.engine.sqlite.errors import FOR_REPLICA, NODE_FILE
 from pyesdb.engine.store.checking.verify import verify_file
 
 

@@ -17,7 +17,7 @@ import pytest
 from pyesdb import Decider
 from pyesdb.deciders import legacy
 from pyesdb.deciders.decider import codec_of
-from pyesdb.deciders.legacy_schema import legacy_schema
+from pyesdb.deciders.legacy import legacy_schema
 from pyesdb.model.fingerprints import digest, of_shape, of_value
 from tests.support.model import accounts, states
 

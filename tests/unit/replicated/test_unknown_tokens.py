@@ -17,7 +17,7 @@ from websockets.sync.client import connect
 import pyesdb
 from pyesdb.embedded.database import node_of
 from pyesdb.operations import add_token
-from pyesdb.server.access import barriers
+from pyesdb.server.access import tokens as access_tokens
 from pyesdb.server.gateway.connection import ServerLoop
 from tests.support.kurrent.raw import RawClient, framed, messages
 from tests.support.replicated.nodes import replicate
@@ -29,8 +29,8 @@ Ask = Callable[[int, str], int]
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(barriers, "WAIT_S", 60.0)
-    monkeypatch.setattr(barriers, "PAUSE_S", 0.0)
+    monkeypatch.setattr(access_tokens, "BARRIER_WAIT_S", 60.0)
+    monkeypatch.setattr(access_tokens, "BARRIER_PAUSE_S", 0.0)
 
 
 @pytest.fixture
@@ -124,7 +124,7 @@ def test_requests_share_a_barrier_unless_it_was_sent_before_them() -> None:
             await answered.wait()
 
         catalog: Any = SimpleNamespace(catch_up_async=AsyncMock(side_effect=send))
-        shared = barriers.SharedBarriers(catalog)
+        shared = access_tokens.SharedBarriers(catalog)
         early = [asyncio.create_task(shared.catch_up()) for _ in range(100)]
         await sent.wait()
         late = [asyncio.create_task(shared.catch_up()) for _ in range(100)]

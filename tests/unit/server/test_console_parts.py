@@ -17,7 +17,7 @@ from pyesdb.client.address import parse
 from pyesdb.model import console_records
 from pyesdb.runtime.telemetry import clock
 from pyesdb.server.access import login_link
-from pyesdb.server.console import charts, filter_line, payloads, snippets, uploads
+from pyesdb.server.console import charts, filter_line, forms, payloads, snippets
 from pyesdb.server.console.cookies import Cookies, signing_key
 
 JSON = "application/json"
@@ -134,7 +134,7 @@ async def upload(body: bytes, step: int) -> tuple[dict[str, str], bytes]:
         for start in range(0, len(body), step):
             yield body[start : start + step]
 
-    fields, file = await uploads.read_upload("multipart/form-data; boundary=edge", parts())
+    fields, file = await forms.read_upload("multipart/form-data; boundary=edge", parts())
     return fields, b"".join([part async for part in file])
 
 

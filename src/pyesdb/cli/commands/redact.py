@@ -15,7 +15,7 @@ from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Redacted
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.formats.encoding import json_problem
-from pyesdb.model.redaction_text import describe, preview_lines
+from pyesdb.model.wording import describe_redaction, preview_lines
 
 
 @click.command(cls=show.JsonCommand, prints=Redacted)
@@ -109,5 +109,8 @@ def _print_result(store_id: str, result: pyesdb.RedactionResult, *, dry_run: boo
     if current().json:
         show.line(Redacted.of(result, store=store_id, dry_run=dry_run))
         return
-    for line in *(preview_lines(result) if dry_run else ()), describe(result, dry_run=dry_run):
+    for line in (
+        *(preview_lines(result) if dry_run else ()),
+        describe_redaction(result, dry_run=dry_run),
+    ):
         click.echo(text.printable(line))

@@ -13,8 +13,8 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import RecoveredStream, StreamInfo
 from pyesdb.config import text
-from pyesdb.model import recovery_text
 from pyesdb.model.results import stored_metadata
+from pyesdb.model.wording import describe_recovery, recovery_losses
 
 _stream_argument = click.argument("name", metavar="STREAM", shell_complete=complete_stream_names)
 
@@ -96,7 +96,7 @@ def recover(name: str) -> None:
     """
     with database() as db:
         result = db.store(current().store).recover_stream(name)
-    lines = [recovery_text.describe(result), *recovery_text.losses(result)]
+    lines = [describe_recovery(result), *recovery_losses(result)]
     show.print_result(" ".join(lines), RecoveredStream.of(result))
 
 

@@ -27,10 +27,10 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node import reconcile, staging
 from pyesdb.engine.node.backups.journals import erase_journal
 from pyesdb.engine.node.cluster.periods import log_of
-from pyesdb.engine.node.erased_texts import clean_catalog_replica
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import stuck
 from pyesdb.engine.node.scavenging import clean_replica, clean_replicas
+from pyesdb.engine.node.trash import clean_catalog_replica
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import progress

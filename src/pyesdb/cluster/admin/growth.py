@@ -20,7 +20,7 @@ from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.cluster.certificates import check_tls
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.watch import Membership
-from pyesdb.cluster.nats.port_holder import wait_for_log_port
+from pyesdb.cluster.nats.ports import wait_for_log_port
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.checks import is_log_port_open
 from pyesdb.engine.node.node import Node

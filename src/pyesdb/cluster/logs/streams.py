@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
+from nats.aio.msg import Msg
 
-from pyesdb.cluster.logs.full_servers import FullServerTracker
 from pyesdb.cluster.logs.stream_info import (
     ask_leader,
     incarnation_of,
@@ -39,6 +40,10 @@ from pyesdb.runtime.telemetry.log import logger
 
 _READS_MAX = 12
 """After this many empty reads from random replicas, assume that there are no further messages."""
+_SUBJECT = "pyesdb.full"
+EVERY_S = 1.0
+VALID_S = 5.0
+"""How long an announcement remains valid."""
 
 
 class LogSize(NamedTuple):
@@ -300,3 +305,37 @@ class StreamManager:
     def _ask(self, verb: str, name: str, body: Any = None) -> dict[str, Any]:
         request = self._connection.ask(f"STREAM.{verb}.{name}", body)
         return self._connection.call(request, 2 * API_S)
+
+
+class FullServerTracker:
+    """Announces that this node's server is full, and receives the announcements of all nodes.
+
+    A full server accepts no entries and does not stand for election. A log on full servers
+    therefore looks as if its nodes were down. So that other nodes can tell these cases apart, a
+    node announces when its server is full.
+    """
+
+    def __init__(self, connection: NatsConnection) -> None:
+        self._connection = connection
+        self._announced_at: dict[str, float] = {}
+        """When each node last announced that it is full (monotonic seconds)."""
+
+    def start(self, node: str, is_full: Callable[[], bool]) -> None:
+        """Start sending and receiving until the connection is closed. `is_full` must not block."""
+        self._connection.call(self._connection.subscribe(_SUBJECT, self._receive), API_S)
+        self._connection.start(self._announce(node, is_full))
+
+    def nodes(self) -> frozenset[str]:
+        """The nodes whose servers are full now."""
+        since = time.monotonic() - VALID_S
+        return frozenset([node for node, at in self._announced_at.copy().items() if at > since])
+
+    async def _receive(self, message: Msg) -> None:
+        self._announced_at[message.data.decode(errors="replace")] = time.monotonic()
+
+    async def _announce(self, node: str, is_full: Callable[[], bool]) -> None:
+        while True:
+            if is_full():
+                with suppress(Unavailable):
+                    await self._connection.publish(_SUBJECT, node.encode(), EVERY_S)
+            await asyncio.sleep(EVERY_S)

@@ -22,8 +22,13 @@ from pyesdb.cluster.nats.configuration import USER, NatsSettings
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.group import ServerGroup, describe_missing
 from pyesdb.cluster.nats.monitoring import Monitor
-from pyesdb.cluster.nats.port_holder import in_use_message, wait_for_log_port
-from pyesdb.cluster.nats.ports import LOOPBACK, OF_LOG_SERVERS, free_ports
+from pyesdb.cluster.nats.ports import (
+    LOOPBACK,
+    OF_LOG_SERVERS,
+    free_ports,
+    in_use_message,
+    wait_for_log_port,
+)
 from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch

@@ -2,18 +2,18 @@
 
 Positions and versions of removed events are never reused. If an append loses events, its digest
 stays in the table `pruned`, with a digest of the remaining events. Events that persistent
-subscriptions still need are kept (`still_needed`). Unused names are erased in the next step
+subscriptions still need are kept (`NeededEvents`). Unused names are erased in the next step
 (`forgetting`).
 
 A needed event also keeps the later events of its stream, unless that event is deferred. So the
 hidden versions of a stream may have gaps, and `swept` stays at its first remaining event.
 """
 
-from typing import NamedTuple
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from pyesdb.engine.machine.forgetting import record_removals
 from pyesdb.engine.machine.state import ERASING_PAST_DEFERRED_SINCE, Stream
-from pyesdb.engine.machine.still_needed import NeededEvents
 from pyesdb.engine.machine.stored_appends import (
     Row,
     append_around,
@@ -23,13 +23,71 @@ from pyesdb.engine.machine.stored_appends import (
     drop_payloads,
     record_of,
 )
+from pyesdb.engine.machine.subscriptions import decode_clauses
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model.calls.commands import Scavenge, encoded_bytes
 from pyesdb.model.calls.outcomes import Done
+from pyesdb.model.errors import InvalidEvent
+from pyesdb.model.events import Record
+from pyesdb.model.formats.encoding import decode_json
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.selectors import Selector
 
 _STREAMS = 100
 _ROWS = 16
 """At most this many events are loaded at once, because each may be a megabyte."""
+Ask = Callable[..., list[tuple[Any, ...]]]
+"""Runs a named statement and returns all rows."""
+
+
+class NeededEvents:
+    """A point-in-time view of the events that a store's subscriptions still need.
+
+    A subscription needs every delivered event until the ack, even if the event is parked or
+    deferred. A subscription also needs every event that is past its cursor and matches its
+    selector.
+    """
+
+    def __init__(self, ask: Ask) -> None:
+        self._query = ask
+        cursor = ask("subscription_cursors")[0][0]
+        unacked = ask("owed_positions")[0][0]
+        self.first = min(
+            POSITION_MAX if cursor is None else cursor + 1,
+            POSITION_MAX if unacked is None else unacked,
+        )
+        """No subscription needs an event before this position."""
+        self._subscriptions: list[tuple[int, str, Selector, int]] | None = None
+
+    def subscriptions_needing(self, stream: str, position: int, record: Record) -> list[str]:
+        """The names of the subscriptions that need an event."""
+        if position < self.first:
+            return []
+        if self._subscriptions is None:
+            self._subscriptions = [
+                (id_, name, Selector(decode_clauses(clauses)), cursor)
+                for id_, name, clauses, cursor in self._query("subscriptions")
+            ]
+        return [
+            name
+            for id_, name, selector, cursor in self._subscriptions
+            if self._needs(id_, selector, cursor, stream, position, record)
+        ]
+
+    def _needs(
+        self, id_: int, selector: Selector, cursor: int, stream: str, position: int, record: Record
+    ) -> bool:
+        if position <= cursor:
+            return bool(self._query("owes", id_, position))
+
+        def document() -> Any:
+            try:
+                return decode_json(record[4], "data")
+            except InvalidEvent:
+                return None
+
+        # without a clause, the selection is unknown
+        return not selector.clauses or selector.matches(stream, record[0], record[6], document)
 
 
 class _SweepPlan(NamedTuple):

@@ -4,7 +4,7 @@ from typing import Any
 
 import msgspec
 
-from pyesdb.engine.machine import retired_names, tidy
+from pyesdb.engine.machine import subscriptions, tidy
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import (
     DUE,
@@ -41,12 +41,12 @@ def save(tx: Tx, command: c.SaveSubscription) -> Done | Refused:
     rules = _parse_rules(command.settings)
     if isinstance(rules, Refused):
         return rules
-    previous = retired_names.find_previous(tx, command)
+    previous = subscriptions.find_previous(tx, command)
     if isinstance(previous, Refused):
         return previous
     outcome = _replace(previous, command, rules) if previous else _create(tx, command, rules)
     if isinstance(outcome, Done):
-        retired_names.retire(tx, command.replaces or (), outcome.value)
+        subscriptions.retire(tx, command.replaces or (), outcome.value)
     return outcome
 
 
@@ -138,7 +138,7 @@ def remove(tx: Tx, command: c.RemoveSubscription) -> Done | Refused:
     if isinstance(subscription, Refused):
         return subscription
     tx.run("drop_subscription", subscription.id)
-    retired_names.release_names(tx, subscription.id)
+    subscriptions.release_names(tx, subscription.id)
     tidy.drop_deliveries(tx, subscription.id)
     return Done(subscription.id)
 

@@ -13,6 +13,7 @@ import msgspec
 
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model.calls.commands import SaveSubscription
 from pyesdb.model.calls.outcomes import Refused
 from pyesdb.model.selectors import Clause
 from pyesdb.model.subscriptions import GENERATION, Kept
@@ -26,6 +27,11 @@ WAKE_ROWS = 256
 _clauses_decoder = msgspec.msgpack.Decoder(tuple[Clause, ...])
 _rules_decoder = msgspec.msgpack.Decoder(Kept)
 _encode = msgspec.msgpack.Encoder().encode
+RETIRED = "retired subscription "
+"""Prefix of the rows of `meta` that map a retired name to the id of the subscription that replaced
+it, so that a program of an earlier deploy does not create the name again. Invariants: that
+subscription exists, and no subscription has a retired name."""
+_CONFLICT = "subscription_already_exists"
 
 
 class Subscription:
@@ -124,3 +130,38 @@ def find_by_number(tx: Tx, number: int) -> Subscription | Refused:
     if rows:
         return Subscription(tx, rows[0])
     return refuse("subscription_removed")
+
+
+def find_previous(tx: Tx, command: SaveSubscription) -> Subscription | Refused | None:
+    """Check the names of a command, and return the subscription to be continued, if any."""
+    if successor := _find_successor(tx, command.name):
+        return refuse(_CONFLICT, name=command.name, replaced_by=successor)
+    if not command.replaces:
+        return None
+    names = dict.fromkeys((command.name, *command.replaces))
+    for name in command.replaces:
+        successor = _find_successor(tx, name)
+        if successor and successor not in names:  # a second successor would repeat all events
+            return refuse(_CONFLICT, name=name, continued_by=successor)
+    existing = [name for name in names if tx.all("subscription", name)]
+    if len(existing) > 1:
+        return refuse(_CONFLICT, name=existing[0], beside=existing[1])
+    return find_by_name(tx, existing[0]) if existing and existing[0] != command.name else None
+
+
+def _find_successor(tx: Tx, name: str) -> str | None:
+    row_id = tx.meta.get(RETIRED + name)
+    return None if row_id is None else tx.all("subscription_name", row_id)[0][0]
+
+
+def retire(tx: Tx, names: Iterable[str], row_id: int) -> None:
+    """Record that a subscription has replaced these names."""
+    for name in names:
+        tx.set_meta(RETIRED + name, row_id)
+
+
+def release_names(tx: Tx, row_id: int) -> None:
+    """Make the previous names of a removed subscription available again."""
+    for key in sorted(tx.meta):
+        if key.startswith(RETIRED) and tx.meta[key] == row_id:
+            tx.drop_meta(key)

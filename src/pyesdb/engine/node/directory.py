@@ -11,18 +11,19 @@ swap/<id>.new, .old  stores whose key is being changed (sqlite.replace_directory
 import errno
 import os
 import socket
+import stat
 import time
+import warnings
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
+from typing import TYPE_CHECKING
 from uuid import uuid4
 
 import msgspec
 
-from pyesdb.engine.node.strict_path import StrictPath
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.advice import NODE_FILE
-from pyesdb.engine.sqlite.errors import translate, typed_errors
+from pyesdb.engine.sqlite.errors import NODE_FILE, translate, typed_errors
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.error_text import UPGRADE, advice
 from pyesdb.model.errors import (
@@ -33,17 +34,19 @@ from pyesdb.model.errors import (
     InvalidTarget,
     NewerFormat,
     NotADatabase,
+    UnsafeFileSystem,
 )
-from pyesdb.model.system_entries import is_system_entry
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import (
     OVERWRITE,
     is_invalid_name,
+    is_system_entry,
     publish,
     remove_file,
     replace_file,
     write_synced,
 )
+from pyesdb.platform.mounts import ALWAYS_REFUSED, file_system
 from pyesdb.platform.processes import command_of
 
 FORMAT = 5
@@ -348,4 +351,74 @@ def locked_error(base: Path, lock: LockFile) -> DatabaseLocked:
         pid=holder.pid,
         host=holder.host,
         command=holder.command,
+    )
+
+
+if TYPE_CHECKING:
+    _SystemPath = Path
+else:
+    _SystemPath = type(Path())  # before Python 3.12, `Path` itself cannot be subclassed
+
+_MISSING = (errno.ENOENT, errno.ENOTDIR, errno.EBADF, errno.ELOOP)
+
+
+class StrictPath(_SystemPath):
+    """Raises OSError where `Path` did before Python 3.14. Paths derived from it are strict, too.
+
+    Since Python 3.14, `Path.exists()` returns False after any error. But a store without permission
+    or on a failing disk is not missing: it must not be created again, or count as erased.
+    """
+
+    __slots__ = ()
+
+    def exists(self, *, follow_symlinks: bool = True) -> bool:
+        """Whether the path exists. Raises OSError if that is unknown."""
+        return self._mode(follow_symlinks=follow_symlinks) != 0
+
+    def is_dir(self, *, follow_symlinks: bool = True) -> bool:
+        """Whether the path is a directory. Raises OSError if that is unknown."""
+        return stat.S_ISDIR(self._mode(follow_symlinks=follow_symlinks))
+
+    def is_file(self, *, follow_symlinks: bool = True) -> bool:
+        """Whether the path is a regular file. Raises OSError if that is unknown."""
+        return stat.S_ISREG(self._mode(follow_symlinks=follow_symlinks))
+
+    def _mode(self, *, follow_symlinks: bool) -> int:
+        try:
+            return self.stat(follow_symlinks=follow_symlinks).st_mode
+        except OSError as error:
+            if error.errno not in _MISSING:
+                raise
+        except ValueError:  # no file can have this name
+            pass
+        return 0
+
+
+def check_local(base: Path, *, exists: bool, allowed: bool) -> None:
+    """Refuse a directory on a shared file system, or warn about it; raises UnsafeFileSystem.
+
+    `exists`: the directory already has a database. `allowed`: the user accepts the risk.
+
+    Kinds in `ALWAYS_REFUSED` are refused for existing databases too, as in the first release. Kinds
+    that were added later are refused for new databases only: an existing database opens with a
+    warning.
+    """
+    mount = None if allowed else file_system(base)
+    if mount is None or not mount.shared:
+        return
+    risk = (
+        f"{base} is on a network or shared file system ({mount.kind}), where locks and fsync are "
+        "not reliable"
+    )
+    if exists and mount.kind not in ALWAYS_REFUSED:
+        warnings.warn(
+            f"{risk}: events may be lost. Move the directory to a local disk while no process "
+            'has it open; file_system="any" turns this warning off.',
+            RuntimeWarning,
+            stacklevel=4,
+        )
+        return
+    raise UnsafeFileSystem(
+        f"{risk}: choose a local disk (in a container, a volume instead of a bind mount), or "
+        'accept the risk with the setting file_system="any" (PYESDB_FILE_SYSTEM=any).'
     )

@@ -33,11 +33,10 @@ from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.sqlite import cipher, files, replace_directory
-from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import FAILURES, MovedError, translate, typed_errors
+from pyesdb.engine.sqlite.errors import FAILURES, MovedError, advice_for, translate, typed_errors
+from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import adopt, begin_after
 from pyesdb.engine.store.reading import answers

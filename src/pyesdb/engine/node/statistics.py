@@ -18,8 +18,7 @@ from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.lifecycle.listing import Visible, all_visible, status_of
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import open_file
-from pyesdb.engine.node.upkeep.stamps import content_stamp
-from pyesdb.engine.sqlite.files import identity_of
+from pyesdb.engine.sqlite.files import content_stamp, identity_of
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.reading.browsing.deliveries import subscription_state

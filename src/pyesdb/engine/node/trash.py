@@ -8,22 +8,34 @@ the store's catalog stream with an expected version, so only one succeeds.
 
 import os
 import time
+from contextlib import closing
+from typing import Any
 
 from msgspec.structs import replace
 
-from pyesdb.engine.node import erased_texts, full_disk, reconcile, staging
+from pyesdb.engine.node import full_disk, reconcile, staging
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import first_event
+from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, settings_with_texts
 from pyesdb.engine.node.context import Context
+from pyesdb.engine.node.locking import run_without_writers
+from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.model.calls.commands import Redact, with_digest
 from pyesdb.model.errors import PyesdbError, WrongExpectedVersion
+from pyesdb.model.events import RecordedEvent
+from pyesdb.model.formats.encoding import encode
+from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
 _PERIODIC_TIMEOUT_S = 1.0
 """How long a periodic task waits for a store's lock; the next open deletes what is left."""
+_BATCH_SIZE = 100
+"""A command redacts at most this many events, because each may have a few KiB of text."""
 
 
 def find_trashed(node: Context, store_id: str, incarnation: int | None = None) -> c.Record | None:
@@ -45,7 +57,7 @@ def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
         _erase(node, record, None, _TIMEOUT_S)
     _delete_set_aside(node, store_id)
     staging.delete_orphans(node)
-    erased_texts.redact(node)
+    erase_texts(node)
     return bool(records)
 
 
@@ -66,7 +78,7 @@ def erase_from_trash(
         node
     )  # an interrupted attempt may have recorded an erasure, and left the files
     staging.delete_orphans(node)
-    erased_texts.redact(node)
+    erase_texts(node)
     return any(erased)
 
 
@@ -88,7 +100,7 @@ def erase_expired(node: Context) -> None:
                 _erase(node, record, now, _PERIODIC_TIMEOUT_S)
             except PyesdbError as error:  # only this store; the next run tries again
                 logger.warning("Store %s stays in the trash: %s", record.store_id, error)
-        erased_texts.redact(node)
+        erase_texts(node)
 
 
 def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -> bool:
@@ -102,3 +114,67 @@ def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -
         else:
             return True
     return False
+
+
+def erase_texts(node: Context) -> None:
+    """Remove the texts of erased stores from the catalog; a failure is logged and retried later.
+
+    Descriptions and tags are the tenant's data, so they are erased with the store. The audit trail
+    stays. Each open for writing erases what a crash or an older version has left. Events of stores
+    that exist or can be recovered are never changed.
+    """
+    events = node.catalog.texts_of_erased()
+    if not events:
+        return
+    try:
+        changes = tuple(change for event in events if (change := _without_texts(event)))
+        for start in range(0, len(changes), _BATCH_SIZE):  # so that no entry is too large
+            batch = changes[start : start + _BATCH_SIZE]
+            node.system.submit(with_digest(Redact, uuid7_bytes(), batch), _TIMEOUT_S)
+        if _erase_old_bytes(node):  # otherwise the next call tries again
+            node.catalog.mark_redacted([event.position for event in events])
+    except PyesdbError as error:
+        logger.warning("The catalog still has descriptions of erased stores: %s", error)
+
+
+def clean_catalog_replica(node: Context) -> bool:
+    """Erase the texts from this node's replica of the catalog. Returns True if none is left.
+
+    Another node may have redacted the events before this node read them, so `redact` has nothing to
+    do here although the write-ahead log has the texts. A file records up to which erasure the
+    replica was rewritten.
+    """
+    position, mark = node.catalog.last_text_erasure(), node.system.path.with_name("redacted")
+    with typed_errors(mark):
+        if not position or (mark.exists() and mark.read_bytes() == b"%d" % position):
+            return True
+        erase_texts(node)
+        if node.catalog.texts_of_erased() or not _erase_old_bytes(node, rewrite=True):
+            return False
+        mark.write_bytes(b"%d" % position)
+    return True
+
+
+def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
+    """An event's position and its data without the tenant's texts, padded to the same length."""
+    data: dict[str, Any] = event.json()
+    for settings in settings_with_texts(data):
+        for name in TEXT_SETTINGS:
+            settings.pop(name, None)
+    encoded = encode(data, "data").ljust(len(event.data))  # JSON ignores trailing white space
+    return None if encoded == event.data else (event.position, encoded)
+
+
+def _erase_old_bytes(node: Context, *, rewrite: bool = False) -> bool:
+    """Erase the old texts from the WAL, and from free pages of a file that was never rewritten.
+
+    Returns False if a reader in any process still needs the WAL.
+    """
+    system = node.system
+    deadline = time.monotonic() + _TIMEOUT_S
+
+    with closing(Compactor(system.path, node.keys.of(SYSTEM))) as file:
+        if rewrite or not file.can_release_pages:
+            with staging.new_draft(node) as draft:
+                run_without_writers(node, system, deadline, lambda: file.rewrite(draft.file))
+        return run_without_writers(node, system, deadline, file.empty_wal)

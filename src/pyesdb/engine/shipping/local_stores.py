@@ -17,10 +17,10 @@ from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import is_here
-from pyesdb.engine.node.upkeep.stamps import content_stamp
 from pyesdb.engine.shipping.history import Point
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.connection import Connection
+from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline.commit import last_state
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import progress

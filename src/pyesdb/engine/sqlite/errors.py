@@ -8,9 +8,8 @@ from pathlib import Path
 
 import apsw
 
-from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.forking import has_inherited
-from pyesdb.model.error_text import advice
+from pyesdb.model.error_text import Message, advice
 from pyesdb.model.errors import (
     AccessDenied,
     Corrupt,
@@ -27,6 +26,11 @@ FAILURES = (apsw.Error, OSError, MemoryError)
 
 ClosedError = apsw.ConnectionClosedError
 """Raised when a closed connection is used."""
+NODE_FILE = "cluster.json"
+"""Only the directory of a cluster node has this file."""
+FOR_REPLICA = (
+    "other nodes may have an intact copy, so follow `pyesdb cluster status` before you use a backup"
+)
 
 
 class MovedError(Exception):
@@ -163,3 +167,19 @@ def _describe_failure(error: BaseException, path: Path | str) -> str:
         case _:
             problem, remedy = f"{path} could not be read or written ({error})", "check the disk"
     return f"{problem}: nothing was stored; {remedy}"
+
+
+def advice_for(path: Path | str, standalone: str) -> Message:
+    """Return `remedy_for` as the end of an error's message."""
+    return advice(f": {remedy_for(path, standalone)}")
+
+
+def remedy_for(path: Path | str, standalone: str) -> str:
+    """Return `standalone`, unless `path` is a store's file in the directory of a cluster node.
+
+    There the file is one of several replicas. Restoring a backup in its place would discard the
+    newer events on all nodes, and only the cluster's status can compare the replicas.
+    """
+    stores = Path(path).parent.parent
+    is_replica = stores.name in ("stores", "trash") and os.path.exists(stores.parent / NODE_FILE)
+    return FOR_REPLICA if is_replica else standalone

@@ -20,9 +20,13 @@ import apsw
 import apsw.sqlite_extra
 
 from pyesdb.engine.sqlite import cipher, formats
-from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.connection import BUSY_MS, Connection
-from pyesdb.engine.sqlite.errors import index_is_not_ready, starting_writer_error, typed_errors
+from pyesdb.engine.sqlite.errors import (
+    advice_for,
+    index_is_not_ready,
+    starting_writer_error,
+    typed_errors,
+)
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.formats import FIRST_FORMAT, FORMAT
 from pyesdb.engine.sqlite.statements import statement
@@ -441,3 +445,16 @@ def size_of(path: Path | str) -> int:
 def size_with_wal(path: Path) -> int:
     """The size of a store's file and its write-ahead log."""
     return size_of(path) + size_of(f"{path}-wal")
+
+
+def content_stamp(path: Path | str) -> tuple[int, ...]:
+    """Return the size and modification time of the file and of its WAL."""
+    stamp: list[int] = []
+    for name in (path, f"{path}-wal"):
+        try:
+            status = os.stat(name)
+        except OSError:
+            stamp += [0, 0]
+        else:  # closing a store deletes its empty WAL, which does not count as a change
+            stamp += [status.st_size, status.st_mtime_ns if status.st_size else 0]
+    return tuple(stamp)

@@ -17,8 +17,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from pyesdb.engine.sqlite import files
-from pyesdb.model.system_entries import is_system_entry
-from pyesdb.platform.files import remove_tree, rename
+from pyesdb.platform.files import is_system_entry, remove_tree, rename
 
 _POLL_S = 0.002
 _TIMEOUT_S = 1.0

@@ -21,8 +21,7 @@ from typing import NamedTuple
 
 import apsw
 
-from pyesdb.engine.sqlite.advice import advice_for
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import advice_for, typed_errors
 from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.model.errors import Corrupt
 from pyesdb.platform.files import READ, READ_WRITE, flush, read_at, write_at

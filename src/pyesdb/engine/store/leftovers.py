@@ -7,7 +7,7 @@ This module only reads. The machine checks each item again before erasing the it
 from pathlib import Path
 
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, names_deleted_stream, quotes_text
-from pyesdb.engine.machine.still_needed import NeededEvents
+from pyesdb.engine.machine.scavenge import NeededEvents
 from pyesdb.engine.machine.stored_appends import record_of
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.calls.commands import Forget, with_digest

@@ -6,8 +6,9 @@ decoded again.
 
 import json
 import math
+from collections import Counter, deque
 from collections.abc import Mapping
-from typing import Any, get_origin
+from typing import Any, cast, get_origin
 
 import msgspec
 
@@ -15,9 +16,14 @@ from pyesdb.model import limits
 from pyesdb.model.error_text import A_STR, advice
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.formats.all_fields import with_omitted_fields
-from pyesdb.model.formats.json_keys import check_keys
 from pyesdb.model.formats.json_text import explain_malformed
-from pyesdb.model.formats.pydantic_models import build_decoder, dump, is_model
+from pyesdb.model.formats.pydantic_models import (
+    build_decoder,
+    dump,
+    dump_json,
+    field_values,
+    is_model,
+)
 from pyesdb.model.refusals import over_limit
 
 JSON = "application/json"
@@ -307,3 +313,42 @@ def payload_value(document: Any, path: str) -> str | None:
             return None
         document = document.get(part, _MISSING)  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]
     return None if document is _MISSING else payload_key(document)
+
+
+def check_keys(value: Any) -> None:
+    """Raise ValueError if two keys of one mapping in a value become the same text.
+
+    A reader keeps only one of their values. This runs for every event, and nearly all have only
+    strings as keys, so that case is recognised without a loop in Python.
+    """
+    try:
+        _encode_with_string_keys(value)
+    except (TypeError, ValueError, OverflowError, RecursionError):
+        json.loads(_encode_unmerged(value), object_pairs_hook=_refuse_repeated, parse_int=str)
+
+
+def _refuse_repeated(pairs: list[tuple[str, Any]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        ((name, _),) = Counter(name for name, _ in pairs).most_common(1)
+        raise ValueError(
+            f"two keys of one mapping become the text {name!r:.60} in JSON, so one value would be "
+            "lost. Use keys of one type"
+        )
+
+
+def _members(value: object) -> object:
+    if isinstance(value, Mapping):
+        return dict(cast("Mapping[Any, Any]", value))
+    if isinstance(value, deque):  # pydantic encodes it, msgspec does not
+        return list(cast("deque[Any]", value))
+    return field_values(value) if is_model(value.__class__) else None
+
+
+def _unmerged_hook(value: object) -> object:
+    return msgspec.Raw(dump_json(value)) if is_model(value.__class__) else _members(value)
+
+
+_encode_with_string_keys = msgspec.msgpack.Encoder(enc_hook=_members, order="deterministic").encode
+"""Sorts keys, and so raises TypeError for a non-string key. Faster than encoding JSON."""
+_encode_unmerged = msgspec.json.Encoder(enc_hook=_unmerged_hook).encode
+"""Writes every pair of a mapping, even where pydantic's `model_dump` keeps only the last."""

@@ -17,13 +17,18 @@ from urllib.parse import urlsplit
 
 from pyesdb.engine.node.catalog.tokens import TokenRecord
 from pyesdb.engine.node.node import Node
+from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
-from pyesdb.model.errors import AccessDenied, Unauthenticated, Unavailable
+from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.telemetry.log import logger
-from pyesdb.server.access.barriers import SharedBarriers
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
+
+BARRIER_WAIT_S = 3.0
+"""How long a request waits. The wait is short, because its connection is not authenticated."""
+BARRIER_PAUSE_S = 0.2
+"""The pause between two barriers. Each is an entry that a majority of the nodes must sync."""
 
 
 class Access(TypedDict, total=False):
@@ -249,3 +254,40 @@ def _is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+class SharedBarriers:
+    """Lets all waiting requests share the next barrier. It runs on the event loop.
+
+    Invariants:
+    - A request never relies on a barrier that was sent before the request arrived.
+    - A node sends one barrier at a time, with a pause in between, however many requests wait.
+    """
+
+    def __init__(self, catalog: StoreRuntime) -> None:
+        self._catalog = catalog
+        self._send_lock = asyncio.Lock()
+        self._next_barrier: asyncio.Task[bool] | None = None
+        self._not_before = 0.0
+
+    async def catch_up(self) -> bool:
+        """Wait until this node has every earlier change of the catalog. False if that fails."""
+        if self._next_barrier is None:
+            self._next_barrier = asyncio.create_task(self._send())
+        barrier = self._next_barrier
+        await asyncio.wait([barrier], timeout=BARRIER_WAIT_S)
+        return barrier.done() and barrier.result()
+
+    async def _send(self) -> bool:
+        loop = asyncio.get_running_loop()
+        async with self._send_lock:
+            await asyncio.sleep(self._not_before - loop.time())
+            self._next_barrier = None  # a later request needs a new barrier
+            try:
+                await self._catalog.catch_up_async(BARRIER_WAIT_S, loop)
+            except PyesdbError as error:
+                logger.debug("An unknown token cannot be checked: %s", error)
+                return False
+            finally:
+                self._not_before = loop.time() + BARRIER_PAUSE_S
+            return True

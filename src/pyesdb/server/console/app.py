@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import pkgutil
 import time
 from collections.abc import Awaitable, Callable
@@ -15,10 +16,12 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route, Router
 
 from pyesdb.model import errors as e
+from pyesdb.model.calls import queries as q
 from pyesdb.model.console_records import Logouts
 from pyesdb.model.versions import Token
+from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.server.asgi import forwarded_prefix
-from pyesdb.server.console import audit_log, forms, frame, live, login, pages
+from pyesdb.server.console import audit_log, forms, frame, login, pages
 from pyesdb.server.console.cookies import YEAR_S, Cookies, signing_key
 from pyesdb.server.console.rendering import render, static_files
 from pyesdb.server.console.routes import (
@@ -32,7 +35,7 @@ from pyesdb.server.console.routes import (
     Page,
     View,
 )
-from pyesdb.server.console.visit import THEMES, Visit, find_time_zone
+from pyesdb.server.console.visit import THEMES, Visit, find_time_zone, parse_whole_number
 from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.http.problems import usual_status
 
@@ -55,6 +58,8 @@ _HEADERS = {
 _MEDIA_TYPES = {"css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 _AT_LEAST_S = 2.0
 Handler = Callable[[Visit], Awaitable[Response]]
+REFRESH_S = 5.0
+"""The longest wait. Values such as lag and age change without a new event."""
 
 
 class _Endpoint(NamedTuple):
@@ -137,7 +142,7 @@ class Console:
 
         async def build() -> Response:
             if visit.is_poll:
-                await live.wait_for_event(visit)
+                await wait_for_event(visit)
             await _catch_up(visit)
             started_at = time.monotonic()
             result = await page(visit)
@@ -277,3 +282,24 @@ async def _save_preferences(visit: Visit) -> Response:
             raise e.RequestError(f"The server does not know the time zone {zone!r:.60}. Use UTC.")
         visit.cookies.set("zone", [zone], YEAR_S)
     return RedirectResponse(visit.local(fields.get("next", "")), 303)
+
+
+async def wait_for_event(visit: Visit) -> None:
+    """Wait until the store has an event after the position in the header `Console-Seen`.
+
+    Waits for `REFRESH_S` if the header is empty. Returns at once if it is not a position.
+    """
+    seen = visit.request.headers["console-seen"]
+    position = parse_whole_number(seen)
+    if not seen:
+        await asyncio.wait([visit.handle.ended], timeout=REFRESH_S)
+    elif position is not None and visit.store_id:
+        head = (await visit.handle.backend(visit.store_id)).changes.head
+        waiter = AsyncWaiter(asyncio.get_running_loop())
+        head.on_read(await visit.ask(q.Head()))
+        head.add(waiter)
+        try:
+            if head.position <= position:
+                await waiter.wait(REFRESH_S)
+        finally:
+            head.discard(waiter)

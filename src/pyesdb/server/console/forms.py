@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from hashlib import sha256
 from urllib.parse import parse_qsl
@@ -12,7 +13,6 @@ from uuid import UUID
 from pyesdb.model.calls.administration import DescribeStore
 from pyesdb.model.errors import AccessDenied, ConflictError, RequestError
 from pyesdb.server.access.tokens import check_browser
-from pyesdb.server.console import uploads
 from pyesdb.server.console.routes import ActionForm, ActionResult, Form, View
 from pyesdb.server.console.visit import Visit
 from pyesdb.server.gateway.bodies import iter_body_parts, read_body
@@ -22,6 +22,10 @@ SMALL_FORM_BYTES = 16 << 10
 FIELDS_MAX = 200
 REMEMBERED_S, REMEMBERED_MAX = 60.0, 1_000
 KEY = "idempotency_key"
+FIELDS_BYTES_MAX = 16 << 10
+"""The limit for everything before the file's content."""
+_BOUNDARY = re.compile(r'multipart/form-data;\s*boundary="?([\w\'()+,./:=?-]{1,70})"?', re.ASCII)
+_FIELD = re.compile(rb'; name="(\w+)"[^\r]*\r\n\r\n(.*)', re.DOTALL)
 
 
 def check_origin(visit: Visit) -> None:
@@ -106,7 +110,7 @@ async def read_form(visit: Visit) -> Form:
     """Read the form of an authenticated user."""
     content_type, file = visit.request.headers.get("content-type", ""), None
     if content_type.startswith("multipart/"):
-        values, file = await uploads.read_upload(content_type, iter_body_parts(visit.request.scope))
+        values, file = await read_upload(content_type, iter_body_parts(visit.request.scope))
         body = repr(values).encode()
     else:
         body = await read_body(visit.request.scope)
@@ -155,3 +159,46 @@ class RecentSubmissions:
             self._tasks.pop(key, None)
         else:
             asyncio.get_running_loop().call_later(REMEMBERED_S, self._tasks.pop, key, None)
+
+
+async def read_upload(
+    content_type: str, body: AsyncIterator[bytes]
+) -> tuple[dict[str, str], AsyncIterator[bytes]]:
+    """Return the form's fields and file chunks. Parsing and iterating may raise RequestError.
+
+    Browsers send fields in the order of the document, so the file's input must be the last one.
+    Avoids Starlette's parser, which needs another dependency and bypasses the disk limits.
+    """
+    boundary = _BOUNDARY.fullmatch(content_type)
+    if boundary is None:
+        raise _malformed_error()
+    delimiter, received = b"\r\n--" + boundary[1].encode(), b"\r\n"
+    async for data in body:
+        received += data
+        name_at = received.find(b'"; filename="', 0, FIELDS_BYTES_MAX)
+        end = received.find(b"\r\n\r\n", name_at, FIELDS_BYTES_MAX)
+        if 0 <= name_at < end:
+            matches = filter(None, map(_FIELD.search, received[:end].split(delimiter)))
+            fields = {match[1].decode(): match[2].decode(errors="replace") for match in matches}
+            return fields, _read_file_chunks(received[end + 4 :], body, delimiter + b"--\r\n")
+        if len(received) > FIELDS_BYTES_MAX:
+            break
+    raise _malformed_error()
+
+
+async def _read_file_chunks(
+    pending: bytes, body: AsyncIterator[bytes], ending: bytes
+) -> AsyncIterator[bytes]:
+    async for data in body:
+        pending += data
+        yield pending[: -len(ending)]
+        pending = pending[-len(ending) :]
+    if not pending.endswith(ending):
+        raise _malformed_error()
+    yield pending.removesuffix(ending)
+
+
+def _malformed_error() -> RequestError:
+    return RequestError(
+        "The upload is incomplete or malformed, so nothing was changed. Send the form again."
+    )

@@ -17,7 +17,7 @@ from datetime import datetime
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Protocol, get_args
 
-from pyesdb.engine.node.cluster.census import RaftGroupCensus, take_census
+from pyesdb.engine.node.cluster.periods import RaftGroupCensus, take_census
 from pyesdb.engine.node.lifecycle.tokens import list_tokens
 from pyesdb.engine.shipping import control
 from pyesdb.model.calls.monitoring import OperationStatistics

@@ -7,7 +7,7 @@ Invariants:
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from itertools import chain
 from typing import Any
@@ -18,8 +18,8 @@ from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import engine
 from pyesdb.transfer.errors import SourceConflict, SourceUnavailable
 from pyesdb.transfer.kurrent import positions
-from pyesdb.transfer.kurrent.comparing import compare_streams
 from pyesdb.transfer.kurrent.groups import import_group
+from pyesdb.transfer.kurrent.positions import old_position_of
 from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
 from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, target_changed_error
 from pyesdb.transfer.results import ImportedGroup, ImportResult
@@ -39,6 +39,7 @@ _GAP_WARNING = (
     f"Empty, visible {PLACEHOLDER} events replace the revisions that a scavenge has removed from "
     "the middle of a stream. Streams that have such a gap"
 )
+_WARNINGS_MAX = 100
 
 
 def import_kurrentdb(
@@ -356,3 +357,47 @@ class _Import:
             return (), [f"The persistent subscriptions could not be listed. {error}"]
         included = [group for group in groups if group.event_source not in self._skipped_streams]
         return tuple(import_group(self._store, self._name, group) for group in included), []
+
+
+def compare_streams(
+    store: pyesdb.Store, source: KurrentSource, name: str, streams: Iterable[str]
+) -> tuple[int, list[str]]:
+    """Return the number of streams that differ, and the warnings that describe them."""
+    count, warnings = 0, list[str]()
+    for stream in streams:
+        if difference := _compare_stream(store, source, name, stream):
+            count += 1
+            if count <= _WARNINGS_MAX:
+                warnings.append(f"Stream {stream!r} differs: {difference} here.")
+    if count:
+        warnings.append(
+            f"Streams that differ from KurrentDB: {count:,}. Stop the writers, and repeat the "
+            "import. If a difference remains, import into a new store."
+        )
+    return count, warnings
+
+
+def _compare_stream(store: pyesdb.Store, source: KurrentSource, name: str, stream: str) -> str:
+    revision, last = source.last_revision(stream), _end_of(store, stream, backwards=True)
+    if last is None:
+        return (
+            "" if revision is None else f"it ends at revision {revision} in KurrentDB, but is empty"
+        )
+    if revision is None:
+        # The stream may have another origin. Also, max_age counts from the import of an event.
+        if old_position_of(last, name) is None or store.stream_info(stream).max_age:
+            return ""
+        return f"it is empty in KurrentDB, but ends at revision {last.version}"
+    if revision != last.version:
+        return f"it ends at revision {revision} in KurrentDB, but at {last.version}"
+    first = _end_of(store, stream, backwards=False) or last
+    if first.version and not (state := source.stream(stream)).hides(first.version - 1):
+        return f"it begins at revision {state.first} in KurrentDB, but at {first.version}"
+    return ""
+
+
+def _end_of(store: pyesdb.Store, stream: str, *, backwards: bool) -> pyesdb.RecordedEvent | None:
+    try:
+        return store.read(stream, backwards=backwards, limit=1, missing_ok=True).first()
+    except pyesdb.StreamTombstoned:
+        return None

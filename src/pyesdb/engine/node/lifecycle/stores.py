@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -12,11 +12,12 @@ from pyesdb.config import settings as table
 from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.engine.node import full_disk, reconcile, trash
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.node.catalog.catalog import CREATED, RECOVERED, Catalog, Change, append_together
+from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.encrypted import encryption_data
 from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.lifecycle.default_store import id_taken_error, is_used, on_removed, replace
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.lifecycle.max_stores import append_new_store
 from pyesdb.engine.node.lifecycle.repeated import RequestEvent
 from pyesdb.engine.node.lifecycle.settings import (
     check_cluster_settings,
@@ -28,10 +29,13 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.waiting import catch_up, wait_for_copies
 from pyesdb.engine.sqlite import cipher, replace_directory
 from pyesdb.model.calls import administration as a
+from pyesdb.model.calls.commands import Condition
 from pyesdb.model.error_text import advice, literal, message_of
 from pyesdb.model.errors import (
     AccessDenied,
+    ConditionFailed,
     InvalidConfig,
+    LimitExceeded,
     PyesdbError,
     RequestError,
     StoreAlreadyExists,
@@ -42,12 +46,15 @@ from pyesdb.model.errors import (
     WrongExpectedVersion,
 )
 from pyesdb.model.names import SYSTEM, check_store_id
+from pyesdb.model.selectors import Clause
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
 _TIMEOUT_S = 15.0
 _RECENT_US = 100_000
 """If the catalog's last entry is younger than this, assume that its log still has a majority."""
+_STORE_ADDED = (Clause(types=(CREATED, RECOVERED)),)
+"""The events that add a store."""
 
 
 def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
@@ -444,3 +451,40 @@ HANDLERS = (
     Handler(a.FinishErasure, _finish_erasure),
     Handler(a.RecoverStore, recover_store, lambda _, request, __: request.as_ or request.store_id),
 )
+
+
+def append_new_store(
+    node: Context, store_id: str, changes: Sequence[Change], max_stores: int | None
+) -> int:
+    """Append the events that add a store; returns the last position in the first event's stream.
+
+    Raises LimitExceeded if there are `max_stores` already (None: no limit), WrongExpectedVersion.
+
+    The stores are counted up to a position of `$system`. The event that adds a store is appended on
+    the condition that no store was added after that position (an ordinary DCB append condition).
+    """
+    while True:
+        condition = (
+            None if max_stores is None else _limit_condition(node.catalog, store_id, max_stores)
+        )
+        try:
+            return append_together(node.system, changes, condition)
+        except ConditionFailed:
+            continue  # another store was added since the count
+
+
+def _limit_condition(catalog: Catalog, store_id: str, max_stores: int) -> Condition:
+    count, position = catalog.count()
+    if count >= max_stores:
+        raise LimitExceeded(
+            f"Store {store_id!r} cannot be added: {count} stores exist, and max_stores is "
+            f"{max_stores}"
+            + advice(
+                ". Remove a store with remove_store(), or open with a higher max_stores.",
+                "max_stores",
+            ),
+            limit=max_stores,
+            value=count + 1,
+            setting="max_stores",
+        )
+    return Condition(_STORE_ADDED, position)

@@ -26,8 +26,7 @@ from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
-from pyesdb.model.system_entries import is_system_entry
-from pyesdb.platform.files import remove_file, remove_tree
+from pyesdb.platform.files import is_system_entry, remove_file, remove_tree
 from pyesdb.runtime.telemetry.log import logger
 
 _RETRY_S = 0.5

@@ -15,7 +15,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from pyesdb.engine.log.contract import State
-from pyesdb.engine.log.periods import LogRecord
+from pyesdb.engine.log.periods import LogRecord, Progress
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.machine.forgetting import CLEAN
 from pyesdb.engine.node import reconcile, staging
@@ -25,15 +25,17 @@ from pyesdb.engine.node.cluster.replica_keys import is_key_error
 from pyesdb.engine.node.cluster.replication import Replication, StoreElsewhere
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.leftovers import local_cleaned_count
 from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers, progress
 from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.writing.applier import last_close_in
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.calls.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
@@ -48,7 +50,7 @@ from pyesdb.model.errors import (
     StoreStarting,
     Unavailable,
 )
-from pyesdb.model.names import SYSTEM
+from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.log import logger
@@ -522,3 +524,33 @@ def _failure_cause(runtime: StoreRuntime) -> str:
     if runtime.log_state is State.DIVERGED:
         return CopyState.MISFIT
     return problem.code if (problem := runtime.problem) else ""
+
+
+def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
+    """Return entry 0 if there is no replica. Raises PyesdbError if its file cannot be read."""
+    keys = node.keys.of(store_id, node.catalog.id_of(incarnation) if incarnation else "")
+    for path in _replica_paths(node, store_id, incarnation):
+        if (owner := read_owner(path)) and owner.incarnation != incarnation:
+            continue  # the key of that store may be gone
+        with typed_errors(path):
+            if not path.exists():
+                continue
+            with closing(Reader(path, read_only=False, keys=keys)) as reader, reader.transaction():
+                meta, state = files.identity_of(reader.connection), progress.state(reader)
+        if meta.get("incarnation") == incarnation:
+            return Progress(state.seq, state.clock, last_close_in(meta).entry)
+    return Progress()
+
+
+def _replica_paths(node: Context, store_id: str, incarnation: int) -> list[Path]:
+    """List a replica's possible paths, including previous store ids and the trash."""
+    if not incarnation:
+        return [node.layout.file(SYSTEM)]
+    check_store_id(store_id)
+    known_id = node.catalog.id_of(incarnation) or store_id
+    ids, removed = [store_id, known_id], list[Path]()
+    for record in node.catalog.get(known_id), *node.catalog.trash(known_id):
+        if record is not None and record.incarnation == incarnation:
+            ids += node.catalog.previous_ids(record) if record.recovered else []
+            removed.append(trash_folder(node, record) / "store.db")
+    return [*map(node.layout.file, dict.fromkeys(ids)), *removed]

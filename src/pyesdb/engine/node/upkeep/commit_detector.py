@@ -23,7 +23,7 @@ from os.path import dirname
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from pyesdb.engine.node.upkeep.stamps import content_stamp
+from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import PyesdbError
 from pyesdb.platform.inotify import DirectoryWatcher

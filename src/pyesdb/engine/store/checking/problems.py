@@ -8,7 +8,7 @@ Invariants:
 from collections.abc import Callable
 from pathlib import Path
 
-from pyesdb.engine.sqlite.advice import remedy_for
+from pyesdb.engine.sqlite.errors import remedy_for
 from pyesdb.model.results import Problem
 
 LISTED_MAX = 25

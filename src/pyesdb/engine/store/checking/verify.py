@@ -19,9 +19,8 @@ from pyesdb.engine.machine.forgetting import FORGOTTEN
 from pyesdb.engine.machine.state import State
 from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.sqlite import formats, pages, wal_tail
-from pyesdb.engine.sqlite.advice import advice_for
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import FAILURES, translate
+from pyesdb.engine.sqlite.errors import FAILURES, advice_for, translate
 from pyesdb.engine.sqlite.files import closed_on_error
 from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.engine.store.checking.events import EventCheck, EventTotals

@@ -11,7 +11,7 @@ from pyesdb.engine.machine.control import SEALING
 from pyesdb.engine.machine.erased import MARK
 from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.reading.browsing import causes, deliveries, lists, previews, texts
+from pyesdb.engine.store.reading.browsing import causes, deliveries, lists, previews
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.poll import events_at, poll
 from pyesdb.engine.store.reading.progress import head, last_applied, state
@@ -280,8 +280,8 @@ _ANSWERS: dict[type, _Answer] = {
     ),
     q.Poll: poll,
     b.Previews: _as_query_handler(previews.read_previews),
-    b.TextSearch: _as_query_handler(texts.text_search),
-    b.PositionOfId: _as_query_handler(texts.position_of_id),
+    b.TextSearch: _as_query_handler(previews.text_search),
+    b.PositionOfId: _as_query_handler(previews.position_of_id),
     b.PositionsAt: _as_query_handler(previews.positions_at),
     b.Related: _as_query_handler(causes.find_related),
     b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),

@@ -18,14 +18,13 @@ import msgspec
 from pyesdb.engine.sqlite import cipher, sandbox
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.connections import ReaderPool
-from pyesdb.engine.store.reading.interpreter import python_executable
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.model import limits
 from pyesdb.model.calls.queries import Sql
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unavailable, error_for
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import SqlResult, check_statement
-from pyesdb.platform.processes import DETACHED, OUT_OF_TIME
+from pyesdb.platform.processes import DETACHED, OUT_OF_TIME, installed_pythons
 from pyesdb.runtime.telemetry.log import logger
 
 _POLL_S = 0.05
@@ -150,3 +149,26 @@ def _communicate(
             return child.communicate(timeout=_POLL_S)
         except subprocess.TimeoutExpired:
             check_cancelled()
+
+
+def python_executable() -> str:
+    """Return an executable of this process's Python. Raises Unavailable if there is none.
+
+    A host that embeds Python sets `sys.executable` to its own program (uWSGI), or to any Python on
+    the path (mod_wsgi). The prefixes name the installation that is really in use.
+    """
+    paths = installed_pythons()
+    name = os.path.basename(paths[0])
+    if "python" in os.path.basename(sys.executable or "").lower():
+        is_ours = os.path.dirname(sys.executable) == os.path.dirname(paths[0])
+        paths.insert(0 if is_ours else len(paths), sys.executable)
+    if not getattr(sys, "frozen", False):
+        for path in paths:
+            if os.access(path, os.X_OK):
+                return path
+    raise Unavailable(
+        f"SQL runs in a new Python process, which cannot be started: this program has no Python "
+        f"executable. Set sys.executable to the path of {name}, or run the statement through a "
+        "server.",
+        retryable=False,
+    )

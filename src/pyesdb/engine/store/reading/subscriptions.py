@@ -2,8 +2,7 @@
 
 from datetime import timedelta
 
-from pyesdb.engine.machine.retired_names import RETIRED
-from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
+from pyesdb.engine.machine.subscriptions import RETIRED, decode_clauses, decode_rules
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.model.calls import queries as q

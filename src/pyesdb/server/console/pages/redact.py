@@ -8,7 +8,7 @@ import msgspec
 
 from pyesdb.model.errors import RequestError
 from pyesdb.model.formats.json_text import explain_malformed
-from pyesdb.model.redaction_text import describe, preview_lines
+from pyesdb.model.wording import describe_redaction, preview_lines
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.pages.progress import report_progress
 from pyesdb.server.console.panel import read_event_at
@@ -35,12 +35,12 @@ async def redact(visit: Visit) -> ActionForm:
                 on_progress=report,
             )
             preview = await run(dry_run=True)
-            consequence = " ".join((describe(preview, dry_run=True), *preview.warnings))
+            consequence = " ".join((describe_redaction(preview, dry_run=True), *preview.warnings))
             if not preview.events:
                 raise RequestError(f"Nothing was changed. {consequence}")
             inputs = [form.text(field.name) for field in fields]
             form.confirm(consequence, "\n".join(preview_lines(preview)), inputs)
-            return ActionResult(describe(await run(), dry_run=False), event_url)
+            return ActionResult(describe_redaction(await run(), dry_run=False), event_url)
 
     fields = [
         Field(
