@@ -14,6 +14,8 @@ release = version = installed("pyesdb")
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "python_reference"]
 exclude_patterns = ["_build"]
 html_theme = "furo"
+html_static_path = ["_static"]
+html_css_files = ["pictures.css"]
 html_title = f"PyESDB {release}"
 myst_enable_extensions = ["colon_fence", "deflist"]
 myst_heading_anchors = 3
@@ -22,6 +24,7 @@ autodoc_default_options = {"undoc-members": True, "member-order": "bysource"}
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented_params"
 add_module_names = False
+strip_signature_backslash = True  # lets Napoleon escape the parameter `as_`
 python_use_unqualified_type_names = True
 python_display_short_literal_types = True
 

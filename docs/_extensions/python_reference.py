@@ -9,6 +9,7 @@ from functools import cache
 from importlib import import_module
 
 from docutils import nodes
+from sphinx import addnodes
 
 MODULES = (
     "pyesdb",
@@ -102,30 +103,29 @@ def register_errors(app, doctree):
                 app.env.domains["py"].note_object(path, "exception", name.lower())
 
 
-def is_from_docstring(node):
-    """Whether a reference is part of a signature or of a list of parameters, results or errors."""
-    while (node := node.parent) is not None:
-        if node.tagname in ("desc_signature", "field_list"):
-            return True
-    return False
+def link_types(app, doctree):
+    """Link annotations, base classes and raised errors to their public paths.
 
-
-def link_annotation(app, env, node, text):
-    """Link an annotation or a raised error to its public path. Other types stay plain text."""
-    if node.get("refdomain") != "py" or node["reftype"] == "any" or not is_from_docstring(node):
-        return None
-    name = node["reftarget"].rpartition(".")[2]
-    if name not in public_names():
-        return text
-    path = public_names()[name][0]
-    return env.domains["py"].resolve_xref(
-        env, node.get("refdoc", env.docname), app.builder, "obj", path, node, text
-    )
+    Other types become plain text. Sphinx would link `bytes` to any attribute with that name.
+    """
+    for entry in doctree.findall(addnodes.desc):
+        for link in list(entry.findall(addnodes.pending_xref)):
+            if link["refdomain"] != "py":
+                continue
+            if link["reftype"] == "obj" and link["reftarget"].startswith("pyesdb."):
+                continue  # from `link_docstring`
+            name = link["reftarget"].rpartition(".")[2]
+            if name in public_names():
+                link.attributes.update(reftype="obj", reftarget=public_names()[name][0])
+            else:
+                text = link[0]  # a condition holds the unqualified name
+                is_condition = isinstance(text, addnodes.pending_xref_condition)
+                link.parent.replace(link, text.children if is_condition else text)
 
 
 def setup(app):
     """Connect the handlers. Docstrings are linked after Napoleon has converted their sections."""
     app.connect("autodoc-process-docstring", link_docstring, priority=600)
     app.connect("doctree-read", register_errors)
-    app.connect("missing-reference", link_annotation)
+    app.connect("doctree-read", link_types)
     return {"parallel_read_safe": True}

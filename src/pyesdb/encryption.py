@@ -23,7 +23,15 @@ _IN_CLUSTER = (
 
 
 def is_encrypted(db: Database, store_id: str) -> bool:
-    """Return True if a store's file is encrypted now. Raises StoreNotFound."""
+    """Return True if a store's file is encrypted now.
+
+    Args:
+        db: An open database.
+        store_id: The store's id.
+
+    Raises:
+        StoreNotFound: No store has this id.
+    """
     return read_check(node_of(db).runtime(check_store_id(store_id)).path) is not None
 
 
@@ -31,12 +39,23 @@ def rekey_store(db: Database, store_id: str, *, timeout: Duration = 60.0) -> boo
     """Encrypt a plain or encrypted store with the first key that the key source offers.
 
     The source must offer the old key after the new key until this call has returned. The file is
-    rewritten while the store is in use: writers wait, readers continue. `timeout` (seconds, at most
-    120) limits the wait for the store, not the rewrite. Returns False if the store has this key
-    already.
+    rewritten while the store is in use: writers wait, readers continue. After an error, the store
+    is unchanged.
 
-    Raises InvalidConfig (no key is offered), AccessDenied (the current key is not offered),
-    StoreNotFound, Unavailable, and RequestError in a cluster. The store is then unchanged.
+    Args:
+        db: An open database.
+        store_id: The store's id.
+        timeout: Seconds, at most 120. It limits the wait for the store, not the rewrite.
+
+    Returns:
+        False if the store has this key already.
+
+    Raises:
+        InvalidConfig: No key is offered.
+        AccessDenied: The store's current key is not offered.
+        StoreNotFound: No store has this id.
+        Unavailable: The store stayed busy until the timeout.
+        RequestError: The database is a cluster.
     """
     if backend_of(db).administer(DescribeServer()).raft_group:  # only a node reports one
         raise RequestError(_IN_CLUSTER)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeGuard
 import pyesdb  # for annotations: `get_type_hints` then loads EventTypes
 from pyesdb.api.sync.database import Database
 from pyesdb.api.typed import resolve_types
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import RequestError
 
@@ -71,24 +72,41 @@ def open(  # noqa: A001  (binding name)
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
     types: pyesdb.EventTypes | None = None,
 ) -> Database:
-    """Open a database: a directory (created if it is missing), ":memory:", or a server.
+    """Open a database: a directory, ":memory:", or a server.
 
-    ":memory:" is a private database. "pyesdb://[TOKEN@]HOST[:PORT][/STORE]" is the database of a
-    server (`pyesdb serve`). If `target` is None, it is PYESDB_URL, else PYESDB_DATA_DIR.
+    For a server, only `read_only`, `timeout` and `types` apply.
 
-    `types` holds the event classes of all stores; see `Database.store`.
+    Args:
+        target: The path of a directory, ":memory:" for a private database, or the address of a
+            server: `pyesdb://[TOKEN@]HOST[:PORT][/STORE]`. None uses PYESDB_URL, else
+            PYESDB_DATA_DIR.
+        create: Create the directory and the database if they are missing.
+        read_only: Refuse writes. No file is created or changed.
+        exclusive: No other process may open the directory while it is open here. On Windows, this
+            always holds.
+        durability: The default for stores that this handle creates. With "os", a write survives a
+            killed process, but not a power cut.
+        timeout: Seconds, at most 120. For a directory, it is the default for stores that this
+            handle creates. For a server, it limits the time to connect; if you pass it, it also
+            replaces each store's setting as the timeout of all calls.
+        config: Further defaults, as a mapping of ServerSettings or the path of a TOML file. None
+            uses PYESDB_CONFIG.
+        types: The event classes of all stores; see `Database.store`.
 
-    For a server, only `read_only`, `timeout` and `types` apply. The timeout limits the time to
-    connect. If you pass it, it also replaces each store's setting as the timeout of all calls.
+    Returns:
+        The open database. Close it, or use it in a `with` block.
 
-    For a directory, `durability` and `timeout` (seconds, at most 120) are defaults for stores
-    created through this handle. `config` sets further defaults, as a mapping of ServerSettings or
-    the path of a TOML file (None: PYESDB_CONFIG). `exclusive`: no other process may open the
-    directory while it is open here, which always holds on Windows. `read_only`: no file is created
-    or changed.
-
-    Raises DatabaseNotFound, NotADatabase, DatabaseLocked, InvalidTarget, NoTarget, NewerFormat,
-    InvalidConfig.
+    Raises:
+        NoTarget: `target` is None, and neither variable is set.
+        InvalidTarget: `target` is neither a path nor a valid address.
+        InvalidConfig: A setting is unknown, or its value is invalid.
+        DatabaseNotFound: The path has no database, and `create` is False or `read_only` is True.
+        NotADatabase: The path is a file, or a directory with other content.
+        DatabaseLocked: This process or another one needs the directory exclusively.
+        NewerFormat: A newer release wrote the directory.
+        UnsafeFileSystem: A new database would be on a network or shared file system.
+        ConnectionLost: The server cannot be reached.
+        Unauthenticated: The server needs an access token, or does not know this one.
     """
     resolve_types(types)  # reports their problems before anything is opened
     if is_address(target := resolve_target(target)):
@@ -188,6 +206,7 @@ def _close(future: Future[EmbeddedDatabase]) -> None:
     future.result().close()
 
 
+@documented_like(open)
 def open_async(
     target: str | PathLike[str] | None = None,
     *,
@@ -199,7 +218,9 @@ def open_async(
     config: Mapping[str, Any] | str | PathLike[str] | None = None,
     types: pyesdb.EventTypes | None = None,
 ) -> Opening:
-    """Like `open`, but for asyncio: enter the result with `async with`, or await it."""
+    """See `open`. This is the form for asyncio: enter its result with `async with`, or await it, to
+    get an `AsyncDatabase`.
+    """
     return Opening(
         {
             "target": target,

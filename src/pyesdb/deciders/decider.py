@@ -23,14 +23,17 @@ _CODECS_MAX = 16
 class Decider(Generic[S]):
     """How a state is computed: `initial()` without events, `evolve(state, event)` for each event.
 
-    `evolve` gets the body of an event if the store has its type registered, else the RecordedEvent,
-    and returns the new state. `evolve` must be deterministic and must have no side effects, because
-    it runs again for every decision. (The decider pattern is J. Chassaing's.)
+    (The decider pattern is J. Chassaing's.)
 
-    `version` determines when snapshots (`snapshot_every`) are outdated. If `version` is None,
-    snapshots are used as long as the code of `evolve` and of the upcasters is unchanged. If it is a
-    number, the code may change freely, and you increase the number when the same events produce a
-    different state.
+    Args:
+        initial: Returns the state without events.
+        evolve: Called with the state and an event, and returns the new state. The event is its body
+            if the store has its type registered, else the RecordedEvent. `evolve` must be
+            deterministic and must have no side effects, because it runs again for every decision.
+        version: Determines when snapshots (`snapshot_every`) are outdated. If it is None, snapshots
+            are used as long as the code of `evolve` and of the upcasters is unchanged. If it is a
+            number, the code may change freely, and you increase the number when the same events
+            produce a different state.
     """
 
     __slots__ = ("_codecs", "_has_warned", "evolve", "initial", "version")

@@ -25,12 +25,16 @@ class EventEncoder(Protocol):
 
 
 class Append:
-    """One stream's part of an append_many: events for `stream`, at version `expected`.
+    """One stream's part of `Store.append_many`.
 
-    `first_version` replaces `expected` when you move events from another store. The first event
-    gets this version, so the stream must either be at the version before, or never have had events.
-
-    Objects of registered types are converted during the append, because the store has the types.
+    Args:
+        stream: The stream's name, or None for events without a stream.
+        events: As in `Store.append`. Objects of registered classes are converted during the append,
+            because the store has the types.
+        expected: The version that the stream must have, or a `StreamState`.
+        first_version: Replaces `expected` when you move events from another store. The first event
+            gets this version, so the stream must either be at the version before, or never have had
+            events.
     """
 
     __slots__ = ("_part", "events", "expected", "first_version", "stream")

@@ -8,8 +8,11 @@ class StreamState(Enum):
     """What an append may expect of a stream, instead of a version."""
 
     ANY = "any"
+    """Append without a check."""
     NO_STREAM = "no_stream"
+    """The stream must have no events yet, or must be deleted."""
     EXISTS = "exists"
+    """The stream must exist, at any version."""
 
     __hash__ = object.__hash__  # Enum's own is written in Python, and every append needs it
 

@@ -24,20 +24,19 @@ REPLACES_MAX = 16
 
 
 class SubscriptionSettings(TypedDict, total=False):
-    """Settings of a persistent subscription; durations in seconds or as timedelta.
-
-    `max_retries`: deliveries after the first one, before `on_poison` applies (10). `ack_timeout`:
-    how long a consumer may keep an event after its delivery (30 s). `window`: events in flight over
-    all consumers (512). `order`: "stream" (events of a stream wait for each other, also across
-    retries) or "none". `on_poison`: "park_stream" (later events of the stream wait for the parked
-    event; the default with order "stream") or "park_event".
-    """
+    """Settings of a persistent subscription; durations in seconds or as timedelta."""
 
     max_retries: int
+    """The number of deliveries after the first one, before `on_poison` applies (10)."""
     ack_timeout: Duration
+    """How long a consumer may keep an event after its delivery (30 s)."""
     window: int
+    """The maximum number of events in flight, over all consumers (512)."""
     order: Literal["stream", "none"]
+    """With "stream" (the default), a stream's events wait for each other, also across retries."""
     on_poison: Literal["park_stream", "park_event"]
+    """With "park_stream", later events of the stream wait for a parked event. That is the
+    default with the order "stream"."""
 
 
 _Retries = Annotated[int, msgspec.Meta(ge=0, le=limits.SUBSCRIPTION_RETRIES_MAX)]
@@ -90,30 +89,31 @@ class Kept(Rules, frozen=True):
 
 
 class SubscriptionInfo(msgspec.Struct, frozen=True):
-    """The state of a persistent subscription.
-
-    `position`: all selected events up to here were delivered, or are queued for delivery. `lag`:
-    the positions after `position`, selected or not, plus the events before it that wait for a retry
-    or for other events of their stream; events blocked by a parked event do not count. `in_flight`:
-    events that are delivered but not settled. `consumers`: the number of consumers that hold
-    events. `oldest_unacked`: since when the oldest event in flight has been held. `deferred`:
-    deferred events that are not queued again yet. `next_deferred`: when the first of them is due.
-    If that time stays in the past, the consumers have stopped or cannot keep up. `custom`: your own
-    metadata.
-    """
+    """The state of a persistent subscription."""
 
     name: str
     select: Selector
     settings: SubscriptionSettings
     position: int
+    """All selected events up to here were delivered, or are queued for delivery."""
     lag: int
+    """The positions after `position`, selected or not, plus the events before it that wait for a
+    retry or for other events of their stream. Events blocked by a parked event do not count."""
     in_flight: int
+    """The number of events that are delivered but not settled."""
     parked: int
+    """The number of parked events."""
     consumers: int
+    """The number of consumers that hold events."""
     oldest_unacked: datetime | None
+    """Since when the oldest event in flight has been held."""
     deferred: int = 0
+    """The number of deferred events that are not queued again yet."""
     next_deferred: datetime | None = None
+    """When the first deferred event is due. If that time stays in the past, the consumers have
+    stopped or cannot keep up."""
     custom: Mapping[str, Any] = {}
+    """Your own metadata."""
 
 
 class ParkedEvent(msgspec.Struct, frozen=True):
@@ -133,13 +133,12 @@ class Lease(msgspec.Struct, frozen=True):
 
 
 class DeliveredEvent(RecordedEvent, frozen=True, gc=False, eq=False):
-    """An event delivered to a consumer. `attempt` is 1 at the first delivery, and also counts
-    deliveries whose consumer was lost. `last_reason` says why the previous attempt failed, or is
-    "deferred".
-    """
+    """An event delivered to a consumer."""
 
     attempt: int
+    """1 at the first delivery. Deliveries whose consumer was lost also count."""
     last_reason: str
+    """Why the previous attempt failed, or "deferred"."""
     _lease: Lease
 
     def __repr__(self) -> str:

@@ -15,5 +15,5 @@ class TypedEvent(DeliveredEvent, Generic[B_co], frozen=True, gc=False, eq=False)
 
     @property
     def body(self) -> B_co:
-        """See `RecordedEvent.body`."""
+        """The data as an object of the given class; see `RecordedEvent.body`."""
         return super().body

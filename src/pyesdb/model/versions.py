@@ -70,7 +70,7 @@ class _Mark(msgspec.Struct, frozen=True, gc=False):
 
 @total_ordering
 class Token(_Mark, frozen=True, gc=False):
-    """Identifies a write by its history and log entry. Comparable within a history."""
+    """A consistency token: a write's history and log entry. Comparable within a history."""
 
     applied: int
 
@@ -82,7 +82,14 @@ class Token(_Mark, frozen=True, gc=False):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse the text that `str(token)` returned. Raises RequestError."""
+        """Convert text back into a consistency token.
+
+        Args:
+            text: The result of `str(token)`.
+
+        Raises:
+            RequestError: The text is not a token.
+        """
         return cls(*_parse_point(text, "t1", "token"))
 
 
@@ -100,5 +107,12 @@ class Cursor(_Mark, frozen=True, gc=False):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse the text that `str(cursor)` returned. Raises RequestError."""
+        """Convert text back into a cursor.
+
+        Args:
+            text: The result of `str(cursor)`.
+
+        Raises:
+            RequestError: The text is not a cursor.
+        """
         return cls(*_parse_point(text, "c1", "cursor"))

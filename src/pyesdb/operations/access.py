@@ -11,6 +11,7 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.model import token_expiry
 from pyesdb.model.access import AccessToken, check_grant, check_token_name, digest_of, new_secret
 from pyesdb.model.calls import administration as a
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.token_expiry import Expiry, with_expiry
 from pyesdb.operations.diagnosis import Finding
@@ -37,18 +38,31 @@ def add_token(
     calls_per_second: int | None = None,
     expires: Expiry | None = None,
 ) -> str:
-    """Add an access token and return it. The token is not stored, and cannot be shown again.
+    """Add an access token.
 
-    `stores`: ids or patterns ("tenant-*"). `may`: "read", "write", "manage" (includes both),
-    "admin" (includes everything, for the stores "*"). `expires`: a lifetime (timedelta or seconds),
-    or an aware datetime. By default, the token never expires. Raises ConflictError for a name in
-    use, and NewerFormat if the server or the cluster is too old for an expiry.
+    Args:
+        db: An open database.
+        name: The access token's name.
+        stores: Ids, or patterns such as `tenant-*`.
+        may: The rights: "read", "write", "manage" (includes both), or "admin" (includes everything,
+            for the stores `*`).
+        calls_per_second: Limits the calls of all the token's clients together.
+        expires: A lifetime (timedelta or seconds), or an aware datetime. By default, the token
+            never expires.
+
+    Returns:
+        The token's secret. It is not stored, and cannot be shown again.
+
+    Raises:
+        ConflictError: The name is in use.
+        NewerFormat: The server or the cluster is too old for an expiry.
     """
     secret, request = _addition(name, stores, may, calls_per_second, expires)
     backend_of(db).administer(request)
     return secret
 
 
+@documented_like(add_token)
 async def add_token_async(
     db: "pyesdb.AsyncDatabase",
     name: str,
@@ -58,7 +72,7 @@ async def add_token_async(
     calls_per_second: int | None = None,
     expires: Expiry | None = None,
 ) -> str:
-    """Like `add_token`, for an `AsyncDatabase`."""
+    """See `add_token`. This is the form for an `AsyncDatabase`."""
     secret, request = _addition(name, stores, may, calls_per_second, expires)
     await async_backend_of(db).administer(request)
     return secret
@@ -77,19 +91,27 @@ def _addition(
 def rotate_token(db: "pyesdb.Database", name: str, *, expires: Expiry | None = None) -> str:
     """Return a new secret for a token, and end the old secret's connections.
 
-    The token keeps its time of expiry, unless `expires` sets another, or is "never". Raises
-    NotFound, NewerFormat like `add_token`, and ConflictError if it has expired and `expires` is
-    not given.
+    Args:
+        db: An open database.
+        name: The access token's name.
+        expires: A new expiry as in `add_token`, or "never". By default, the token keeps its time of
+            expiry.
+
+    Raises:
+        NotFound: No access token has this name.
+        ConflictError: The token has expired, and `expires` is not given.
+        NewerFormat: The server or the cluster is too old for an expiry.
     """
     secret, request = _rotation(name, expires)
     backend_of(db).administer(request)
     return secret
 
 
+@documented_like(rotate_token)
 async def rotate_token_async(
     db: "pyesdb.AsyncDatabase", name: str, *, expires: Expiry | None = None
 ) -> str:
-    """Like `rotate_token`, for an `AsyncDatabase`."""
+    """See `rotate_token`. This is the form for an `AsyncDatabase`."""
     secret, request = _rotation(name, expires)
     await async_backend_of(db).administer(request)
     return secret
@@ -102,22 +124,36 @@ def _rotation(name: str, expires: Expiry | None) -> tuple[str, a.Request[None]]:
 
 
 def remove_token(db: "pyesdb.Database", name: str) -> None:
-    """Remove an access token: its connections end, and the token is refused. Raises NotFound."""
+    """Remove an access token. Its connections end, and the token is refused.
+
+    Args:
+        db: An open database.
+        name: The access token's name.
+
+    Raises:
+        NotFound: No access token has this name.
+    """
     backend_of(db).administer(a.RemoveToken(check_token_name(name)))
 
 
+@documented_like(remove_token)
 async def remove_token_async(db: "pyesdb.AsyncDatabase", name: str) -> None:
-    """Like `remove_token`, for an `AsyncDatabase`."""
+    """See `remove_token`. This is the form for an `AsyncDatabase`."""
     await async_backend_of(db).administer(a.RemoveToken(check_token_name(name)))
 
 
 def tokens(db: "pyesdb.Database") -> list[AccessToken]:
-    """The access tokens by name, without their secrets. Expired tokens are included."""
+    """Return the access tokens by name, without their secrets. Expired tokens are included.
+
+    Args:
+        db: An open database.
+    """
     return backend_of(db).administer(a.ListTokens())
 
 
+@documented_like(tokens)
 async def tokens_async(db: "pyesdb.AsyncDatabase") -> list[AccessToken]:
-    """Like `tokens`, for an `AsyncDatabase`."""
+    """See `tokens`. This is the form for an `AsyncDatabase`."""
     return await async_backend_of(db).administer(a.ListTokens())
 
 

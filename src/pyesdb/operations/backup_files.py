@@ -26,7 +26,12 @@ _SAME_TIME_US = 1000
 
 
 def backups_in(directory: str | PathLike[str], store_id: str) -> list[Path]:
-    """The backups of a store below a directory, the oldest first."""
+    """Return the backup files of a store, the oldest first.
+
+    Args:
+        directory: The directory of the backups.
+        store_id: The store's id.
+    """
     return files_of(Path(directory, store_id), store_id, SUFFIX)
 
 

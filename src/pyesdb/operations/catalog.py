@@ -21,7 +21,12 @@ from pyesdb.model.calls.administration import VerifyCatalog
 def verify_catalog(
     db: pyesdb.Database, *, on_progress: Callable[[int, int], None] | None = None
 ) -> pyesdb.VerifyResult:
-    """Verify the catalog, like `Store.verify`. This only reads, and the database stays in use."""
+    """Verify the catalog, like `Store.verify`. This only reads, and the database stays in use.
+
+    Args:
+        db: An open database.
+        on_progress: Called with (done, total).
+    """
     return backend_of(db).administer(VerifyCatalog(), on_progress)
 
 
@@ -35,14 +40,22 @@ def rebuild_catalog(
     Stores keep their id, history (tokens and cursors stay valid), freeze, and the settings in their
     file. The trash stays as it is, and continuous backup stays on. Other settings and templates
     come from the old catalog as far as it is readable; otherwise they are reset to defaults.
+
     The audit starts again, and access tokens must be added again. If the old catalog shows that
     there were some, servers refuse clients until then. A damaged catalog is moved to `trash/` and
-    kept. As in `open`, `config` provides the keys of encrypted stores. A crash leaves no catalog:
-    call this again.
-    Raises RequestError if the catalog is intact, or if no store belongs to this database
-    (pyesdb.json may be from another one); DatabaseLocked if the database is open; AccessDenied
-    (a key is missing), NewerFormat, Unavailable for a store that cannot be read now. Nothing is
-    changed then.
+    kept. A crash leaves no catalog: call this again. The errors below change nothing.
+
+    Args:
+        directory: The database's directory.
+        config: Provides the keys of encrypted stores, as in `open`.
+
+    Raises:
+        RequestError: The catalog is intact, or no store belongs to this database (pyesdb.json may
+            be from another one).
+        DatabaseLocked: The database is open.
+        AccessDenied: A key is missing.
+        NewerFormat: A newer release wrote a file.
+        Unavailable: A store cannot be read now.
     """
     base, keys = resolve_unopened(directory, config)
     report = read_report_in(base) or Report(0)

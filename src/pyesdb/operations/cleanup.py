@@ -21,9 +21,15 @@ from pyesdb.runtime.telemetry.clock import now_us
 class CleanUp:
     """Selects stores to remove or freeze. A store must match every condition.
 
-    `idle_for`: no event was written for this long (since its creation if it is empty).
-    `older_than`: the store was created this long ago. At least one of the two is needed. `prefix`,
-    `tags`: as in list_stores. `keep`: ids that are never touched.
+    At least one of `idle_for` and `older_than` is needed.
+
+    Args:
+        action: What to do with the selected stores.
+        idle_for: No event was written for this long. An empty store counts from its creation.
+        older_than: The store was created this long ago.
+        prefix: The store's id begins with this text.
+        tags: The store has all these tags.
+        keep: The ids of stores that are never selected.
     """
 
     action: Literal["remove", "freeze"]
@@ -90,12 +96,21 @@ def last_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
 def clean_up(
     db: pyesdb.Database, policy: CleanUp, *, dry_run: bool = False, now: datetime | None = None
 ) -> list[Cleaned]:
-    """Apply a policy once. With `dry_run` only return what would happen.
+    """Apply a policy once.
 
     Removed stores are in the trash for their `trash_keep` and can be recovered. They were frozen
-    first, so call thaw_store() after recovering them. Every action is in the audit, with the policy
-    as `reason`. If a store fails, its row has the error, and the others continue. `now`: evaluate
-    the policy for this time (an aware datetime).
+    first, so call `Database.thaw_store` after recovering them. Every action is in the audit, with
+    the policy as `reason`.
+
+    Args:
+        db: An open database.
+        policy: Which stores to remove or freeze.
+        dry_run: Only return what would happen.
+        now: Evaluate the policy for this time (an aware datetime).
+
+    Returns:
+        One row for each selected store. If a store fails, its row has the error, and the others
+        continue.
     """
     moment = to_datetime(now_us() if now is None else to_us(now, "now"))
     default = db.store().id

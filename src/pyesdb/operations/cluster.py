@@ -103,8 +103,13 @@ def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
 def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
     """After a purge: wait briefly until no file of any node has the store's data.
 
-    Returns False if a node has not confirmed that, for example because it is down. The nodes
-    continue in the background, so a later call returns True.
+    Args:
+        db: An open database.
+        store_id: The id of the purged store.
+
+    Returns:
+        False if a node has not confirmed that, for example because it is down. The nodes continue
+        in the background, so a later call returns True.
     """
     backend = backend_of(db)
     check_store_id(store_id)

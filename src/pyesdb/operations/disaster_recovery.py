@@ -38,9 +38,21 @@ def restore_if_empty(
 ) -> RestoreReport | None:
     """Restore the latest database at `url` if the directory is empty, or resume that restore.
 
-    Returns None if the directory has data, or if the bucket has none. Raises RequestError if
-    several databases could be meant, so that `database` must name one. Raises the error of the
-    bucket or of a store if the restore is incomplete. Do not use the database then.
+    If the restore is incomplete, the call raises the error of the bucket or of a store. Do not use
+    the database then.
+
+    Args:
+        db: The database to restore into.
+        url: The URL of the bucket.
+        database: The id of the database in the bucket, if several back up to this URL; see
+            `backup_databases`.
+        on_progress: Called with (done, total).
+
+    Returns:
+        The report, or None if the directory has data, or if the bucket has none.
+
+    Raises:
+        RequestError: Several databases could be meant, so `database` must name one.
     """
     node = node_of(db)
     node.check_writable()

@@ -37,13 +37,18 @@ def doctor(
     environ: Mapping[str, str] | None = None,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> Diagnosis:
-    """Check a database and its host system. Progress is (done, total) stores.
+    """Check a database and its host system.
 
-    `directory` defaults to PYESDB_URL, then to PYESDB_DATA_DIR. If there is none, or if it is the
-    address of a server, only the system is checked. In the directory of a cluster node, the stores
-    are not checked. `config` is passed to `open`, for the keys of encrypted stores.
-    `environ` defaults to os.environ.
-    Every problem is a finding, never an exception.
+    Args:
+        directory: By default PYESDB_URL, then PYESDB_DATA_DIR. If there is none, or if it is the
+            address of a server, only the system is checked. In the directory of a cluster node, the
+            stores are not checked.
+        config: Passed to `open`, for the keys of encrypted stores.
+        environ: The environment variables, by default `os.environ`.
+        on_progress: Called with (stores done, stores total).
+
+    Returns:
+        The findings. Every problem is a finding, never an exception.
     """
     environ = os.environ if environ is None else environ
     target = directory or environ.get("PYESDB_URL") or environ.get("PYESDB_DATA_DIR")

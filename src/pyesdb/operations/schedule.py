@@ -12,8 +12,15 @@ def every(
 ) -> int:
     """Call `duty` now and then every `interval_s` seconds until `stop` is set.
 
-    Returns how often `duty` was called. The interval counts from the end of one call to the start
-    of the next. An exception in `duty` ends the schedule, so handle expected errors there.
+    An exception in `duty` ends the schedule, so handle expected errors there.
+
+    Args:
+        interval_s: The seconds from the end of one call to the start of the next.
+        duty: The function to call.
+        stop: Set this event to end the schedule.
+
+    Returns:
+        How often `duty` was called.
     """
     rounds = 0
     while not stop.is_set():

@@ -5,27 +5,26 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class ProjectionStatus:
-    """The checkpoint of the read model, and the head of the store.
-
-    `position` is the last examined position, whether or not its event was selected. `lag` is the
-    number of later positions in the store. `owner` is the projector that started last.
-
-    `built` is the `version` that started or last rebuilt the store's rows. It is None if there are
-    none, or if an earlier release of PyESDB did that. `missed` is the position of the first event
-    that another release has skipped; `lag` then counts from there, until a rebuild. `error` says
-    why the projection cannot continue, if that is known. `superseded_by` is a higher version that
-    has run for this store.
-    """
+    """The checkpoint of the read model, and the head of the store."""
 
     name: str
     store: str
     position: int
+    """The last examined position, whether or not its event was selected."""
     head: int
+    """The store's last position."""
     owner: str
+    """The projector that started last."""
     built: int | None = None
+    """The `version` that started or last rebuilt the store's rows. None if there are no rows, or
+    if the checkpoint does not record it."""
     missed: int | None = None
+    """The position of the first event that another release of the projection has skipped. `lag`
+    then counts from there, until a rebuild."""
     error: str | None = None
+    """Why the projection cannot continue, if that is known."""
     superseded_by: int | None = None
+    """A higher version that has run for this store."""
 
     @property
     def lag(self) -> int:

@@ -149,6 +149,18 @@ def app(
 ) -> App:
     """Return an ASGI application that serves an open database to holders of its access tokens.
 
-    If given, `authenticate(scope)` replaces the tokens: it returns the client's `Identity`.
+    Args:
+        database: A directory that is open in this process.
+        authenticate: Replaces the access tokens. It is called with the ASGI scope, and returns the
+            client's `pyesdb.server.access.rights.Identity`, or None to refuse the client.
+        **access: Further options. `origins` lists the origins of the web pages that may use the
+            HTTP API. `names` lists the host names that requests may use. With `open_to_all=True`,
+            clients need no token as long as the database has never had one.
+
+    Returns:
+        The application. Call its `close()` before you close the database.
+
+    Raises:
+        RequestError: `database` was opened by an address.
     """
     return App(database, ServiceOptions(access, authenticate))

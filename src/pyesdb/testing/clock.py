@@ -26,11 +26,20 @@ class FrozenClock:
         return to_datetime(self._us)
 
     def set(self, moment: datetime) -> None:
-        """Set the clock to a timezone-aware datetime."""
+        """Set the clock.
+
+        Args:
+            moment: A datetime with a time zone.
+        """
         self._us = to_us(moment, "moment")
 
     def move(self, by: timedelta | None = None, **units: float) -> None:
-        """Move the clock by a timedelta, or by a timedelta's arguments: `move(hours=2)`."""
+        """Move the clock.
+
+        Args:
+            by: A timedelta.
+            **units: Instead of `by`, the arguments of a timedelta, as in `move(hours=2)`.
+        """
         self._us += (timedelta(**units) if by is None else by) // timedelta(microseconds=1)
 
     def ns(self) -> int:
@@ -43,11 +52,14 @@ class FrozenClock:
 
 @contextmanager
 def frozen_clock(start: datetime = START) -> Generator[FrozenClock]:
-    """Stop the clock of every database of this process, at 2030-01-01 UTC or another time.
+    """Stop the clock of every database of this process, for the duration of a block.
 
     The clock determines `created`, `max_age`, the trash, `dedup_window`, the delays of `nack`, and
     `ack_timeout`. An event that is due later is redelivered once the clock is moved to that time.
     Default event ids and deadlines use the machine's clocks.
+
+    Args:
+        start: The clock's first time, by default 2030-01-01 UTC.
     """
     clock = FrozenClock(start)
     previous_source = set_source(clock.ns)

@@ -26,11 +26,14 @@ E = TypeVar("E", bound=BaseException)
 
 
 def given(decider: Decider[S], *events: Any, types: EventTypes | None = None) -> "Given[S]":
-    """Fold events (objects, NewEvents or RecordedEvents) into a decider's state.
+    """Fold events into a decider's state.
 
-    `evolve` receives objects unchanged, NewEvents as if they were recorded, and RecordedEvents as
-    in their store's `handle`. With `types`, all events are treated as in a store that was opened
-    with these types, so events of old versions go through the upcasters.
+    Args:
+        decider: Computes the state from the events.
+        *events: `evolve` receives an object unchanged, a NewEvent as if it was recorded, and a
+            RecordedEvent as in its store's `Store.handle`.
+        types: Treat all events as in a store that was opened with these types, so that events of
+            old versions go through the upcasters.
     """
     resolved = None if types is None else resolve(types)
     origin = Origin("test", 1, resolved)
@@ -55,7 +58,11 @@ class Given(Generic[S]):
         self.state = state
 
     def when(self, decide: Callable[[S], Any]) -> "When":
-        """Call `decide(state)`, which may be async. Any error is kept for `then` or `raises`."""
+        """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
+
+        Args:
+            decide: Called with the state. It may be a coroutine function.
+        """
         try:
             answer = decide(self.state)
             if isawaitable(answer) or isasyncgen(answer):
@@ -75,8 +82,10 @@ class When:
     def then(self, *events: Any) -> None:
         """Check that these events were decided, in this order.
 
-        Objects are compared by `==`; NewEvents by type, data, metadata, tags and content type, not
-        by id; Append objects by stream, expected version and events.
+        Args:
+            *events: Objects are compared by `==`. A NewEvent is compared by type, data, metadata,
+                tags and content type, not by id. An `Append` is compared by stream, expected
+                version and events.
         """
         __tracebackhide__ = True
         if self.raised is not None:
@@ -99,7 +108,15 @@ class When:
         self.then()
 
     def raises(self, error: type[E], match: str | None = None) -> E:
-        """Check that `decide` raised this error, and that its text contains `match` (a regex)."""
+        """Check that the decision has raised an error.
+
+        Args:
+            error: The error's class.
+            match: A regular expression that the error's text must contain.
+
+        Returns:
+            The error.
+        """
         __tracebackhide__ = True
         raised = self.raised
         if raised is None:

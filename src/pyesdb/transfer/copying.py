@@ -20,17 +20,31 @@ def copy_events(
     batch: int = engine.BATCH,
     on_progress: Callable[[int, int], None] | None = None,
 ) -> ImportResult:
-    """Copy the events that match `select` from `source` to `target`, in order and exactly once.
+    """Copy events from one store to another, in order and exactly once.
 
-    Hidden events (truncated, expired, or in a deleted stream) are left out. A later
-    deletion in `source` is not carried over to `target`.
+    Hidden events (truncated, expired, or in a deleted stream) are left out. A later deletion in
+    `source` is not carried over to `target`. Ids, types, data, metadata, tags, content types and
+    times are kept; versions, positions and `created` are new.
+
     A repeated call continues after the stored events. A copy is tracked like an import of an export
-    with the same selection, so either continues where the other one ended. Ids, types, data,
-    metadata, tags, content types and times are kept; versions, positions and `created` are new.
-    For `keep_versions`, see `import_events`.
-    `on_progress(position, head)` counts positions of `source`.
-    Raises RequestError if both are the same store, SourceConflict, TrackingConflict, and the errors
-    of read_all and append_many.
+    with the same selection, so either continues where the other one ended. The call also raises the
+    errors of `Store.read_all` and `Store.append_many`.
+
+    Args:
+        source: The store to read.
+        target: The store to append to. It may be in another database.
+        select: Only the events that match.
+        after: Only the events past this position.
+        before: Only the events before this position.
+        source_id: The name under which `target` tracks its progress; see `import_events`.
+        keep_versions: The events keep their versions; see `import_events`.
+        batch: The maximum number of events in one transaction.
+        on_progress: Called with (position, head) of `source`.
+
+    Raises:
+        RequestError: Both are the same store.
+        SourceConflict: The source's name was used for other events.
+        TrackingConflict: Another copy or import of the source is running.
     """
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")

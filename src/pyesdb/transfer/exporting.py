@@ -31,14 +31,27 @@ def export_events(
     overwrite: bool = False,
     on_progress: Progress | None = None,
 ) -> ExportResult:
-    """Write the events with `after` < position < `before` that `select` matches, in order.
+    """Write a store's events to a file, in order.
 
-    Hidden events (truncated, expired, or in a deleted stream) are left out.
-    `target`: a path (compressed if it ends in .gz or .zst; the file appears when it is complete and
-    durable) or a binary file object. `format`: "jsonl" is lossless and detects truncation;
-    "cloudevents" is one CloudEvent 1.0 per line, for other programs. Events appended during the
-    export are not included. `on_progress(position, head)` is called from time to time.
-    Raises RequestError if the file exists and `overwrite` is not given, DiskFull, OSError.
+    Hidden events (truncated, expired, or in a deleted stream) are left out, and so are events that
+    are appended during the export.
+
+    Args:
+        store: The store to export.
+        target: A path or a binary file object. A path that ends in .gz or .zst is compressed. The
+            file appears when it is complete and durable.
+        format: "jsonl" is lossless and detects truncation. "cloudevents" is one CloudEvent 1.0 per
+            line, for other programs.
+        select: Only the events that match.
+        after: Only the events past this position.
+        before: Only the events before this position.
+        overwrite: Replace an existing file.
+        on_progress: Called with (position, head) from time to time.
+
+    Raises:
+        RequestError: The file exists, and `overwrite` is False.
+        DiskFull: The file does not fit on the disk.
+        OSError: The file cannot be written.
     """
     if format not in FORMATS:
         raise pyesdb.RequestError(f"format must be one of {FORMATS}, not {format!r:.40}.")

@@ -27,20 +27,30 @@ def import_events(
 ) -> ImportResult:
     """Import a file's events in order. Repeating the import never stores an event twice.
 
-    `source`: a path or a binary file object. It is an export, or has events like those of `pyesdb
-    read --json`, CloudEvents, or the export of another event store, as JSON Lines, a JSON array or
-    CSV, compressed or not; the content determines the format. `source_id`: the name under which the
-    store tracks its progress; by default the export's name (store, history, selection), else a name
-    derived from the first event. `allow_partial`: accept a truncated export. `encoding`: for text
-    that is not Unicode, like "cp1252". `batch`: maximum events per transaction.
     Ids, types, data, metadata, tags, content types and times are kept; versions, positions and
-    `created` are new. `on_progress(done, total)` counts bytes; total is 0 if unknown.
-    With `keep_versions`, the events of an export keep their versions, also in truncated streams. An
-    event that cannot get its version raises WrongExpectedVersion.
-    A path to an export is compared with its digest before anything is stored.
-    Raises InvalidExport, TruncatedExport (events before the error are stored: call again with the
-    corrected file), SourceConflict, TrackingConflict (another import of the source is running), and
-    the errors of append_many.
+    `created` are new. A path to an export is compared with its digest before anything is stored.
+    The call also raises the errors of `Store.append_many`.
+
+    Args:
+        store: The store to import into.
+        source: A path or a binary file object. It is an export, or has events like the output of
+            `pyesdb read --json`, CloudEvents, or the export of another event store. It may be JSON
+            Lines, a JSON array or CSV, compressed or not; the content determines the format.
+        source_id: The name under which the store tracks its progress. By default, it is the
+            export's name (store, history, selection), else a name derived from the first event.
+        allow_partial: Accept a truncated export.
+        encoding: For text that is not Unicode, such as "cp1252".
+        keep_versions: The events of an export keep their versions, also in truncated streams.
+        batch: The maximum number of events in one transaction.
+        on_progress: Called with (bytes done, bytes total). The total is 0 if it is unknown.
+
+    Raises:
+        InvalidExport: The file is damaged, or has another format. Events before the error are
+            stored: call again with the corrected file.
+        TruncatedExport: The file's end is missing.
+        SourceConflict: The source's name was used for other events.
+        TrackingConflict: Another import of the source is running.
+        WrongExpectedVersion: With `keep_versions`, an event cannot get its version.
     """
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")

@@ -47,17 +47,26 @@ class EventTypes:
         version: int = 1,
         tags: Callable[[T], Iterable[str]] | None = None,
     ) -> builtins.type[T]:
-        """Register a class for the event type `name`, by default the name of the class; returns it.
+        """Register an event class. Registering the same again changes nothing.
 
-        `version` is the version of its current shape. Raise the version when older events need an
-        upcaster. A class may have several names: events of all of them are read as this class, and
-        objects are appended under the first. Give all its names the same version, so that the
-        upcasters of the first name also convert the others. Registering the same again changes
-        nothing. Raises RequestError if it is not an event class.
+        A class may have several names: events of all of them are read as this class, and objects
+        are appended under the first. Give all its names the same version, so that the upcasters of
+        the first name also convert the others.
 
-        `tags(object)` returns the tags that each new event of the class gets, under any of its
-        names, and also if it is appended as a NewEvent. They are sorted, and follow the event's own
-        tags. Stored events keep their tags.
+        Args:
+            type: The class.
+            name: The event type, by default the name of the class.
+            version: The version of the class's current shape. Raise it when older events need an
+                upcaster.
+            tags: Called with an object, and returns its tags. Each new event of the class gets
+                them, under any of its names, and also if it is appended as a NewEvent. They are
+                sorted, and follow the event's own tags. Stored events keep their tags.
+
+        Returns:
+            The class, so you can use this method as a decorator.
+
+        Raises:
+            RequestError: `type` is not an event class.
         """
         if kind_of(type) is None:
             raise RequestError(f"add takes the class of an event ({KINDS}), not {type!r:.60}.")
@@ -79,6 +88,10 @@ class EventTypes:
 
         The function gets the event's data as a dict, which it may change, and returns a dict. Every
         version below the registered one needs an upcaster. They are applied one after the other.
+
+        Args:
+            name: The event type.
+            from_version: The version that the function reads.
         """
         check_type(name)
         check_int(from_version, "from_version", least=1)

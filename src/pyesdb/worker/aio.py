@@ -9,6 +9,7 @@ from typing import Any, TypeVar, cast
 
 import pyesdb
 from pyesdb.api.for_workers import database_types
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import seconds
 from pyesdb.platform.sockets import new_loop_for_drivers
 from pyesdb.projections import AsyncProjection
@@ -20,11 +21,13 @@ from pyesdb.worker.lag import list_behind, list_frozen, total_lag
 from pyesdb.worker.rebuilds import rebuild_stores
 from pyesdb.worker.retiring import remove_subscriptions
 from pyesdb.worker.status import StoreLag
+from pyesdb.worker.sync import Worker
 
 T = TypeVar("T")
 Source = pyesdb.AsyncDatabase | str | PathLike[str] | None
 
 
+@documented_like(Worker)
 class AsyncWorker(BaseWorker):
     """Like `Worker`, for an AsyncDatabase. Handlers get an AsyncStore, and may be `async def`.
 

@@ -220,31 +220,37 @@ class Declaration:
     ) -> Callable[[Any], Any]:
         """Register `handler(store, event)` for the selected events of every store.
 
-        `select` is a selector, an event class of the worker's `types`, or a tuple or union of such
-        classes. With classes, annotate the event as `TypedEvent[TheClass]`. If a class gains a
-        name, the consumer keeps its position, and workers with fewer names stop running it.
+        If the handler returns, the event is acknowledged. If it returns a `Defer`, the event is
+        delivered again later. If it raises, the event is retried and finally parked, as in
+        `Consumer.handling`.
 
-        The worker creates the persistent subscription `name` in each store, and applies `settings`
-        to an existing subscription. A new subscription starts at the store's first event. If
-        `after` is a time, it skips the events that were created until then. `after="end"` skips
-        those that the store has when the worker first serves it, even if the store is new.
+        Args:
+            name: The name of the persistent subscription that the worker creates in each store.
+            select: A selector, an event class of the worker's `types`, or a tuple or union of such
+                classes. With classes, annotate the event as `TypedEvent[TheClass]`. If a class
+                gains a name, the consumer keeps its position, and workers with fewer names stop
+                running it.
+            replaces: The consumer's previous name, or several. To change `select`, choose a new
+                name and pass the previous names here. The consumer continues at their position,
+                with their deferred and parked events.
+            after: Where a new subscription starts, by default at the store's first event. A time
+                skips the events that were created until then. "end" skips the events that the store
+                has when the worker first serves it, even if the store is new.
+            delay: Defer each event until this long after it was created, and only then call the
+                handler. An event that is already deferred keeps its time if you change `delay`.
+            timeout: An attempt fails if the handler takes longer. A coroutine is then cancelled. A
+                thread cannot be stopped, so `status` lists it until it returns.
+            hidden: If False, skip deleted, truncated and expired events.
+            batch: The handler gets a list of up to this many events, in order. Its result applies
+                to all of them. If it fails, each event is passed again in a list of its own, and
+                only these calls count as attempts.
+            parallel: This many calls run at once for different streams of one store. They count
+                towards the worker's `concurrency`.
+            **settings: The subscription's settings. They are also applied to an existing
+                subscription.
 
-        With `delay`, each event is deferred until that long after it was created, and only then
-        given to the handler. An event that is already deferred keeps its time if you change
-        `delay`. With `hidden=False`, deleted, truncated and expired events are skipped.
-
-        With `batch`, the handler gets a list of up to that many events, in order. Its result
-        applies to all of them. If it fails, each event is passed again in a list of its own, and
-        only these calls count as attempts. With `parallel`, that many calls run at once for
-        different streams of one store. They count towards the worker's `concurrency`.
-
-        To change `select`, choose a new name and pass the previous names as `replaces`. The
-        consumer continues at their position, with their deferred and parked events.
-
-        If the handler returns, the event is acknowledged. If it returns `Defer(until)`, the event
-        is delivered again then. If it raises, the event is retried and finally parked, as in
-        `Consumer.handling`. After `timeout`, the attempt fails in the same way. A coroutine is then
-        cancelled. A thread cannot be stopped, so `status` lists it until it returns.
+        Returns:
+            A decorator for the handler.
         """
         declared = _to_selector(select)
         if self.types is None and isinstance(declared, ClassSelector):

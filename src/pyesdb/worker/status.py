@@ -33,38 +33,36 @@ class Turn:
 
 @dataclass(frozen=True)
 class StoreLag:
-    """A store in which a consumer or a projection (`name`) is not up to date.
-
-    `lag`: as in `Worker.lag`, or None if it cannot be measured. `version`: the projection's version
-    that built the store's rows, or None if that is unknown. `outdated`: whether the rows need a
-    rebuild, because a lower version built them, they lack skipped events, or the store's history
-    has changed. `error`: why the projection or the consumer cannot run, or why an event is parked.
-    """
+    """A store in which a consumer or a projection (`name`) is not up to date."""
 
     store_id: str
     name: str
     lag: int | None
+    """As in `Worker.lag`, or None if it cannot be measured."""
     version: int | None = None
+    """The projection's version that built the store's rows, or None if that is unknown."""
     outdated: bool = False
+    """Whether the rows need a rebuild, because a lower version built them, they lack skipped
+    events, or the store's history has changed."""
     error: str | None = None
+    """Why the projection or the consumer cannot run, or why an event is parked."""
 
 
 @dataclass(frozen=True)
 class WorkerStatus:
-    """The state of one worker process.
-
-    `stores`: how many stores it serves. `busy`: how many of them have a turn or wait for one.
-    `failures`: the failing consumers and projections, the oldest failure first.
-    `turns`: the turns in progress, the longest first.
-    `ready`: whether the worker is running, is not stopping, and gets answers from its database.
-    `unreachable`: whether the connection to the server is lost, or the database does not answer.
-    `abandoned`: the handlers that still run after their `timeout`, because they cannot be stopped.
-    """
+    """The state of one worker process."""
 
     stores: int = 0
+    """The number of stores that the worker serves."""
     busy: int = 0
+    """How many of these stores have a turn or wait for one."""
     failures: tuple[Failure, ...] = ()
+    """The failing consumers and projections, the oldest failure first."""
     turns: tuple[Turn, ...] = ()
+    """The turns in progress, the longest first."""
     ready: bool = False
+    """Whether the worker is running, is not stopping, and gets answers from its database."""
     unreachable: bool = False
+    """Whether the connection to the server is lost, or the database does not answer."""
     abandoned: tuple[Turn, ...] = ()
+    """The handlers that still run after their `timeout`, because they cannot be stopped."""

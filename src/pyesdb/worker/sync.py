@@ -26,15 +26,17 @@ Source = pyesdb.Database | str | PathLike[str] | None
 class Worker(BaseWorker):
     """Runs consumers and projections for every store, including the stores created later.
 
-    `database` is an open database, or a target for `pyesdb.open` that the worker opens for each
-    run (None: PYESDB_URL or PYESDB_DATA_DIR). The methods that run the worker accept another
-    database. The worker serves the stores whose ids begin with `prefix` and that have all `tags`.
-    It opens the stores with `types`, by default those of the database. At most `concurrency`
-    handlers run at once, each on a thread. With `record_cause`, the store that a consumer gets
-    gives each new event a `causation_id` and a `correlation_id`, as `NewEvent.caused_by` does.
-
-    The server's console shows the worker under `name` (None: the program's name), and with
-    `release`, which is the version of your application.
+    Args:
+        database: An open database, or a target for `open`, which the worker then opens for each
+            run. None uses PYESDB_URL or PYESDB_DATA_DIR.
+        prefix: Serve only the stores whose ids begin with this text.
+        tags: Serve only the stores that have all these tags.
+        types: The event classes, by default the `types` of the database.
+        concurrency: The maximum number of handlers that run at once, each on a thread.
+        record_cause: The store that a consumer gets gives each new event a `causation_id` and a
+            `correlation_id`, as `NewEvent.caused_by` does.
+        name: The worker's name in the server's console, by default the program's name.
+        release: The version of your application, for the console.
     """
 
     def __init__(
@@ -59,8 +61,10 @@ class Worker(BaseWorker):
     def projection(self, projection: Projection, *, into: Target) -> None:
         """Run a projection for every store.
 
-        `into` is a function that returns the read model for a store's id, or one read model for all
-        stores: a path, a `postgresql://` address, a pool or an engine.
+        Args:
+            projection: The projection.
+            into: A function that returns the read model for a store's id, or one read model for all
+                stores: a path, a `postgresql://` address, a pool or an engine.
         """
         self._add_projection(projection, into)
 
@@ -68,16 +72,31 @@ class Worker(BaseWorker):
         """Serve the stores until `stop`, SIGTERM or Ctrl-C, then finish the events in flight.
 
         An error in one store does not end the run; see `status`. While the server is unreachable,
-        the worker waits. Raises DatabaseClosed, AccessDenied if the token is refused, and
-        NewerFormat if the server is too old for workers.
+        the worker waits.
+
+        Args:
+            database: Another database than the worker's own: an open database, or a target for
+                `open`.
+
+        Raises:
+            DatabaseClosed: The database was closed.
+            AccessDenied: The server refuses the access token.
+            NewerFormat: The server is too old for workers.
         """
         self._run_loops(database, None)
 
     def run_until_idle(self, database: Source = None, *, timeout: pyesdb.Duration = 30) -> None:
         """For tests: handle all events that are due, including the events that handlers append.
 
-        Raises the first error of a handler, whose event then stays unhandled. Raises
-        DeadlineExceeded if work remains after `timeout` seconds.
+        Raises the first error of a handler, whose event then stays unhandled.
+
+        Args:
+            database: Another database than the worker's own: an open database, or a target for
+                `open`.
+            timeout: The longest run, in seconds.
+
+        Raises:
+            DeadlineExceeded: Work remains after the timeout.
         """
         self._run_loops(database, seconds(timeout, "timeout"))
 
@@ -93,17 +112,28 @@ class Worker(BaseWorker):
     ) -> list[str]:
         """Rebuild the projection `name` for one store after the other; see `Projection.rebuild`.
 
-        Workers may keep running. `on_progress(done, total)` counts stores. An error ends the
-        rebuild, and leaves the remaining read models unchanged. With `keep_going`, only the failing
-        stores stay unchanged, and SomeStoresFailed names them at the end. An unreachable server
-        that stores share still ends the rebuild.
+        Workers may keep running. An error ends the rebuild, and leaves the remaining read models
+        unchanged. A frozen store without a checkpoint is left out, and named in a warning, unless
+        it is `store_id`.
 
-        With `outdated`, only the stores are rebuilt that `behind` lists as outdated or without a
-        version. That raises ProjectionSuperseded if a higher version has run. A frozen store
-        without a checkpoint is left out, and named in a warning, unless it is `store_id`.
+        Args:
+            name: The projection's name.
+            database: Another database than the worker's own: an open database, or a target for
+                `open`.
+            store_id: Rebuild only this store.
+            on_progress: Called with (stores done, stores total).
+            keep_going: Continue after a store has failed. An unreachable server that stores share
+                still ends the rebuild.
+            outdated: Rebuild only the stores that `behind` lists as outdated or without a version.
 
-        With `store_id`, only that store is rebuilt. Otherwise the result lists the stores that are
-        gone, but still have a checkpoint in a rebuilt read model; see `Projection.forget`.
+        Returns:
+            Without `store_id`, the stores that are gone, but still have a checkpoint in a rebuilt
+            read model; see `Projection.forget`.
+
+        Raises:
+            SomeStoresFailed: With `keep_going`, names the stores that have failed and are
+                unchanged.
+            ProjectionSuperseded: With `outdated`, a higher version has run.
         """
         with self._open_database(database) as db:
             return finish(
@@ -125,6 +155,11 @@ class Worker(BaseWorker):
         skipped an event, all events from there on count until a rebuild. Deferred events, parked
         events and frozen stores do not count. This reads every store, so the worker may run in
         another process. Raises what `Projection.status` raises.
+
+        Args:
+            name: The name of a consumer or a projection of this worker.
+            database: Another database than the worker's own: an open database, or a target for
+                `open`.
         """
         with self._open_database(database) as db:
             return finish(total_lag(self.resolved(db), name, db))
@@ -137,14 +172,25 @@ class Worker(BaseWorker):
         Such a store has a lag, an error, or rows that a lower or an unknown version has built. It
         is an error if a consumer does not fit its subscription. A frozen store is listed only for a
         projection's error or version. Like `lag`, this reads every store, and needs no running
-        worker. `on_progress(done, total)` counts stores. It raises an error only if the database is
-        missing, or a server that stores share is unreachable.
+        worker. It raises an error only if the database is missing, or a server that stores share is
+        unreachable.
+
+        Args:
+            name: The name of a consumer or a projection of this worker.
+            database: Another database than the worker's own: an open database, or a target for
+                `open`.
+            on_progress: Called with (stores done, stores total).
         """
         with self._open_database(database) as db:
             return finish(list_behind(self.resolved(db), name, db, on_progress))
 
     def frozen_stores(self, database: Source = None) -> list[str]:
-        """List the frozen stores with this worker's prefix and tags. Their lag is not measured."""
+        """List the frozen stores with this worker's prefix and tags. Their lag is not measured.
+
+        Args:
+            database: Another database than the worker's own: an open database, or a target for
+                `open`.
+        """
         with self._open_database(database) as db:
             return finish(list_frozen(self, db))
 
@@ -156,14 +202,27 @@ class Worker(BaseWorker):
         on_progress: OnProgress | None = None,
         discard_pending: bool = False,
     ) -> list[str]:
-        """Remove a deleted consumer's subscription from all stores. Returns the ids that had it.
+        """Remove a deleted consumer's subscription from all stores.
 
         First stop all workers that still have the consumer, because they would create it again.
-        Nothing is removed if this worker declares or replaces `name` (RequestError), or no store
-        has it (SubscriptionNotFound). ConflictError is raised if a worker that the server knows
-        declares it, if events are in flight, or, without `discard_pending`, if events are deferred
-        or parked. Frozen stores keep the subscription, and are named in a warning. SomeStoresFailed
-        is raised after the other stores are done.
+        Frozen stores keep the subscription, and are named in a warning.
+
+        Args:
+            name: The consumer's name.
+            database: Another database than the worker's own: an open database, or a target for
+                `open`.
+            on_progress: Called with (stores done, stores total).
+            discard_pending: Also remove subscriptions that have deferred or parked events.
+
+        Returns:
+            The ids of the stores that had the subscription.
+
+        Raises:
+            RequestError: This worker declares or replaces `name`. Nothing is removed.
+            SubscriptionNotFound: No store has the subscription.
+            ConflictError: A worker that the server knows declares it, events are in flight, or
+                events are deferred or parked and `discard_pending` is False.
+            SomeStoresFailed: The removal has failed in some stores. The other stores are done.
         """
         with self._open_database(database) as db:
             return finish(

@@ -12,7 +12,14 @@ from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import stray_cancellation_error
-from pyesdb.api.sync.consumer import Handler, check_run, settle_after_handler, warn_if_unclosed
+from pyesdb.api.sync.consumer import (
+    Consumer,
+    Handler,
+    check_run,
+    settle_after_handler,
+    warn_if_unclosed,
+)
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, check_share
@@ -55,8 +62,17 @@ class AsyncHandling:
         return settle_after_handler(self._steps, self._event, e)
 
 
+@documented_like(Consumer)
 class AsyncConsumer(AsyncIterator[DeliveredEvent]):
-    """See `Consumer`. It starts when entered or first read. Tasks of one loop may share it."""
+    """Delivers the events of a persistent subscription at least once.
+
+    Created by `AsyncStore.consume`. It starts when entered or first read. Settle each event with
+    `handling`, or with `ack` and `nack`. Tasks of one loop may share a consumer. Leaving its
+    `async with` block returns unsettled events to the subscription, without counting an attempt.
+
+    Raises StoreRemoved, SubscriptionRemoved, HistoryChanged or DatabaseClosed if the consumer
+    cannot continue.
+    """
 
     def __init__(
         self,
@@ -182,10 +198,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         await self._drive(steps.flush(waiter), waiter)
 
     async def run(self, handler: Handler, *, workers: int = 1) -> None:
-        """Call `handler`, a function or coroutine function, for each event until `stop` is called.
-
-        The handler runs in `workers` tasks. The consumer is closed at the end. See `Consumer.run`.
-        """
+        """See `Consumer.run`. `handler` may be a function or a coroutine function."""
         count = check_run(handler, workers)
         try:
             if count == 1:

@@ -7,11 +7,13 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
 
 from pyesdb.api.aio.store import AsyncStore
+from pyesdb.api.sync.database import Database
 from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model.calls import administration as a
 from pyesdb.model.checks import check_bool, check_int
 from pyesdb.model.config import StoreChanges, StoreConfig, StoreSettings
 from pyesdb.model.context_metadata import to_context
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.names import check_store_id
 from pyesdb.model.results import BackupInfo, StoreInfo, StoreStats, StoreStatus, TrashedStore
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+@documented_like(Database)
 class AsyncDatabase:
     """Like `Database`, for asyncio. Created by `open_async`."""
 
@@ -132,7 +135,7 @@ class AsyncDatabase:
         *,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> BackupInfo:
-        """See `Database.backup_store`; `on_progress` is called on another thread.
+        """See `Database.backup_store`. `on_progress` is called on another thread.
 
         Cancelling aborts the backup, and leaves no file.
         """
@@ -150,7 +153,7 @@ class AsyncDatabase:
         frozen: bool = False,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> AsyncStore:
-        """See `Database.restore_backup`; `on_progress` is called on another thread.
+        """See `Database.restore_backup`. `on_progress` is called on another thread.
 
         Cancelling aborts the restore. If cancelled too late, the store is still created.
         """

@@ -5,6 +5,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+from pyesdb.api.sync.events import Events
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
     from pyesdb.api.backend import AsyncRead
 
 
+@documented_like(Events)
 class AsyncEvents(AsyncIterator[RecordedEvent]):
     """The events of a read, fetched page by page. The read starts when entered or iterated."""
 
@@ -123,6 +126,9 @@ class AsyncLoaded:
     """A snapshot (or None), the events after it, and the stream's version for `expected=`."""
 
     def __init__(self, snapshot: Snapshot | None, events: AsyncEvents) -> None:
-        self.snapshot = snapshot
-        self.events = events
+        self.snapshot: Snapshot | None = snapshot
+        """The newest usable snapshot, if there is one."""
+        self.events: AsyncEvents = events
+        """The events after the snapshot."""
         self.version: StreamVersion = events.version
+        """The stream's last version. Pass it as `expected=`."""

@@ -7,7 +7,9 @@ from typing import Self
 
 from pyesdb.api.backend import AsyncStoreBackend
 from pyesdb.api.following import FollowState
+from pyesdb.api.sync.follower import Follower
 from pyesdb.model.calls import queries as q
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent
@@ -19,8 +21,14 @@ Part = tuple[q.Examined, int]
 Started = tuple["AsyncStoreBackend", FollowState]
 
 
+@documented_like(Follower)
 class AsyncFollower(AsyncIterator[RecordedEvent]):
-    """See `Follower`. It starts, and resolves `after="end"`, when it is entered or first read."""
+    """Yields stored events after a position, then new events, without gaps or duplicates.
+
+    Created by `AsyncStore.follow`. It starts, and resolves `after="end"`, when it is entered with
+    `async with` or first read. It waits for new events until `stop` is called. Raises StoreRemoved,
+    HistoryChanged or DatabaseClosed if the follower cannot continue.
+    """
 
     def __init__(
         self,

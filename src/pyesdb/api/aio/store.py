@@ -18,12 +18,14 @@ from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import FollowState, check_not_past, is_past
 from pyesdb.api.redacting import build_redaction_job, check_still_readable, reads_of
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
+from pyesdb.api.sync.store import Store, SubscriptionCalls
 from pyesdb.api.typed import resolve_selector
 from pyesdb.model.appends import Append
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Done, Outcome
 from pyesdb.model.checks import check_bool, check_progress, check_uuid
+from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import PyesdbError, StoreNotFound, SubscriptionNotFound
 from pyesdb.model.events import NewEvent, RecordedEvent
@@ -149,6 +151,7 @@ class AsyncStoreCalls:
             await asyncio.sleep(requests.CHECK_S)
 
 
+@documented_like(SubscriptionCalls)
 class AsyncSubscriptionCalls(AsyncStoreCalls):
     """Persistent subscriptions of one store. The methods behave like the methods of `Store`."""
 
@@ -273,6 +276,7 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
         return unparking.count
 
 
+@documented_like(Store)
 class AsyncStore(AsyncSubscriptionCalls):
     """Like `Store`, for asyncio. Created by `AsyncDatabase.store` and `create_store`."""
 

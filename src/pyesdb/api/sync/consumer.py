@@ -299,10 +299,19 @@ class Consumer(Iterator[DeliveredEvent]):
         return event
 
     def get(self, timeout: Duration | None = None) -> DeliveredEvent | None:
-        """Return the next event, or None after `timeout` seconds (None: no limit) or `stop`.
+        """Return the next event.
 
-        The timeout limits the wait for new events. Claiming a stored event may take up to a second
-        longer, if other writes are queued or another process has locked the store.
+        Args:
+            timeout: The longest wait for new events, in seconds. None has no limit. Claiming a
+                stored event may take up to a second longer, if other writes are queued or another
+                process has locked the store.
+
+        Returns:
+            The event, or None after the timeout or after `stop`.
+
+        Raises:
+            WindowFull: The caller already holds as many events as the window allows.
+            SubscriptionRemoved: The subscription was removed or replaced.
         """
         return self._next_event(wait_s(timeout))
 
@@ -315,24 +324,39 @@ class Consumer(Iterator[DeliveredEvent]):
         Attempts after the tenth do not count if they fail because a database or a service is down
         and no other event is being handled successfully.
 
-        KeyboardInterrupt and SystemExit propagate, and leave the event unsettled. Raises
-        RequestError for an event that this consumer did not deliver.
+        KeyboardInterrupt and SystemExit propagate, and leave the event unsettled.
+
+        Args:
+            event: An event that this consumer has delivered.
+
+        Raises:
+            RequestError: This consumer did not deliver the event.
         """
         return Handling(self._steps, self._steps.check_delivered(event))
 
     def ack(self, event: DeliveredEvent | Iterable[DeliveredEvent]) -> None:
-        """Acknowledge one or more events without blocking. `flush` waits until acks are stored."""
+        """Acknowledge one or more events without blocking. `flush` waits until acks are stored.
+
+        Args:
+            event: An event that this consumer has delivered, or an iterable of such events.
+        """
         self._steps.ack(event)
 
     def set_window(self, window: int | None) -> None:
-        """Change the maximum number of events that this consumer may hold; see `Store.consume`.
+        """Change the maximum number of events that this consumer may hold.
 
-        If the window shrinks, the events that were already delivered stay with the consumer.
+        Args:
+            window: As in `Store.consume`. If the window shrinks, the events that were already
+                delivered stay with the consumer.
         """
         self._steps.set_window(check_share(window))
 
     def ack_until(self, event: DeliveredEvent) -> None:
-        """Acknowledge all events delivered up to this one, except those held by another thread."""
+        """Acknowledge all events delivered up to this one, except those held by another thread.
+
+        Args:
+            event: The last event to acknowledge.
+        """
         self._steps.ack_until(event)
 
     def nack(
@@ -343,17 +367,33 @@ class Consumer(Iterator[DeliveredEvent]):
         reason: str = "",
         delay: Duration | None = None,
     ) -> None:
-        """Reject an event: retry it (after `delay` seconds), park it or skip it."""
+        """Reject an event, without blocking.
+
+        Args:
+            event: An event that this consumer has delivered.
+            action: "retry" delivers the event again until its attempts are used up. "park" keeps it
+                for `Store.replay_parked`. "skip" drops it.
+            reason: Shown as `DeliveredEvent.last_reason` or `ParkedEvent.reason`.
+            delay: The time until the retry, in seconds.
+
+        Raises:
+            RequestError: `delay` is given with another action than "retry".
+        """
         self._steps.nack(event, action, reason, delay)
 
     def defer(self, event: DeliveredEvent, *, until: datetime | timedelta) -> None:
-        """Deliver an event again at `until`, which is a datetime or a timedelta from now.
+        """Deliver an event again at a later time.
 
         This does not count as an attempt, and later events of the stream do not wait. Once due, the
         event waits for the events of its stream that are in flight or parked. Like `ack`, this does
         not block. A later ack or nack of this delivery has no effect, even from `handling`.
 
-        Raises NewerFormat if the server or the cluster has not been upgraded to support this.
+        Args:
+            event: An event that this consumer has delivered.
+            until: A datetime, or a timedelta from now.
+
+        Raises:
+            NewerFormat: The server or the cluster has not been upgraded to support this.
         """
         self._steps.defer(event, until)
 
@@ -363,10 +403,16 @@ class Consumer(Iterator[DeliveredEvent]):
         self._drive(self._steps.flush(waiter), waiter)
 
     def run(self, handler: Callable[[DeliveredEvent], Any], *, workers: int = 1) -> None:
-        """Call `handler` for each event, in `workers` threads, until `stop` is called.
+        """Call `handler` for each event, until `stop` is called.
 
         Unsettled events are then returned to the subscription, as at the end of the consumer's
-        `with` block. Events of one stream are handled sequentially. See `handling` for exceptions.
+        block. Events of one stream are handled sequentially.
+
+        Args:
+            handler: Called with each event. Its return or exception settles the event, as in
+                `handling`.
+            workers: The number of handlers that run at once. A `Consumer` uses threads for them,
+                and an AsyncConsumer uses tasks.
         """
         with self:
             run(self, handler, workers)

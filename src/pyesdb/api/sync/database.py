@@ -48,15 +48,19 @@ class Database:
         types: "EventTypes | None" = None,
         metadata: Mapping[str, Any] | None = None,
     ) -> Store:
-        """Return a handle to a store, or to the default store.
+        """Return a handle to a store. The store is not looked up until the handle's first call.
 
-        The store is not looked up until the handle's first operation. `types` holds the event
-        classes, by default those of `open`; classes registered after this call are ignored. With
-        `types`, you can append and select these classes, and events that you read have a `body`.
-        Raises a RequestError that lists all problems in `types`.
+        Args:
+            store_id: The store's id, or None for the default store.
+            types: The event classes, by default the `types` of `open`. With them, you can append
+                and select these classes, and events that you read have a `body`. Classes that are
+                registered after this call are ignored.
+            metadata: Keys to add to each event that this handle appends, unless the event has the
+                key itself. A repeated append is recognized even if they differ.
 
-        The keys of `metadata` are added to each event that this handle appends, unless the event
-        has the key itself. A repeated call is recognized even if they differ.
+        Raises:
+            InvalidStoreId: The id is invalid.
+            RequestError: `types` is inconsistent. The message lists all problems.
         """
         name = self._backend.default if store_id is None else check_store_id(store_id)
         self._backend.check()
@@ -73,10 +77,23 @@ class Database:
     ) -> Store:
         """Create a store. When this returns, the store is running and survives a crash.
 
-        `template` supplies the values that `settings` omits, and later changes to the template also
-        apply to the store. With `exist_ok`, an existing store is returned unchanged. Raises
-        StoreAlreadyExists, InvalidStoreId, InvalidConfig, LimitExceeded (`max_stores` of
-        open(config=)).
+        Args:
+            store_id: A lower-case letter, then up to 62 lower-case letters, digits, `_` or `-`.
+            exist_ok: Return an existing store unchanged.
+            template: The name of a template, which supplies the values that `settings` omits. Later
+                changes to the template also apply to the store.
+            **settings: The store's permanent settings. So `timeout` is the deadline of the store's
+                calls, not of this call.
+
+        Returns:
+            A handle to the store.
+
+        Raises:
+            StoreAlreadyExists: A store has this id, and `exist_ok` is False.
+            InvalidStoreId: The id is invalid.
+            InvalidConfig: A setting is invalid, the template does not exist, or `exist_ok` found a
+                store with other values than `settings`.
+            LimitExceeded: The database already has `max_stores` stores.
         """
         check_bool(exist_ok, "exist_ok")
         self._administer(a.CreateStore(store_id, settings, exist_ok, template))
@@ -85,29 +102,54 @@ class Database:
     def remove_store(self, store_id: str, *, missing_ok: bool = False, purge: bool = False) -> None:
         """Remove a store. Its data stays in the trash for the period set by `trash_keep`.
 
-        `purge` erases the store immediately and permanently, along with everything in the trash
-        under this id. In a cluster, the nodes erase the store later, and traces can remain: see
-        "Delete, expire and erase data" in the manual. Raises StoreNotFound (unless `missing_ok`),
-        and RequestError for the default store.
+        Args:
+            store_id: The store's id.
+            missing_ok: Accept an id that no store has.
+            purge: Erase the store immediately and permanently, along with everything in the trash
+                under this id. In a cluster, the nodes erase the store later, and traces can remain
+                until `operations.finish_erasure` returns True.
+
+        Raises:
+            StoreNotFound: No store has this id, and `missing_ok` is False.
+            RequestError: The store is the default store.
         """
         check_bool(missing_ok, "missing_ok")
         check_bool(purge, "purge")
         self._administer(a.RemoveStore(store_id, missing_ok, purge))
 
     def recover_store(self, store_id: str, *, as_: str | None = None) -> Store:
-        """Recover a store from the trash, unchanged. `as_` recovers it under another id.
+        """Recover a store from the trash, unchanged.
 
-        The store keeps its incarnation, so its handles, tokens and cursors work again. If the trash
-        holds several stores with this id, the most recently removed store is recovered. Raises
-        StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`).
+        The store keeps its incarnation, so its handles, consistency tokens and cursors work again.
+        If the trash holds several stores with this id, the most recently removed store is
+        recovered.
+
+        Args:
+            store_id: The id that the store had.
+            as_: Another id for the recovered store.
+
+        Returns:
+            A handle to the recovered store.
+
+        Raises:
+            StoreNotFound: The trash has no such store.
+            StoreAlreadyExists: A store already has the id.
+            LimitExceeded: The database already has `max_stores` stores.
         """
         return self.store(self._administer(a.RecoverStore(store_id, as_)))
 
     def erase_from_trash(self, store_id: str, *, incarnation: int | None = None) -> None:
-        """Permanently erase the stores in the trash that had this id, or only one `incarnation`.
+        """Permanently erase the stores in the trash that had this id.
 
         A live store with the same id is not affected. In a cluster, traces can remain: see
-        `remove_store`. Raises StoreNotFound if the trash has no such store.
+        `remove_store`.
+
+        Args:
+            store_id: The id that the stores had.
+            incarnation: Erase only the store with this incarnation; see `trash`.
+
+        Raises:
+            StoreNotFound: The trash has no such store.
         """
         self._administer(a.EraseFromTrash(store_id, incarnation))
 
@@ -118,43 +160,93 @@ class Database:
     def list_stores(
         self, *, prefix: str | None = None, tags: Iterable[str] | None = None, system: bool = False
     ) -> dict[str, StoreInfo]:
-        """Return the stores, sorted by id. With `tags`, a store must have all of these tags."""
+        """List the stores with their status and settings.
+
+        Args:
+            prefix: List only the stores whose ids begin with this text.
+            tags: List only the stores that have all these tags.
+            system: Include the catalog, `$system`.
+
+        Returns:
+            The stores by id, sorted.
+        """
         return self._administer(a.ListStores(prefix, tags, system))
 
     def get_store_status(self, store_id: str) -> StoreStatus:
-        """Return a store's lifecycle state. Raises StoreNotFound."""
+        """Return a store's lifecycle state.
+
+        Args:
+            store_id: The store's id.
+
+        Raises:
+            StoreNotFound: No store has this id.
+        """
         return self._administer(a.DescribeStore(store_id)).status
 
     def get_store_config(self, store_id: str) -> StoreConfig:
-        """Return a store's effective settings and the origin of each. Raises StoreNotFound."""
+        """Return a store's effective settings and the origin of each.
+
+        Args:
+            store_id: The store's id.
+
+        Raises:
+            StoreNotFound: No store has this id.
+        """
         return self._administer(a.DescribeStore(store_id)).config
 
     def update_store(self, store_id: str, **settings: Unpack[StoreChanges]) -> StoreConfig:
-        """Change a store's settings, durably and in every process. Return all its settings.
+        """Change a store's settings, durably and in every process.
 
-        None resets a setting, so that its value comes from the template, the server or the default.
-        `template` assigns another template, or no template if it is None; the store keeps its own
-        settings. Raises StoreNotFound, InvalidConfig.
+        Args:
+            store_id: The store's id.
+            **settings: The new values. None resets a setting, so that its value comes from the
+                template, the server or the default. `template` assigns another template, or no
+                template if it is None; the store keeps its own settings.
+
+        Returns:
+            All effective settings after the change.
+
+        Raises:
+            StoreNotFound: No store has this id.
+            InvalidConfig: A setting is unknown, or its value is invalid.
         """
         return self._administer(a.UpdateStore(store_id, settings))
 
     def freeze_store(self, store_id: str) -> None:
         """Make a store read-only. Writes then raise StoreFrozen, in every process.
 
-        Does nothing if the store is already frozen. Raises StoreNotFound.
+        Args:
+            store_id: The store's id. The store may be frozen already.
+
+        Raises:
+            StoreNotFound: No store has this id.
         """
         self._administer(a.SetFrozen(store_id, frozen=True))
 
     def thaw_store(self, store_id: str) -> None:
-        """Make a frozen store writable again. Does nothing if it is not frozen."""
+        """Make a frozen store writable again. Does nothing if it is not frozen.
+
+        Args:
+            store_id: The store's id.
+
+        Raises:
+            StoreNotFound: No store has this id.
+        """
         self._administer(a.SetFrozen(store_id, frozen=False))
 
     def save_template(self, name: str, **settings: Unpack[StoreSettings]) -> None:
-        """Save settings under a name, for create_store(template=name).
+        """Save settings under a name, for the `template` of `create_store`.
 
         A change applies to the stores that use the template, but their own settings take
         precedence. Stores that are open in this process apply the change immediately. Other stores
-        apply it before their next command. Raises InvalidConfig.
+        apply it before their next command.
+
+        Args:
+            name: The template's name.
+            **settings: The template's settings.
+
+        Raises:
+            InvalidConfig: A setting is unknown, or its value is invalid.
         """
         self._administer(a.SaveTemplate(name, settings))
 
@@ -165,7 +257,11 @@ class Database:
     def remove_template(self, name: str) -> None:
         """Remove a template. Stores that use the template keep its last settings.
 
-        Raises InvalidConfig if there is no such template.
+        Args:
+            name: The template's name.
+
+        Raises:
+            InvalidConfig: There is no such template.
         """
         self._administer(a.RemoveTemplate(name))
 
@@ -178,15 +274,33 @@ class Database:
     ) -> BackupInfo:
         """Back up the current state of a store into one new file, while writes continue.
 
-        `on_progress` is called with (bytes done, bytes total); if the callback raises, the backup
-        is aborted. When the call returns, the file is complete and durable. A failed backup leaves
-        no file at `path`. Raises StoreNotFound, RequestError (the path exists), DiskFull, Corrupt
-        (the store is damaged). In a cluster without a majority, the result is marked as `stale`.
+        When the call returns, the file is complete and durable. A failed backup leaves no file.
+
+        Args:
+            store_id: The store's id.
+            path: The file to create.
+            on_progress: Called with (bytes done, bytes total). If it raises, the backup is aborted.
+
+        Returns:
+            The file's size and checksum. In a cluster without a majority, it is marked as `stale`.
+
+        Raises:
+            StoreNotFound: No store has this id.
+            RequestError: `path` exists.
+            DiskFull: The file does not fit on the disk.
+            Corrupt: The store is damaged.
         """
         return self._administer(a.BackUpStore(store_id, path), on_progress)
 
     def store_stats(self, store_id: str) -> StoreStats:
-        """Return a store's statistics, in constant time. Raises StoreNotFound."""
+        """Return a store's statistics, in constant time.
+
+        Args:
+            store_id: The store's id.
+
+        Raises:
+            StoreNotFound: No store has this id.
+        """
         return self.store(store_id).stats()
 
     def restore_backup(
@@ -197,18 +311,29 @@ class Database:
         frozen: bool = False,
         on_progress: Callable[[int, int], None] | None = None,
     ) -> Store:
-        """Create a store from a backup, with its original settings. `as_` sets another id.
+        """Create a store from a backup, with its original settings.
 
         The store appears once all its content is verified. Nothing is overwritten, but an unused
         default store with the same id is moved to the trash. The restored store has a new
-        incarnation, so using a token or cursor of the original store raises HistoryChanged.
-        `on_progress` is called with (bytes done, bytes total); if the callback raises, the restore
-        is aborted and leaves nothing behind.
+        incarnation, so the original store's consistency tokens and cursors raise HistoryChanged.
 
-        With `frozen`, the store begins frozen. Use that under another id, because workers would
-        otherwise handle its deadlines and unacknowledged events a second time.
+        Args:
+            path: A file that `backup_store` has written.
+            as_: Another id for the restored store.
+            frozen: The store begins frozen. Use this with `as_`, because workers would otherwise
+                handle its deadlines and unacknowledged events a second time.
+            on_progress: Called with (bytes done, bytes total). If it raises, the restore is aborted
+                and leaves nothing behind.
 
-        Raises RequestError, Corrupt, NewerFormat (the file), StoreAlreadyExists, LimitExceeded.
+        Returns:
+            A handle to the restored store.
+
+        Raises:
+            RequestError: `path` is not a readable backup.
+            Corrupt: The file is damaged.
+            NewerFormat: A newer release wrote the file.
+            StoreAlreadyExists: A store already has the id.
+            LimitExceeded: The database already has `max_stores` stores.
         """
         request = a.RestoreBackup(path, as_, check_bool(frozen, "frozen"))
         return self.store(self._administer(request, on_progress))
@@ -222,13 +347,25 @@ class Database:
         as_of: int | datetime | None = None,
         frozen: bool = False,
     ) -> Store:
-        """Copy the store `source` and its settings to a new store `target`, while writes continue.
+        """Copy a store and its settings to a new store, while writes continue.
 
-        `as_of` copies the history up to a position or a time (`created`), and preserves versions,
-        positions and ids. `select` copies the visible events that match; they keep their ids,
-        order, `created` and `time`, but get new versions and positions. You can combine both.
-        With `frozen`, the copy begins frozen, so that no worker repeats the source's deadlines.
-        Raises StoreNotFound, StoreAlreadyExists, LimitExceeded (`max_stores`), InvalidSelector.
+        Args:
+            source: The id of the store to copy.
+            target: The id of the new store.
+            select: Copy only the visible events that match. They keep their ids, order, `created`
+                and `time`, but get new versions and positions.
+            as_of: Copy the history up to this position or time (`created`). Without `select`, this
+                preserves versions, positions and ids.
+            frozen: The copy begins frozen, so that no worker repeats the source's deadlines.
+
+        Returns:
+            A handle to the copy.
+
+        Raises:
+            StoreNotFound: `source` does not exist.
+            StoreAlreadyExists: `target` exists.
+            InvalidSelector: `select` is invalid.
+            LimitExceeded: The database already has `max_stores` stores.
         """
         select = resolve_selector(select, resolve_types(self._types))
         kind = a.CopyStoreFrozen if check_bool(frozen, "frozen") else a.CopyStore
@@ -236,9 +373,13 @@ class Database:
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> Iterator[RecordedEvent]:
-        """Iterate over the audit log: the stores' lifecycle events past the position `after`.
+        """Iterate over the audit log, which has the stores' lifecycle events.
 
         Each event records what was done, when, from where, and by whom (metadata "actor").
+
+        Args:
+            after: Start past this position of the audit log.
+            store_id: Return only the events about this store.
         """
         check_int(after, "after")
         store_id = None if store_id is None else check_store_id(store_id)

@@ -79,6 +79,9 @@ class Loaded:
     """A snapshot (or None), the events after it, and the stream's version for `expected=`."""
 
     def __init__(self, snapshot: Snapshot | None, events: Events) -> None:
-        self.snapshot = snapshot
-        self.events = events
+        self.snapshot: Snapshot | None = snapshot
+        """The newest usable snapshot, if there is one."""
+        self.events: Events = events
+        """The events after the snapshot."""
         self.version: StreamVersion = events.version
+        """The stream's last version. Pass it as `expected=`."""

@@ -73,10 +73,14 @@ class Follower(Iterator[RecordedEvent]):
         return event
 
     def get(self, timeout: Duration | None = None) -> RecordedEvent | None:
-        """Return the next event, or None after `timeout` seconds (None: no limit) or after `stop`.
+        """Return the next event.
 
-        The timeout limits only the wait for new events. A stored event is always returned, however
-        long it takes to skip the events that are not selected.
+        Args:
+            timeout: The longest wait for new events, in seconds. None has no limit. A stored event
+                is always returned, however long it takes to skip the events that are not selected.
+
+        Returns:
+            The event, or None after the timeout or after `stop`.
         """
         limit = wait_s(timeout)
         if self._stopped:

@@ -174,19 +174,29 @@ class SubscriptionCalls(StoreCalls):
         replaces: str | Sequence[str] | None = None,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
-        """Create a persistent subscription that starts after a position, a time, or "end".
+        """Create a persistent subscription.
 
-        A time skips the events that were `created` until then, and must not be in the future.
+        Repeating the call with the same name, selector and settings changes nothing.
 
-        Repeating the call with the same name, selector and settings changes nothing. If the
-        selector or the settings differ, the call raises SubscriptionAlreadyExists. With `exist_ok`,
-        it keeps the existing subscription unchanged instead. With `exclusive`, it raises that error
-        even if they are equal. `custom` is your own metadata, a JSON object of up to 16 KiB.
+        Args:
+            name: The subscription's name.
+            select: The events to deliver.
+            after: Start past this position, or at the "end". A time skips the events that were
+                `created` until then, and must not be in the future.
+            exist_ok: Keep an existing subscription unchanged, even if its selector or settings
+                differ.
+            exclusive: Refuse an existing subscription, even if its selector and settings are equal.
+            custom: Your own metadata, a JSON object of up to 16 KiB.
+            replaces: The subscription's previous name, or several. If such a subscription exists,
+                the new one takes over its position and all its unacknowledged events, and `after`
+                is ignored. Its consumers end with SubscriptionRemoved.
+            **settings: How events are delivered and retried.
 
-        `replaces` is the subscription's previous name, or several. If such a subscription exists,
-        the new one takes over its position and all its unacknowledged events, and `after` is
-        ignored. Its consumers end with SubscriptionRemoved. While the new subscription exists,
-        saving a previous name raises SubscriptionAlreadyExists, even with `exist_ok`.
+        Raises:
+            SubscriptionAlreadyExists: The name exists with another selector or other settings. Even
+                with `exist_ok`, this is raised for a name that an existing subscription has
+                replaced.
+            InvalidConfig: A setting is unknown, or its value is invalid.
         """
         self._submit(
             requests.save_subscription(
@@ -209,9 +219,16 @@ class SubscriptionCalls(StoreCalls):
         custom: Mapping[str, Any] | None = UNCHANGED,
         **settings: Unpack[SubscriptionSettings],
     ) -> SubscriptionInfo:
-        """Change the given settings. They apply immediately, even to events in flight.
+        """Change a subscription's settings. They apply immediately, even to events in flight.
 
-        `custom` replaces the subscription's custom metadata, and None clears it.
+        Args:
+            name: The subscription's name.
+            custom: Replaces the subscription's custom metadata. None clears it.
+            **settings: The settings to change.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name.
+            InvalidConfig: A setting is unknown, or its value is invalid.
         """
         self._submit(requests.update_subscription(name, settings, custom))
         return self.subscription_info(name)
@@ -220,6 +237,13 @@ class SubscriptionCalls(StoreCalls):
         """Remove a subscription, and its records of in-flight, parked and deferred events.
 
         The subscription's consumers raise SubscriptionRemoved.
+
+        Args:
+            name: The subscription's name.
+            missing_ok: Accept a name that no subscription has.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name, and `missing_ok` is False.
         """
         try:
             self._submit(requests.remove_subscription(name))
@@ -230,7 +254,16 @@ class SubscriptionCalls(StoreCalls):
     def reset_subscription(
         self, name: str, *, after: int | datetime | Literal["end"]
     ) -> SubscriptionInfo:
-        """Restart after a position or a time. Drops in-flight, parked and deferred events."""
+        """Restart a subscription. This drops its in-flight, parked and deferred events.
+
+        Args:
+            name: The subscription's name.
+            after: Restart past this position or time, or at the "end". A time must not be in the
+                future.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name.
+        """
         self._submit(requests.reset_subscription(name, self._resolve_start(after)))
         return self.subscription_info(name)
 
@@ -239,16 +272,32 @@ class SubscriptionCalls(StoreCalls):
         return self._ask(q.Subscriptions())
 
     def subscription_info(self, name: str) -> SubscriptionInfo:
-        """Return a subscription's settings and progress. Raises SubscriptionNotFound."""
+        """Return a subscription's settings and progress.
+
+        Args:
+            name: The subscription's name.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name.
+        """
         name = requests.check_subscription(name)
         return self._ask(q.SubscriptionNamed(name))
 
     def consume(self, name: str, *, window: int | None = None, hidden: bool = True) -> "Consumer":
         """Create a consumer. A subscription's consumers share its events, even across processes.
 
-        `window` is the maximum number of events that this consumer may hold. If the
-        subscription's window is smaller, that window applies. With `hidden=False`, the consumer
-        skips deleted, truncated and expired events, which then count as handled.
+        Args:
+            name: The subscription's name.
+            window: The maximum number of events that this consumer may hold. If the subscription's
+                window is smaller, that window applies.
+            hidden: If False, skip deleted, truncated and expired events, which then count as
+                handled.
+
+        Returns:
+            An iterator and context manager. Leaving its block returns the unsettled events.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name.
         """
         from pyesdb.api.consuming.consumer import ConsumerSteps
         from pyesdb.api.sync.consumer import Consumer, has_thread_ended
@@ -266,7 +315,16 @@ class SubscriptionCalls(StoreCalls):
     def parked(
         self, name: str, *, after: int = 0, limit: int | None = None
     ) -> Iterator[ParkedEvent]:
-        """Iterate over the parked events past the position `after`, in order of position."""
+        """Iterate over a subscription's parked events, in order of position.
+
+        Args:
+            name: The subscription's name.
+            after: Start past this position.
+            limit: The maximum number of events.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name.
+        """
         name, after, limit = requests.check_parked(name, after, limit)
         self.subscription_info(name)
         return self._iter_parked(name, after, limit)
@@ -282,11 +340,33 @@ class SubscriptionCalls(StoreCalls):
             remaining = None if remaining is None else remaining - len(page)
 
     def replay_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
-        """Redeliver parked events (None: all) in order, from attempt 1. Return their count."""
+        """Redeliver parked events in order, from attempt 1.
+
+        Args:
+            name: The subscription's name.
+            positions: The positions of the events, or None for all.
+
+        Returns:
+            The number of replayed events.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name.
+        """
         return self._unpark(UnparkSteps(name, positions, replay=True))
 
     def discard_parked(self, name: str, positions: Iterable[int] | None = None) -> int:
-        """Discard parked events, which unblocks the events after them. Return the count."""
+        """Discard parked events, which unblocks the events after them.
+
+        Args:
+            name: The subscription's name.
+            positions: The positions of the events, or None for all.
+
+        Returns:
+            The number of discarded events.
+
+        Raises:
+            SubscriptionNotFound: No subscription has this name.
+        """
         return self._unpark(UnparkSteps(name, positions, replay=False))
 
     def _unpark(self, unparking: UnparkSteps) -> int:
@@ -312,19 +392,36 @@ class Store(SubscriptionCalls):
         tracking: tuple[str, int] | None = None,
         timeout: Duration | None = None,
     ) -> AppendResult:
-        """Append one NewEvent or an iterable of them to a stream, atomically and durably.
+        """Append events to a stream, atomically and durably.
 
-        If the store was opened with `types`, you can also append objects of registered classes. If
-        `stream` is None, the events belong to no stream.
+        Args:
+            stream: The stream's name. If it is None, the events go to the stream `$events`.
+            events: One NewEvent, or an iterable of them. If the store was opened with `types`, you
+                can also append objects of registered classes.
+            expected: The version that the stream must have, or a `StreamState`.
+            condition: Refuse the append if an event matches (a dynamic consistency boundary, DCB).
+            command_id: Makes it safe to repeat the call within the store's `dedup_window` (15
+                minutes by default). A repetition stores nothing, and returns the first result.
+            tracking: A (source, position) pair to record with the events. The position must
+                increase with each append from that source. The store keeps the last position
+                permanently.
+            timeout: This call's deadline in seconds, at most 120. None uses the store's setting.
 
-        `expected` is the version that the stream must have, or a StreamState. With `condition`, the
-        append is refused if a matching event exists (a dynamic consistency boundary, DCB).
-        `command_id` makes it safe to repeat the call for 15 minutes. `tracking` is a (source,
-        position) pair. The position must increase with each append from that source, and the store
-        keeps the last position permanently.
+        Returns:
+            The versions and positions of the new events.
 
-        Raises WrongExpectedVersion, ConditionFailed, TrackingConflict, LimitExceeded, InvalidEvent,
-        DeadlineExceeded (nothing was stored), OutcomeUnknown.
+        Raises:
+            WrongExpectedVersion: The stream is not at `expected`.
+            ConditionFailed: An event matches `condition`.
+            TrackingConflict: The position in `tracking` does not increase.
+            CommandMismatch: `command_id` has already succeeded with other content.
+            StreamDeleted: The stream is deleted, and `expected` is EXISTS.
+            StreamTombstoned: The stream is tombstoned.
+            InvalidEvent: An event cannot be encoded, or its class is not registered.
+            LimitExceeded: The call or the store would exceed a limit.
+            DeadlineExceeded: The deadline passed before the write began. Nothing was stored.
+            OutcomeUnknown: The events may or may not be stored. Repeat the call with the error's
+                `command_id`.
         """
         place, types = self._place, self._types
         if events.__class__ is not NewEvent:
@@ -352,10 +449,21 @@ class Store(SubscriptionCalls):
     ) -> AppendManyResult:
         """Append to several streams in one transaction, in the given order.
 
-        A stream may appear several times. The `expected` of a later part then refers to the version
-        that the stream has after the earlier parts.
+        Raises the same errors as `append`. If one part is refused, no stream is changed.
 
-        Raises the same errors as `append`. If one append is refused, no stream is changed.
+        Args:
+            appends: The parts. A stream may appear several times. The `expected` of a later part
+                then refers to the version that the stream has after the earlier parts.
+            condition: Refuse the append if an event matches (a dynamic consistency boundary, DCB).
+            command_id: Makes it safe to repeat the call within the store's `dedup_window` (15
+                minutes by default). A repetition stores nothing, and returns the first result.
+            tracking: A (source, position) pair to record with the events. The position must
+                increase with each append from that source. The store keeps the last position
+                permanently.
+            timeout: This call's deadline in seconds, at most 120. None uses the store's setting.
+
+        Returns:
+            One result for each part.
         """
         place, parts = self._place, appending.validate_appends(appends)
         command = appending.append_many(place, parts, condition, command_id, tracking, self._types)
@@ -371,18 +479,28 @@ class Store(SubscriptionCalls):
     def outcome(
         self, command_id: UUID
     ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
-        """Return an append's result, "not applied" if it was refused, or None if it is unknown.
+        """Look up the outcome of an append, for example after OutcomeUnknown.
 
-        None means that no outcome is recorded. Either the append has not arrived (it can arrive up
-        to 120 s after the call), or its record is older than the `dedup_window` setting. A result's
-        stream name is "" in two cases: the stream was since deleted and scavenged, which erases its
-        name, or the append was empty and its stream did not exist.
+        A result's stream name is "" in two cases: the stream was since deleted and scavenged, which
+        erases its name, or the append was empty and its stream did not exist.
+
+        Args:
+            command_id: The append's command id.
+
+        Returns:
+            The append's result, "not applied" if it was refused, or None if no outcome is recorded.
+            In that case, either the append has not arrived (it can arrive up to 120 s after the
+            call), or its record is older than the setting `dedup_window`.
         """
         record = self._ask(q.CommandOutcome(check_uuid(command_id, "command_id").bytes))
         return appending.to_recorded_result(record, self._binding.last.token(record.applied))
 
     def tracked(self, source: str) -> int | None:
-        """Return the last position recorded by `append(tracking=(source, position))`, or None."""
+        """Return the last position that an append has recorded with `tracking`, or None.
+
+        Args:
+            source: The name in `tracking=(source, position)`.
+        """
         return self._ask(q.TrackedPosition(check_label(source, "source")))
 
     # -- reading
@@ -401,10 +519,31 @@ class Store(SubscriptionCalls):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> Events:
-        """Read a stream's events, from `from_version` to `to_version` inclusive.
+        """Read a stream's events, in order of version.
 
-        `as_of` reads the stream as it was at a position or time. Raises StreamNotFound,
-        StreamDeleted or StreamTombstoned. With `missing_ok`, the result is empty instead.
+        Args:
+            stream: The stream's name.
+            from_version: The lowest version to return, also with `backwards`.
+            to_version: The highest version to return, inclusive.
+            as_of: Read the stream as it was at this position or time.
+            limit: The maximum number of events.
+            backwards: Return the newest event first.
+            missing_ok: Read a missing, deleted or tombstoned stream as empty.
+            consistency: In a cluster, "local" reads the node's replica, which may lag.
+                "linearizable" first waits for every write that was acknowledged before this call.
+            at_least: Wait until the store has this position, or this consistency token.
+            timeout: The longest wait for `consistency` and `at_least`, in seconds. None uses the
+                store's setting.
+
+        Returns:
+            An iterator over the events. Its `Events.version` is the `expected` of your next append.
+
+        Raises:
+            StreamNotFound: The stream has never had an event.
+            StreamDeleted: The stream is deleted.
+            StreamTombstoned: The stream is tombstoned.
+            DeadlineExceeded: The store did not satisfy `consistency` or `at_least` in time.
+            HistoryChanged: `at_least` is a consistency token of another history of the store.
         """
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
@@ -437,9 +576,31 @@ class Store(SubscriptionCalls):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> Events:
-        """Read the store's events in order of position, where `after` < position < `before`.
+        """Read the events of all streams, in order of position.
 
-        Deleted, truncated and expired events are included until a scavenge, unless `hidden=False`.
+        Args:
+            after: Return only higher positions.
+            before: Return only lower positions.
+            as_of: Return only the events up to this position or time.
+            select: Return only the events that match.
+            limit: The maximum number of events.
+            backwards: Return the newest event first.
+            system: Include the system streams: all that begin with `$`, except `$events`.
+            hidden: If False, leave out deleted, truncated and expired events. Otherwise they are
+                included until a scavenge.
+            consistency: In a cluster, "local" reads the node's replica, which may lag.
+                "linearizable" first waits for every write that was acknowledged before this call.
+            at_least: Wait until the store has this position, or this consistency token.
+            timeout: The longest wait for `consistency` and `at_least`, in seconds. None uses the
+                store's setting.
+
+        Returns:
+            An iterator over the events. Its `Events.head` is the `after` of an AppendCondition.
+
+        Raises:
+            InvalidSelector: `select` is invalid.
+            DeadlineExceeded: The store did not satisfy `consistency` or `at_least` in time.
+            HistoryChanged: `at_least` is a consistency token of another history of the store.
         """
         if consistency != "local" or at_least is not None or timeout is not None:
             self._wait(consistency, at_least, timeout)
@@ -453,11 +614,19 @@ class Store(SubscriptionCalls):
         return Events(self._store().read(query), self._owner)
 
     def version(self, stream: str) -> StreamVersion:
-        """Return a stream's last version, or NO_STREAM if it is missing, deleted or tombstoned."""
+        """Return a stream's last version, or NO_STREAM if it is missing, deleted or tombstoned.
+
+        Args:
+            stream: The stream's name.
+        """
         return self._ask(q.LastVersion(check_stream(stream)))
 
     def exists(self, stream: str) -> bool:
-        """Return True if `read(stream)` would succeed."""
+        """Return True if a stream has had events, and is neither deleted nor tombstoned.
+
+        Args:
+            stream: The stream's name.
+        """
         return self.version(stream) is not StreamState.NO_STREAM
 
     def streams(
@@ -468,7 +637,14 @@ class Store(SubscriptionCalls):
         limit: int | None = None,
         system: bool = False,
     ) -> Iterator[str]:
-        """Iterate over the names of the existing streams, sorted by code point."""
+        """Iterate over the names of the existing streams, sorted by code point.
+
+        Args:
+            prefix: Return only the names that begin with this text.
+            after: Start past this name.
+            limit: The maximum number of names.
+            system: Include the system streams: all that begin with `$`, except `$events`.
+        """
         query = requests.stream_names(prefix, after, limit, system=system)
         self._store()
         return self._iter_streams(query, limit)
@@ -485,7 +661,11 @@ class Store(SubscriptionCalls):
     def stream_info(self, stream: str) -> StreamInfo:
         """Return a stream's versions, state and retention, even if the stream is deleted.
 
-        Raises StreamNotFound.
+        Args:
+            stream: The stream's name.
+
+        Raises:
+            StreamNotFound: The stream has never had an event.
         """
         return self._ask(q.StreamDetails(check_stream(stream)))
 
@@ -498,7 +678,22 @@ class Store(SubscriptionCalls):
         expected: ExpectedVersion = StreamState.ANY,
         timeout: Duration | None = None,
     ) -> StreamInfo:
-        """Hide a stream's events. A later append revives the stream; its versions continue."""
+        """Hide a stream's events. A later append revives the stream; its versions continue.
+
+        Args:
+            stream: The stream's name.
+            expected: The version that the stream must have, or a `StreamState`.
+            timeout: This call's deadline in seconds, at most 120. None uses the store's setting.
+
+        Returns:
+            The stream's new state.
+
+        Raises:
+            WrongExpectedVersion: The stream is not at `expected`.
+            StreamNotFound: The stream has never had an event.
+            StreamDeleted: The stream is deleted already.
+            StreamTombstoned: The stream is tombstoned.
+        """
         self._submit(requests.delete_stream(stream, expected, tombstone=False), timeout)
         return self.stream_info(stream)
 
@@ -512,7 +707,19 @@ class Store(SubscriptionCalls):
     ) -> StreamInfo:
         """Hide all events of a stream permanently. The stream's name can never be used again.
 
-        With `missing_ok`, this also blocks the name of a stream that never existed.
+        Args:
+            stream: The stream's name.
+            expected: The version that the stream must have, or a `StreamState`.
+            timeout: This call's deadline in seconds, at most 120. None uses the store's setting.
+            missing_ok: Also block the name of a stream that never existed.
+
+        Returns:
+            The stream's new state.
+
+        Raises:
+            WrongExpectedVersion: The stream is not at `expected`.
+            StreamNotFound: The stream has never had an event, and `missing_ok` is False.
+            StreamTombstoned: The stream is tombstoned already.
         """
         command = requests.delete_stream(stream, expected, tombstone=True, missing_ok=missing_ok)
         self._submit(command, timeout)
@@ -521,7 +728,21 @@ class Store(SubscriptionCalls):
     def truncate_stream(
         self, stream: str, *, before_version: int, timeout: Duration | None = None
     ) -> StreamInfo:
-        """Hide the events below a version. This never hides events that are appended later."""
+        """Hide the events below a version. This never hides events that are appended later.
+
+        Args:
+            stream: The stream's name.
+            before_version: The first version that stays visible.
+            timeout: This call's deadline in seconds, at most 120. None uses the store's setting.
+
+        Returns:
+            The stream's new state.
+
+        Raises:
+            StreamNotFound: The stream has never had an event.
+            StreamDeleted: The stream is deleted.
+            StreamTombstoned: The stream is tombstoned.
+        """
         self._submit(requests.truncate_stream(stream, before_version), timeout)
         return self.stream_info(stream)
 
@@ -533,8 +754,13 @@ class Store(SubscriptionCalls):
         snapshots and deadlines that a deletion has dropped: check the result. Decisions that were
         made without the truncated events stay, and so does one that is running now.
 
-        Raises StreamNotRecoverable if no event can return, or if the stream was written since its
-        deletion. Raises StreamTombstoned and StreamNotFound.
+        Args:
+            stream: The stream's name.
+
+        Raises:
+            StreamNotRecoverable: No event can return, or the stream was written since its deletion.
+            StreamNotFound: The stream has never had an event.
+            StreamTombstoned: The stream is tombstoned.
         """
         self._database.check_writable()
         return self._run(requests.recover_stream(stream), None)
@@ -552,13 +778,28 @@ class Store(SubscriptionCalls):
     ) -> StreamInfo:
         """Change the retention and the custom metadata of a stream.
 
-        An omitted argument leaves the stored value unchanged, and None clears it. `max_age` is in
-        seconds or a timedelta, measured from each event's `created`. `max_count` is a number of
-        events. `before_version` truncates the stream in the same transaction.
+        If you omit `max_age`, `max_count` or `custom`, its stored value is unchanged. None clears
+        it.
 
-        With `expected_revision`, the call raises WrongExpectedRevision unless that is the stream's
-        `revision` (0 for a stream that never existed). With `missing_ok`, the stream may be deleted
-        or may never have existed. The metadata then applies to the events that are appended later.
+        Args:
+            stream: The stream's name.
+            max_age: Hide each event this long after its `created`.
+            max_count: Hide all but this many newest events.
+            custom: Your own metadata, a JSON object.
+            before_version: Truncate the stream in the same transaction.
+            expected_revision: The `StreamInfo.revision` that the stream must have, or 0 for a
+                stream that never existed.
+            missing_ok: Accept a stream that is deleted or has never existed. The metadata then
+                applies to the events that are appended later.
+
+        Returns:
+            The stream's new state.
+
+        Raises:
+            WrongExpectedRevision: The stream is not at `expected_revision`.
+            StreamNotFound: The stream has never had an event, and `missing_ok` is False.
+            StreamDeleted: The stream is deleted, and `missing_ok` is False.
+            StreamTombstoned: The stream is tombstoned.
         """
         command = requests.build_metadata_command(
             stream,
@@ -586,20 +827,30 @@ class Store(SubscriptionCalls):
     ) -> RedactionResult:
         """Replace values inside stored events, including hidden ones. This cannot be undone.
 
-        `target` is a selector or positions. `data` and `metadata` map paths to new values:
-        `{"customer.email": "***", "guests.*.name": None}`. A missing path is skipped. `whole_data`
-        replaces all data of the event at one position. The audit records `reason`, which only a
-        `dry_run` may omit. The old bytes stay in the files until the next `scavenge`.
+        The old bytes stay in the files until the next `scavenge`. Snapshots that cover a changed
+        event are dropped. The events change in small steps: if the call is interrupted, repeat it.
 
-        Snapshots that cover a changed event are dropped. If the stream's first events are gone, the
-        call raises SnapshotConflict instead, unless the snapshot has the new values already or
-        `keep_snapshots` is set. Raises InvalidConfig without the setting `allow_redaction`.
+        Args:
+            target: A selector, a position, or several positions.
+            data: Maps paths in the data to new values, such as `{"guests.*.name": None}`. A missing
+                path is skipped.
+            metadata: Maps paths in the metadata to new values.
+            whole_data: Replaces all data of the event at one position.
+            reason: Recorded in the audit. Only a `dry_run` may omit it.
+            keep_snapshots: Keep the snapshots that cannot be rebuilt, although they may have the
+                old values.
+            dry_run: Report what would change, and change nothing.
+            on_progress: Called with (done, total).
 
-        A store with `types` raises InvalidEvent for a value that an event's class cannot read.
-        The result's `warnings` name the paths that match nothing, what `target` nearly matches, and
-        the paths whose old value stays in a tag or a stream name.
+        Returns:
+            What was changed. Its `warnings` name the paths that match nothing, what `target` nearly
+            matches, and the paths whose old value stays in a tag or a stream name.
 
-        The events change in small steps. If the call is interrupted, repeat it.
+        Raises:
+            InvalidConfig: The store's setting `allow_redaction` is off.
+            SnapshotConflict: A snapshot lacks the new values and cannot be rebuilt, because its
+                stream's first events are gone.
+            InvalidEvent: The store has `types`, and an event's class cannot read a new value.
         """
         self._database.check_writable()
         check_progress(on_progress)
@@ -616,11 +867,15 @@ class Store(SubscriptionCalls):
     ) -> ScavengeResult:
         """Remove hidden events and free their space, while the store stays in use.
 
-        `on_progress` is called with (events done, events total). `rewrite` controls whether the
-        file is rewritten at the end. A rewrite erases all traces of the removed events, and blocks
-        writers for about a second per 100 MB. By default, the file is rewritten if at most 64 MiB
-        remain. A larger file keeps the traces until a call with `rewrite=True`, and the result has
-        `erased=False`.
+        Args:
+            on_progress: Called with (events done, events total).
+            rewrite: Whether to rewrite the file at the end. A rewrite erases all traces of the
+                removed events, and blocks writers for about a second per 100 MB. By default, the
+                file is rewritten if at most 64 MiB remain. A larger file keeps the traces until a
+                call with `rewrite=True`.
+
+        Returns:
+            What was removed. Check `ScavengeResult.erased` if the data must be gone.
         """
         self._database.check_writable()
         check_progress(on_progress)
@@ -637,22 +892,61 @@ class Store(SubscriptionCalls):
         data: Any,
         metadata: Mapping[str, Any] | None = None,
     ) -> Snapshot:
-        """Store the state of a stream at a version. Raises SnapshotConflict, StreamNotFound."""
+        """Store the state of a stream at a version.
+
+        Args:
+            source: The name of the code that computes the state, such as an aggregate type.
+            stream: The stream's name.
+            version: The version of the last event that the state includes.
+            data: The state: bytes, or a value that can be encoded as JSON.
+            metadata: Your own metadata, a JSON object.
+
+        Raises:
+            SnapshotConflict: A different snapshot exists for this source, stream and version.
+            RequestError: `version` is past the stream's end.
+            LimitExceeded: The snapshot is larger than `max_append_bytes`.
+            StreamNotFound: The stream has never had an event.
+            StreamDeleted: The stream is deleted.
+            StreamTombstoned: The stream is tombstoned.
+        """
         command = requests.record_snapshot(source, stream, version, data, metadata)
         return requests.to_snapshot(command, self._submit(command))
 
     def read_snapshot(self, source: str, stream: str, version: int | None = None) -> Snapshot:
-        """Return the snapshot at `version`, or the newest snapshot. Raises SnapshotNotFound."""
+        """Return one snapshot.
+
+        Args:
+            source: The name of the code that computes the state, such as an aggregate type.
+            stream: The stream's name.
+            version: The snapshot's version, or None for the newest snapshot.
+
+        Raises:
+            SnapshotNotFound: There is no such snapshot.
+        """
         return self._ask(requests.build_snapshot_query(source, stream, version))
 
     def list_snapshots(
         self, source: str | None = None, stream: str | None = None
     ) -> list[Snapshot]:
-        """Return the snapshots, sorted by stream, source and version."""
+        """Return the snapshots, sorted by stream, source and version.
+
+        Args:
+            source: Return only the snapshots of this source.
+            stream: Return only the snapshots of this stream.
+        """
         return self._ask(requests.list_snapshots(source, stream))
 
     def delete_snapshot(self, source: str, stream: str, version: int | None = None) -> None:
-        """Delete one version, or all snapshots of a source and stream. Raises SnapshotNotFound."""
+        """Delete one snapshot, or all snapshots of a source and stream.
+
+        Args:
+            source: The name of the code that computes the state, such as an aggregate type.
+            stream: The stream's name.
+            version: The snapshot's version, or None for all versions.
+
+        Raises:
+            SnapshotNotFound: There is no such snapshot.
+        """
         self._submit(requests.delete_snapshot(source, stream, version))
 
     def load(
@@ -660,10 +954,15 @@ class Store(SubscriptionCalls):
     ) -> Loaded:
         """Load the newest snapshot of `source` and the events after it.
 
-        Without `source`, all events are loaded, so that no snapshot of another aggregate type is
-        used by accident. A missing stream loads as empty, with the version NO_STREAM, so a new
-        aggregate is not an error. A snapshot is ignored if the events directly after the snapshot
-        are hidden, for example by retention, because the loaded history would have a gap.
+        A missing stream loads as empty, with the version NO_STREAM, so a new aggregate is not an
+        error. A snapshot is ignored if the events directly after the snapshot are hidden, for
+        example by retention, because the loaded history would have a gap.
+
+        Args:
+            stream: The stream's name.
+            source: The source of the snapshot. If it is None, all events are loaded, so that no
+                snapshot of another aggregate type is used by accident.
+            to_version: Load the stream as it was at this version.
         """
         query = requests.build_load_query(stream, source, to_version)
         snapshot = None if query is None else self._ask(query)
@@ -691,32 +990,42 @@ class Store(SubscriptionCalls):
     ) -> "Handled[S]":
         """Load a state, decide on it, and append the decided events if the state is still current.
 
-        `target` is a stream, or a selector of types, tags and streams. Concurrent writes are
-        detected by the stream's version, or by an append condition on the selector (DCB). With a
-        selector, the new events belong to no stream. `decide(state)` returns None, an event, or an
-        iterable of events. To write to another stream, return `Append` objects.
-
-        After a concurrent write, the state is reloaded and `decide` is called again, until the
-        deadline or up to `retries` times. Then WrongExpectedVersion or ConditionFailed is raised.
-        It is raised at once if `decide` repeats a refused `Append(expected=)` that its stream has
-        passed.
-
-        `expected` is a version, or the value of an If-Match header: the `etag` of an earlier
-        result, or "*" for a stream that exists. None accepts any version. If the target stream does
-        not match, WrongExpectedVersion is raised without a decision or a retry.
-
-        `snapshot_every` stores a snapshot once the stream has this many events since its last
-        snapshot. If a call is repeated with the same `command_id`, it stores nothing and returns
-        the first result with the current state. `timeout` applies to the whole call.
+        After a concurrent write, the state is reloaded and `decide` is called again. If the
+        decision is refused for another reason, the call raises the same errors as `append`.
 
         An exception in `decide` propagates, and nothing is stored (StopIteration becomes a
         RuntimeError). The same is true if `evolve` fails for a stored event. If `evolve` fails for
-        a newly decided event, the decision is stored, and a note on the exception says so. Raises
-        the same errors as `append`, and InvalidEvent for an event that cannot be decoded as its
-        registered class.
+        a newly decided event, the decision is stored, and a note on the exception says so. In a
+        cluster, an exception in `decide` propagates only if the loaded state was current. Otherwise
+        `decide` is called again.
 
-        In a cluster, an exception in `decide` propagates only if the loaded state was current.
-        Otherwise `decide` is called again. Raises Unavailable if no majority can confirm the state.
+        Args:
+            decider: Computes the state from the events.
+            target: A stream, or a selector of types, tags and streams. Concurrent writes are
+                detected by the stream's version, or by an append condition on the selector (DCB).
+                With a selector, the new events belong to no stream.
+            decide: Called with the state. It returns None, an event, or an iterable of events. To
+                write to another stream, it returns `Append` objects.
+            expected: A version, or the value of an If-Match header: the `etag` of an earlier
+                result, or `"*"` for a stream that exists. None accepts any version.
+            retries: How often to decide again after a concurrent write. None retries until the
+                deadline.
+            snapshot_every: Store a snapshot once the stream has this many events since its last
+                snapshot.
+            command_id: A call that is repeated with the same id stores nothing, and returns the
+                first result with the current state.
+            timeout: The deadline of the whole call, in seconds. None uses the store's setting.
+
+        Returns:
+            The new state, and the result of the append.
+
+        Raises:
+            WrongExpectedVersion: The retries are used up. It is raised at once if the target stream
+                does not match `expected`, or if `decide` repeats a refused `Append(expected=)` that
+                its stream has passed.
+            ConditionFailed: The retries are used up, and `target` is a selector.
+            InvalidEvent: An event cannot be decoded as its registered class.
+            Unavailable: In a cluster, `decide` has raised, and no majority can confirm the state.
         """
         from pyesdb.api.decisions import check_handle
         from pyesdb.api.sync.handle import BlockingRunner
@@ -731,6 +1040,13 @@ class Store(SubscriptionCalls):
 
         A stream that does not exist has the initial state and the version NO_STREAM. The load
         starts from the newest usable snapshot that `handle` has stored.
+
+        Args:
+            decider: Computes the state from the events.
+            target: A stream, or a selector of types, tags and streams.
+
+        Raises:
+            InvalidEvent: An event cannot be decoded as its registered class.
         """
         from pyesdb.api.decisions import check_load
         from pyesdb.api.sync.handle import BlockingRunner
@@ -750,10 +1066,17 @@ class Store(SubscriptionCalls):
     ) -> Follower:
         """Iterate over the stored events after a position, then over new events as they arrive.
 
-        `after` is a position, the `cursor` of an earlier follower, or "end" for new events only.
-        Raises HistoryChanged if the cursor belongs to another history or is past the store's end.
-        With `hidden=False`, events that are deleted, truncated or expired when they are fetched are
-        left out.
+        Args:
+            select: Return only the events that match.
+            after: A position, the `Follower.cursor` of an earlier follower, or "end" for new events
+                only.
+            system: Include the system streams: all that begin with `$`, except `$events`.
+            hidden: If False, leave out the events that are deleted, truncated or expired when they
+                are fetched.
+
+        Raises:
+            HistoryChanged: The cursor belongs to another history, or is past the store's end.
+            InvalidSelector: `select` is invalid.
         """
         selector = requests.check_select(resolve_selector(select, self._types))
         system = check_bool(system, "system")
@@ -779,9 +1102,21 @@ class Store(SubscriptionCalls):
     ) -> SqlResult:
         """Run one SELECT on the views `events` and `streams`. Hidden events are not visible.
 
-        `parameters` holds the values for `?` or for `:name`. The result has at most 1,000 rows and
-        4 MiB. Raises InvalidSql, and DeadlineExceeded after 2 s of CPU time. On a server, the token
-        needs the right `manage`.
+        Args:
+            sql: The statement.
+            parameters: The values for `?` or for `:name`.
+            consistency: In a cluster, "local" reads the node's replica, which may lag.
+                "linearizable" first waits for every write that was acknowledged before this call.
+            at_least: Wait until the store has this position, or this consistency token.
+            timeout: This call's deadline in seconds, at most 120. None uses the store's setting.
+
+        Returns:
+            The columns and rows: at most 1,000 rows and 4 MiB.
+
+        Raises:
+            InvalidSql: The statement is not one valid SELECT on the views, or exceeds a limit.
+            DeadlineExceeded: The statement has used 2 s of CPU time, or the deadline has passed.
+            AccessDenied: On a server, the access token lacks the right `manage`.
         """
         query = q.Sql(*check_statement(sql, parameters))
         if consistency != "local" or at_least is not None:
@@ -796,8 +1131,11 @@ class Store(SubscriptionCalls):
     def verify(self, *, on_progress: Callable[[int, int], None] | None = None) -> VerifyResult:
         """Check the file's pages, history, counters and indexes, while the store is in use.
 
-        The check changes nothing. Damage is reported in the result, never raised. `on_progress` is
-        called with (steps done, steps total).
+        Args:
+            on_progress: Called with (steps done, steps total).
+
+        Returns:
+            The problems that were found. Damage is never raised, and the check changes nothing.
         """
         check_progress(on_progress)
         return self._run(a.Verify(), on_progress)
@@ -814,7 +1152,11 @@ class Store(SubscriptionCalls):
     def resolve(self, select: Selector) -> Selector:
         """Return a selector with the names of its event classes, as this handle's calls use it.
 
-        Raises InvalidSelector if a class is not in the handle's `types`.
+        Args:
+            select: A selector that may name event classes.
+
+        Raises:
+            InvalidSelector: A class is not in the handle's `types`.
         """
         return check_selector(resolve_selector(select, self._types), "resolve")
 

@@ -54,18 +54,28 @@ def import_kurrentdb(
 ) -> ImportResult:
     """Import a running KurrentDB's events in order, once each. Rerun this until you cut over.
 
-    `address` is a connection string of KurrentDB. Ids, types, data, metadata, times and revisions
-    are kept. System events and hidden events are left out, and so are the streams in
-    `skip_streams`. Each run also copies deletions, tombstones and the metadata of streams.
-    With `compare`, the run finally compares the revisions of every stream with the source, and
-    reports differences in `differing` and `warnings`.
-    `source_id` is the name under which the store tracks its progress, by default "kurrentdb".
-    `on_progress(position, head)` counts positions of the source. Needs the extra `kurrent-import`.
+    Ids, types, data, metadata, times and revisions are kept. System events and hidden events are
+    left out. Each run also copies deletions, tombstones and the metadata of streams. After each
+    error below, a repeated call continues. Needs the extra `kurrent-import`.
 
-    Raises SourceUnavailable, Unauthenticated, AccessDenied, SourceConflict (the store has imported
-    another database), TargetChanged, TrackingConflict (another import is running), and
-    LimitExceeded, InvalidEvent or InvalidStreamName for an event that the store refuses. After
-    each of these errors, a repeated call continues.
+    Args:
+        store: The store to import into.
+        address: A connection string of KurrentDB.
+        source_id: The name under which the store tracks its progress, by default "kurrentdb".
+        skip_streams: The streams to leave out.
+        compare: Finally compare the revisions of every stream with the source, and report
+            differences in the result's `differing` and `warnings`.
+        batch: The maximum number of events in one transaction.
+        on_progress: Called with (position, head) of the source.
+
+    Raises:
+        SourceUnavailable: KurrentDB cannot be read.
+        AccessDenied: KurrentDB refuses the login (`Unauthenticated`), or the user lacks a right.
+        SourceConflict: The store has imported another database.
+        TargetChanged: Another program has written to an imported stream.
+        TrackingConflict: Another import is running.
+        RequestError: The store refuses an event, with LimitExceeded, InvalidEvent or
+            InvalidStreamName.
     """
     if type(batch) is not int or batch < 1:
         raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")

@@ -52,9 +52,17 @@ def position_from_kurrentdb(
 ) -> int:
     """Convert a checkpoint in KurrentDB's `$all` into a checkpoint in the store that imported it.
 
-    Returns the position of the last imported event at or before `commit_position`, or 0. So a
-    subscription after it gets exactly the imported events that came after the old checkpoint.
-    Raises RequestError if the import has not reached `commit_position`.
+    Args:
+        store: The store that has imported the database.
+        commit_position: The checkpoint in KurrentDB.
+        source_id: The `source_id` of the import.
+
+    Returns:
+        The position of the last imported event at or before `commit_position`, or 0. So a
+        subscription after it gets exactly the imported events that came after the old checkpoint.
+
+    Raises:
+        RequestError: The import has not reached `commit_position`.
     """
     source = SOURCE if source_id is None else source_id
     if type(commit_position) is not int or commit_position < 0:

@@ -1,0 +1,43 @@
+"""Gives the async API the docstrings of the sync API, so that `help()` shows the full text.
+
+In the source, an async method's docstring is "See `Store.read`.", followed by what differs.
+"""
+
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+_SECTIONS = ("Args:", "Returns:", "Raises:")
+
+
+def documented_like(original: object) -> Callable[[T], T]:
+    """Return a decorator that expands the docstring of a function, or of a class's members."""
+
+    def decorate(twin: T) -> T:
+        if isinstance(twin, type):
+            for name, member in vars(twin).items():
+                if not name.startswith("_") and hasattr(original, name):
+                    _expand(member, getattr(original, name))
+        else:
+            _expand(twin, original)
+        return twin
+
+    return decorate
+
+
+def _expand(twin: object, original: object) -> None:
+    """Replace a leading "See `...`." with the original's text. The rest precedes its sections."""
+    if not (twin.__doc__ or "").startswith("See `"):  # `python -OO` has no docstrings
+        return
+    note = _dedent(twin.__doc__ or "").partition("`.")[2].strip()
+    paragraphs = _dedent(original.__doc__ or "").split("\n\n")
+    prose = sum(not paragraph.startswith(_SECTIONS) for paragraph in paragraphs)
+    twin.__doc__ = "\n\n".join(filter(None, [*paragraphs[:prose], note, *paragraphs[prose:]]))
+
+
+def _dedent(docstring: str) -> str:
+    """Like `inspect.cleandoc`, whose module would slow down `import pyesdb`."""
+    first, *rest = docstring.split("\n")
+    indent = min((len(line) - len(line.lstrip()) for line in rest if line.strip()), default=0)
+    return "\n".join([first, *(line[indent:] for line in rest)]).strip()

@@ -1,0 +1,136 @@
+"""The built Python reference against api.pyi and the public modules."""
+
+import importlib
+import inspect
+import re
+import shutil
+import subprocess
+import sys
+import zlib
+from pathlib import Path
+
+import pytest
+
+from tests.support.docs.examples import ROOT
+from tests.support.surface.spec import TWINS, load_errors, load_surface
+
+pytest.importorskip("sphinx", reason="installed by requirements/check.txt: see `make docs`")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("python-reference")]
+
+MODULES = ["pyesdb"] + [
+    f"pyesdb.{name}"
+    for name in ("projections", "worker", "transfer", "operations", "testing", "encryption")
+]
+INTERNAL = {
+    "Append": "part",
+    "Selector": "clauses classes matches",
+    "StoreConfig": "origins",
+    "FrozenClock": "ns",
+    "Projection": "is_async resumes resuming resolved selector selection handler setup_hook "
+    "reset_hook class_names has_batches",
+    "Worker": "is_async resolved projection_plan plans",
+}
+"""Members without an underscore that only other packages of PyESDB use."""
+
+LINKS = """# Index
+
+{py:meth}`~pyesdb.Store.consume` and {py:meth}`~pyesdb.Store.no_such_method`
+"""
+
+
+class Reference:
+    """The pages of the Python reference, built as HTML without the rest of the manual."""
+
+    def __init__(self, folder: Path) -> None:
+        source, self.output = folder / "docs", folder / "html"
+        for part in ("_extensions", "_static", "reference/python"):
+            shutil.copytree(ROOT / "docs" / part, source / part)
+        for part in ("conf.py", "reference/errors.md"):
+            shutil.copy(ROOT / "docs" / part, source / part)
+        (source / "index.md").write_text(LINKS, "utf-8")
+        command = [sys.executable, "-m", "sphinx", "-q", "-b", "html", source, self.output]
+        self.warnings = subprocess.run(command, check=True, capture_output=True, text=True).stderr
+        inventory = (self.output / "objects.inv").read_bytes().split(b"\n", 4)[4]
+        rows = [line.split() for line in zlib.decompress(inventory).decode().splitlines()]
+        self.pages = {row[0]: row[3].partition("#")[0] for row in rows if row[1].startswith("py:")}
+
+    def entry(self, name: str) -> str:
+        """Return the HTML of an object's entry, up to the next entry."""
+        page = (self.output / self.pages[name]).read_text("utf-8")
+        return page.partition(f'id="{name}"')[2].partition('<dl class="py ')[0]
+
+
+@pytest.fixture(scope="module")
+def reference(tmp_path_factory: pytest.TempPathFactory) -> Reference:
+    return Reference(tmp_path_factory.mktemp("reference"))
+
+
+def public_objects() -> dict[str, object]:
+    """Return the public names by their paths, with the members of all classes but the errors."""
+    objects: dict[str, object] = {}
+    for module in map(importlib.import_module, MODULES):
+        for name in module.__all__:
+            path, value = f"{module.__name__}.{name}", getattr(module, name)
+            is_alias = value in objects.values()
+            objects[path] = value
+            if is_alias or not inspect.isclass(value) or issubclass(value, Exception):
+                continue
+            if name in ("DeliveredEvent", "TypedEvent"):  # they link to their base class
+                continue
+            internal = INTERNAL.get(name.removeprefix("Async"), "").split()
+            for base in value.__mro__:
+                for member in vars(base) if base.__module__.startswith("pyesdb") else ():
+                    if not member.startswith("_") and member not in internal:
+                        objects[f"{path}.{member}"] = getattr(value, member)
+    return objects
+
+
+def test_the_reference_has_everything_in_the_surface(reference: Reference) -> None:
+    surface = load_surface()
+    names = {*surface.names(), *load_errors()}
+    for name, described in surface.classes.items():
+        members = {*described.attributes, *described.members, *described.methods}
+        for owner in (name, f"Async{name}") if name in TWINS else (name,):
+            names |= {f"{owner}.{member}" for member in members if not member.startswith("_")}
+    assert sorted({f"pyesdb.{name}" for name in names} - set(reference.pages)) == []
+
+
+def test_the_reference_has_every_name_of_the_public_modules(reference: Reference) -> None:
+    adapter = importlib.import_module("pyesdb.eventsourcing").__all__
+    names = {*public_objects(), *(f"pyesdb.eventsourcing.{name}" for name in adapter)}
+    assert sorted({*names, "pyesdb.server.app"} - set(reference.pages)) == []
+
+
+def test_the_reference_has_no_internal_members(reference: Reference) -> None:
+    internal = {f"{owner}.{name}" for owner, names in INTERNAL.items() for name in names.split()}
+    shown = {".".join(name.split(".")[-2:]).removeprefix("Async") for name in reference.pages}
+    assert shown & internal == set()
+
+
+def test_each_function_describes_exactly_its_parameters(reference: Reference) -> None:
+    wrong = {}
+    for name, value in public_objects().items():
+        if inspect.isroutine(value):
+            entry = reference.entry(name).partition(">Parameters<")[2].partition("<dt")[0]
+            described = re.findall(r"<p><strong>\**(\w+)</strong>", entry)
+            if described != [key for key in inspect.signature(value).parameters if key != "self"]:
+                wrong[name] = described
+    assert wrong == {}
+
+
+def test_async_methods_have_the_full_text(reference: Reference) -> None:
+    stubs = [
+        name
+        for name, value in public_objects().items()
+        if (inspect.getdoc(value) or "").startswith("See `")
+    ]
+    assert stubs == []
+    entry = reference.entry("pyesdb.AsyncStore.append")
+    assert 'href="../errors.html#wrongexpectedversion"' in entry
+    assert 'href="#pyesdb.AppendResult"' in entry
+    assert "cancelled" in entry
+
+
+def test_only_a_link_to_an_unknown_name_is_a_warning(reference: Reference) -> None:
+    unresolved = re.findall(r"reference target not found: (\S+) \[ref\.", reference.warnings)
+    assert unresolved == ["pyesdb.Store.no_such_method"]
