@@ -15,7 +15,7 @@ from tests.support.cluster.store_elsewhere import shop
 
 
 @pytest.mark.slow
-def test_a_copy_is_made_when_the_nodes_of_its_source_can_make_it_again(
+def test_a_copy_is_retried_when_the_nodes_of_its_source_are_available_again(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keeping, (own, _) = shop(served)
@@ -33,7 +33,7 @@ def test_a_copy_is_made_when_the_nodes_of_its_source_can_make_it_again(
     assert not late
 
 
-def test_only_the_advice_to_try_again_is_not_kept() -> None:
+def test_the_answer_to_a_request_is_cached_unless_it_is_a_retryable_error() -> None:
     requests = RecentRequests()
     for error in StoreStarting("try again"), StoreAlreadyExists("it exists"):
         request, is_new = requests.get("client", b"id")

@@ -12,7 +12,7 @@ from tests.support.cluster.nodes import Nodes
 pytestmark = pytest.mark.slow
 
 
-def test_a_blocked_file_holds_up_no_other_store(
+def test_a_blocked_file_delays_no_other_store(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second, _ = nodes.databases

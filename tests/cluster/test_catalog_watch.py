@@ -84,7 +84,7 @@ def watched(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Watched]:
         (StoreFailed("entry 7 cannot be applied"), None, "cannot be applied"),
     ],
 )
-def test_a_node_ends_if_the_cause_does_not_pass(
+def test_a_node_exits_if_its_catalog_keeps_failing(
     watched: Watched, error: PyesdbError, state: State | None, said: str
 ) -> None:
     watched.watch.check()
@@ -167,7 +167,7 @@ def purge_a_tenant(nodes: Nodes) -> None:
     nodes.databases[0].remove_store("tenant", purge=True)
 
 
-def test_a_node_ends_if_the_others_have_deleted_its_stream(
+def test_a_node_exits_if_the_others_have_deleted_its_stream(
     nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes.raise_machine()

@@ -59,7 +59,7 @@ def test_a_log_leaves_one_drained_node_after_the_other() -> None:
 
 
 @pytest.mark.slow
-def test_a_drained_node_gives_its_stores_to_the_others(served: Served) -> None:
+def test_a_drained_node_moves_its_stores_to_the_others(served: Served) -> None:
     nodes = served.nodes
     with pyesdb.open(served.url(0)) as db:
         for number in range(4):
@@ -86,7 +86,7 @@ def test_a_drained_node_gives_its_stores_to_the_others(served: Served) -> None:
         assert kinds == ["NodeDrained", "NodeReturned"]
 
 
-def test_the_command_ends_when_another_one_takes_it_back(
+def test_drain_fails_when_another_command_undoes_it(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def drain_and_return(db: pyesdb.Database, node: str, *, drained: bool) -> None:
@@ -99,7 +99,7 @@ def test_the_command_ends_when_another_one_takes_it_back(
     assert "Another command has undone the drain of node d" in answer.err
 
 
-def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
+def test_a_stopped_drained_node_counts_the_stores_that_others_still_lack(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = served.nodes
@@ -131,7 +131,7 @@ def test_a_drained_node_that_does_not_run_has_what_the_others_lack(
 
 
 @pytest.mark.slow
-def test_a_store_comes_out_of_the_trash_of_nodes_that_are_not_to_have_it(
+def test_a_store_is_recovered_from_the_trash_of_drained_nodes(
     served: Served,
 ) -> None:
     nodes = served.nodes
@@ -168,7 +168,7 @@ def servers_in_group(folder: Path) -> int:
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 @pytest.mark.usefixtures("raft_group")
-def test_two_nodes_leave_and_two_others_come_while_the_stores_are_in_use(
+def test_two_nodes_are_replaced_while_the_stores_are_in_use(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     def restart(names: str) -> None:

@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow
 LONGEST_S = 60
 
 
-def test_a_log_is_shortened_to_what_all_nodes_have(
+def test_a_log_is_truncated_to_the_entries_that_all_nodes_have(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 20)
@@ -63,7 +63,7 @@ def test_no_entry_is_removed_that_a_node_has_not_applied(
     assert firsts(nodes)["shop"] == 5
 
 
-def test_the_log_of_a_removed_store_costs_nothing_all_the_time(
+def test_the_log_of_a_removed_store_is_checked_for_truncation_only_once(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
@@ -89,7 +89,7 @@ def test_the_log_of_a_removed_store_costs_nothing_all_the_time(
     assert firsts(nodes)["shop"] == 1
 
 
-def test_a_lost_copy_is_made_from_the_log(nodes: Nodes, data_dir: Path) -> None:
+def test_a_lost_replica_is_rebuilt_from_the_log(nodes: Nodes, data_dir: Path) -> None:
     fill(nodes, 20)
     until(lambda: are_equal(nodes, "shop"))
     nodes.close()
@@ -98,7 +98,7 @@ def test_a_lost_copy_is_made_from_the_log(nodes: Nodes, data_dir: Path) -> None:
     until(lambda: are_equal(nodes, "shop"))
 
 
-def test_a_lost_copy_is_made_from_another_node_if_the_log_is_short(
+def test_a_lost_replica_is_copied_from_another_node_if_the_log_is_truncated(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 20)
@@ -130,7 +130,7 @@ def test_a_node_that_was_away_for_long_copies_the_store(
     until(lambda: are_equal(nodes, "shop"))
 
 
-def test_a_copy_that_is_too_old_for_its_seal_goes_to_the_trash(
+def test_a_replica_that_is_too_old_for_its_seal_moves_to_the_trash(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 5)
@@ -165,7 +165,7 @@ def test_a_new_node_copies_the_catalog_if_its_log_has_grown(
     until(lambda: are_equal(nodes, "$system") and are_equal(nodes, "shop"))
 
 
-def test_a_copy_is_not_replaced_by_one_that_lacks_entries(
+def test_a_replica_is_not_replaced_by_one_that_lacks_entries(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The nodes that have the last entries do not run."""
@@ -223,7 +223,7 @@ def test_erased_events_leave_the_files_of_all_nodes(nodes: Nodes, data_dir: Path
             assert secret.encode() not in file.read_bytes(), file
 
 
-def test_a_node_that_has_not_cleaned_its_copy_backs_up_no_erased_events(
+def test_a_node_that_has_not_cleaned_its_replica_backs_up_no_erased_events(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     """Later rounds would link this backup for as long as the store is idle."""
@@ -239,7 +239,7 @@ def test_a_node_that_has_not_cleaned_its_copy_backs_up_no_erased_events(
 
 
 @pytest.mark.parametrize("recovered", [False, True])
-def test_a_copy_that_was_damaged_while_its_node_was_away_is_replaced(
+def test_a_replica_that_was_damaged_while_its_node_was_down_is_replaced(
     nodes: Nodes, data_dir: Path, recovered: bool
 ) -> None:
     fill(nodes, 20)
@@ -257,7 +257,7 @@ def test_a_copy_that_was_damaged_while_its_node_was_away_is_replaced(
 
 
 @pytest.mark.parametrize("finder", ["scrubbing", "backup"])
-def test_damage_that_no_call_meets_is_found_and_repaired(
+def test_damage_that_no_call_touches_is_found_and_repaired(
     nodes: Nodes, data_dir: Path, tmp_path: Path, finder: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     fill(nodes, 20, 1000)
@@ -296,7 +296,7 @@ def test_a_store_that_replaces_another_one_is_on_all_nodes(nodes: Nodes, tmp_pat
     assert [event.version for event in first.store().read("s")] == [*range(4)]
 
 
-def test_a_late_copy_does_not_replace_another_store_of_its_id(
+def test_a_lagging_replica_does_not_replace_another_store_with_its_id(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
@@ -315,7 +315,7 @@ def test_a_late_copy_does_not_replace_another_store_of_its_id(
     assert [event.json() for event in nodes.databases[1].store("shop").read("s")] == ["second"]
 
 
-def test_a_call_during_the_exchange_of_a_copy_does_not_keep_the_old_one(
+def test_a_call_during_the_replacement_of_a_replica_does_not_keep_the_old_file(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
@@ -335,7 +335,7 @@ def test_a_call_during_the_exchange_of_a_copy_does_not_keep_the_old_one(
     assert len(list(database.store("shop").read("s"))) == 4
 
 
-def test_a_copy_has_the_settings_of_a_store_that_was_recovered_under_another_id(
+def test_a_replica_has_the_settings_of_a_store_recovered_under_another_id(
     nodes: Nodes, data_dir: Path
 ) -> None:
     store = nodes.databases[0].create_store("shop", max_events=2)
@@ -352,7 +352,7 @@ def test_a_copy_has_the_settings_of_a_store_that_was_recovered_under_another_id(
     assert len(list(nodes.databases[2].store("again").read("s"))) == 2
 
 
-def test_what_is_erased_while_a_copy_is_cleaned_is_cleaned_next(
+def test_an_erasure_during_the_cleaning_of_a_replica_starts_another_cleaning(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)

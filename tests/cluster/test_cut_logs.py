@@ -52,7 +52,7 @@ def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
     assert [event.version for event in third.store("shop").read("s")] == [0, 1, 2, 3]
 
 
-def test_a_copy_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -> None:
+def test_a_replica_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -> None:
     cut(nodes, data_dir)
     nodes.open()
     stores = [node_of(database).runtime("shop") for database in nodes.databases]
@@ -66,7 +66,7 @@ def test_a_copy_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -> N
     until(lambda: are_equal(nodes, "shop"))
 
 
-def test_a_node_reports_a_copy_that_follows_no_log(nodes: Nodes) -> None:
+def test_a_node_reports_a_replica_that_follows_no_log(nodes: Nodes) -> None:
     nodes.raise_machine()
     fill(nodes, 2)
     database, last = nodes.databases[0], last_entry(nodes, "shop")
@@ -104,7 +104,7 @@ def crash_and_cut(cluster: Cluster, nodes: dict[str, Node]) -> None:
 
 @pytest.mark.release
 @pytest.mark.timeout(400)
-def test_a_late_node_and_a_damaged_log_lose_no_event_and_no_store(
+def test_a_lagging_node_and_a_damaged_log_lose_no_event_and_no_store(
     cluster: Cluster, raft_group: str
 ) -> None:
     nodes = cluster.start()
@@ -171,7 +171,7 @@ def test_a_damaged_shared_stream_loses_no_event_of_any_store(cluster: Cluster) -
 
 @pytest.mark.release
 @pytest.mark.timeout(400)
-def test_no_version_is_won_twice_once_the_only_node_with_the_event_is_ready(
+def test_no_version_is_assigned_twice_after_the_only_node_with_the_event_is_ready(
     cluster: Cluster, raft_group: str
 ) -> None:
     nodes, sold = cluster.start(), [f"shop-{number}" for number in range(5)]

@@ -71,7 +71,7 @@ def scrubbing_of(nodes: Nodes) -> LogScrubber:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [flipped, cut])
-def test_it_is_never_served_and_is_reported_and_removed(
+def test_a_damaged_log_entry_is_never_served_and_is_reported_and_removed(
     nodes: Nodes,
     data_dir: Path,
     caplog: pytest.LogCaptureFixture,
@@ -118,7 +118,7 @@ def test_it_is_never_served_and_is_reported_and_removed(
     ("numbers", "gap"),
     [([], 0), ([5, 6, 7], 0), ([6, 7], 5), ([5, 7, 8], 6), ([5, 7, 11, 12], 10)],
 )
-def test_a_gap_is_what_a_later_entry_shows(numbers: list[int], gap: int) -> None:
+def test_a_gap_is_detected_only_before_a_later_entry(numbers: list[int], gap: int) -> None:
     assert last_gap(5, numbers) == gap
 
 
@@ -140,7 +140,7 @@ def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
     assert pauses == pytest.approx([0.05, 0.05, 0.2, 1.0])
 
 
-def test_the_thread_reads_once_a_day_and_tries_again_what_failed(
+def test_scrubbing_runs_once_a_day_and_retries_after_a_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     unused: Any = None

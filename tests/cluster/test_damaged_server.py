@@ -54,7 +54,7 @@ def check(routes: dict[str, str], leader: str, problem: str) -> None:
         (CONNECTED, "c", "", "the log of store shop"),
     ],
 )
-def test_the_other_nodes_must_have_every_log(
+def test_repairing_a_server_requires_that_the_other_nodes_have_every_log(
     routes: dict[str, str], leader: str, problem: str, obstacle: str
 ) -> None:
     check(CONNECTED, "a", "")
@@ -110,7 +110,7 @@ def test_another_program_on_its_port_does_not_count_as_the_server(make: Make) ->
         ("[FTL] Can't start JetStream: mkdir /corrupt/log: no space left on device", False),
     ],
 )
-def test_only_damage_that_a_restart_cannot_repair_counts(
+def test_only_errors_that_a_restart_cannot_repair_count_as_damage(
     tmp_path: Path, line: str, *, is_damage: bool
 ) -> None:
     data = ServerData(cluster_of("shop", "c", three(), SECRET), tmp_path)

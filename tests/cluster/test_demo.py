@@ -21,7 +21,7 @@ def steps(data: Path, sample: Path) -> list[dict[str, Any]]:
 @pytest.mark.slow
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
-def test_a_killed_node_has_all_events_in_the_end(tmp_path: Path) -> None:
+def test_a_killed_node_eventually_has_all_events(tmp_path: Path) -> None:
     header, *rows = gzip.decompress(source.JANUARY.read_bytes()).splitlines(keepends=True)
     sample = tmp_path / "sample.csv"
     sample.write_bytes(b"".join([header, *rows[::90]]))

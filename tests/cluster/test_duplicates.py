@@ -43,18 +43,20 @@ def peers(**answers: list[list[RemoteLogServer] | PyesdbError]) -> Any:
     return Scripted()
 
 
-def test_one_witness_keeps_a_second_node_from_starting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_duplicate_node_is_refused_if_any_other_node_reports_the_original(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates.GONE_S", 0)
     monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates._ASK_S", 60)
     with pytest.raises(InvalidConfig, match=r"name c runs \(connected from 192.0.2.9\).*Stop"):
         check_no_duplicate(C, peers(a=[[OF_B, OF_C]], b=[Unavailable("down")]))
 
 
-def test_a_node_starts_when_the_others_have_dropped_its_former_server() -> None:
+def test_a_node_starts_when_the_others_have_dropped_its_previous_server() -> None:
     check_no_duplicate(C, peers(a=[[OF_B, OF_C], [OF_B]], b=[[]]))
 
 
-def test_a_node_starts_beside_similar_names_and_former_releases() -> None:
+def test_similar_names_and_older_releases_do_not_count_as_duplicates() -> None:
     similar = RemoteLogServer("c-2-01", "192.0.2.4")
     check_no_duplicate(C, peers(a=[[similar]], b=[RequestError("this is no request")]))
 

@@ -85,7 +85,7 @@ def test_encryption_waits_for_the_upgrade(keyed: Nodes) -> None:
     assert encryption.is_encrypted(db, "shop")
 
 
-def test_a_removed_store_without_its_key_is_named(keyed: Nodes) -> None:
+def test_a_removed_store_without_its_key_is_reported(keyed: Nodes) -> None:
     create(keyed, 0)
     keyed.databases[0].remove_store("shop")
     until(lambda: len(list(keyed.base.glob("*/trash/shop.*"))) == 3)
@@ -102,7 +102,7 @@ def test_a_removed_store_without_its_key_is_named(keyed: Nodes) -> None:
     until(lambda: not problem())
 
 
-def test_the_catalog_stays_plain(keyed: Nodes) -> None:
+def test_the_catalog_stays_unencrypted(keyed: Nodes) -> None:
     keyed.close()
     shutil.rmtree(keyed.base / "c")
     keyed.keys["c"]["$system"] = OTHER_KEY

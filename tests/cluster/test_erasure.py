@@ -163,7 +163,9 @@ def test_the_nodes_finish_a_purge_by_themselves(db: pyesdb.Database, running: Ru
     running.wait_until_erased("Babbage-")
 
 
-def test_a_node_that_was_down_loses_the_bytes(db: pyesdb.Database, running: Running) -> None:
+def test_a_node_that_was_down_erases_the_bytes_when_it_returns(
+    db: pyesdb.Database, running: Running
+) -> None:
     running.run_with("b")
     store = with_deleted_customer(db, running, "Cy-of-Ash-Street")
     db.create_store("gone", description="Cy-of-Ash-Street Ltd").append("s", NewEvent("Cy-of-Ash"))

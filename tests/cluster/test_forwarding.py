@@ -46,7 +46,7 @@ def served(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Served]:
         yield Served(nodes, stack)
 
 
-def test_everything_works_on_a_node_whose_copy_has_stopped(served: Served, tmp_path: Path) -> None:
+def test_all_calls_work_on_a_node_whose_replica_has_stopped(served: Served, tmp_path: Path) -> None:
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(1)) as other:
         store = db.create_store("shop")
         store.append("s", NewEvent("E", 0))
@@ -64,7 +64,9 @@ def test_everything_works_on_a_node_whose_copy_has_stopped(served: Served, tmp_p
             store.append("s", NewEvent("E"), expected=7)
 
 
-def test_what_a_stopped_copy_lacks_is_in_backups_and_copies(served: Served, tmp_path: Path) -> None:
+def test_backups_and_copies_include_the_events_that_a_stopped_replica_lacks(
+    served: Served, tmp_path: Path
+) -> None:
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(1)) as other:
         store = db.create_store("shop")
         store.append("s", NewEvent("E", 0))
@@ -80,7 +82,7 @@ def test_what_a_stopped_copy_lacks_is_in_backups_and_copies(served: Served, tmp_
             assert [event.json() for event in made.read("s")] == [0, 1]
 
 
-def test_followers_and_consumers_go_on_with_another_copy(served: Served) -> None:
+def test_followers_and_consumers_continue_with_another_replica(served: Served) -> None:
     with pyesdb.open(served.url(0)) as db, pyesdb.open(served.url(1)) as other:
         store = db.create_store("shop")
         store.save_subscription("all", select.event_type("E"))
@@ -142,7 +144,7 @@ def test_no_call_is_forwarded_twice(served: Served) -> None:
         assert served.calls("append") == [1, 1, 1]
 
 
-def test_the_caller_has_its_own_rights_and_name_on_another_node(served: Served) -> None:
+def test_a_forwarded_call_keeps_the_rights_and_name_of_its_caller(served: Served) -> None:
     with pyesdb.open(served.url(0)) as db:
         for name in ("tenant-1", "tenant-2"):
             db.create_store(name).append("s", NewEvent("E"))
@@ -158,7 +160,7 @@ def test_the_caller_has_its_own_rights_and_name_on_another_node(served: Served) 
         assert event.metadata["actor"]["user"] == "ada"
 
 
-def test_only_nodes_speak_for_others(served: Served) -> None:
+def test_only_nodes_may_forward_calls_for_a_client(served: Served) -> None:
     caller = m.ForwardedClient("root", ("*",), ("admin",), "", None)
     with pyesdb.open(served.url(0)) as db:
         token = operations.add_token(db, "ada", stores=["tenant-1"], may=["read"])
@@ -174,7 +176,7 @@ def test_only_nodes_speak_for_others(served: Served) -> None:
             open_server(address, 15, read_only=False)
 
 
-def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
+def test_calls_are_forwarded_until_the_node_has_copied_the_store(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copying = threading.Event()
@@ -196,7 +198,7 @@ def test_a_store_that_this_node_has_not_copied_yet_is_used_on_another(
         copying.set()
 
 
-def test_deadlines_hold_also_if_another_node_is_silent(served: Served) -> None:
+def test_deadlines_apply_while_another_node_is_unresponsive(served: Served) -> None:
     with pyesdb.open(served.url(0)) as db:
         store = db.create_store("shop")
         served.halt(0)
@@ -299,7 +301,7 @@ def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_whose_catalog_is_halted_answers_for_a_store_that_only_it_keeps(
+def test_a_node_with_a_halted_catalog_answers_for_a_store_that_only_it_hosts(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(served.url(0), timeout=LONGEST_S) as db:
@@ -356,7 +358,7 @@ def test_a_client_that_does_not_read_gets_a_limited_number_of_answers(
                 answered |= {each.n for each in found if isinstance(each, m.Answer)}
 
 
-def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:
+def test_forwarding_stops_when_its_client_disconnects() -> None:
     def silent(_: int | None) -> list[Address]:
         return [Address((("127.0.0.1", 1),), Secret(PEER), None, tls=False, tls_ca=None)]
 
@@ -380,7 +382,7 @@ def test_nothing_more_is_asked_for_a_client_that_is_gone() -> None:
     asyncio.run(leave())
 
 
-def test_what_concerns_the_files_of_one_node_is_not_forwarded() -> None:
+def test_requests_about_the_files_of_one_node_are_not_forwarded() -> None:
     assert a.RemoveStore("shop", missing_ok=True, purge=False).may_be_forwarded()
     assert not a.SetCopyAside("shop", 5).may_be_forwarded()
     assert not a.RecoverLogs().may_be_forwarded()

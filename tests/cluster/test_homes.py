@@ -64,7 +64,7 @@ def away_from_the_first(served: Served, db: pyesdb.Database) -> tuple[pyesdb.Sto
     return next((one, home) for one in stores if (home := keepers(served, one.id)[0]))
 
 
-def test_all_clients_meet_at_the_home_of_each_store(served: Served) -> None:
+def test_all_clients_use_the_home_node_of_each_store(served: Served) -> None:
     with pyesdb.open(address(served)) as db, pyesdb.open(address(served, "edcba")) as other:
         for name in STORES:
             store, wanted = db.create_store(name), keepers(served, name)[:1]
@@ -78,7 +78,7 @@ def _sessions(served: Served) -> list[Any]:
     return [session for server in served.servers for session in list(server.sessions)]
 
 
-def test_tasks_use_the_homes_too(served: Served) -> None:
+def test_async_clients_use_the_home_nodes(served: Served) -> None:
     async def use() -> None:
         async with await pyesdb.open_async(address(served)) as db:
             for name in STORES:
@@ -92,7 +92,7 @@ def test_tasks_use_the_homes_too(served: Served) -> None:
     assert served.calls("append") == [at_home.count(node) for node in range(5)]
 
 
-def test_an_address_without_the_home_leads_to_the_next_node_with_a_copy(served: Served) -> None:
+def test_an_address_without_the_home_node_leads_to_the_next_replica(served: Served) -> None:
     with pyesdb.open(address(served)) as db:
         db.create_store("shop")
     home, second, _ = keepers(served, "shop")
@@ -120,7 +120,7 @@ def test_a_new_store_of_an_old_id_gets_its_own_home(served: Served) -> None:
             db.remove_store("shop")
 
 
-def test_only_the_homes_of_stores_in_use_are_remembered_for_ever(
+def test_the_cache_of_home_nodes_evicts_only_unused_stores(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(routing, "STORES_MAX", 2)
@@ -134,7 +134,7 @@ def test_only_the_homes_of_stores_in_use_are_remembered_for_ever(
         assert append(served, store) == [home]
 
 
-def test_a_client_leaves_a_home_that_stops_and_comes_back(
+def test_a_client_leaves_a_stopped_home_node_and_returns_to_it(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failover, "HOME_S", 0.01)
@@ -164,7 +164,7 @@ def test_a_client_leaves_a_home_that_stops_and_comes_back(
         assert last.version + 1 == last.position
 
 
-def test_a_home_that_does_not_know_a_token_yet_is_passed_over_and_a_removed_token_ends_all(
+def test_a_home_that_lacks_a_new_token_is_skipped_and_a_removed_token_ends_all(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(address(served)) as db:
@@ -197,7 +197,7 @@ def late(served: Served, node: int) -> Iterator[threading.Event]:
 
 
 @pytest.mark.parametrize("how", ["backup", "copy"])
-def test_a_backup_or_copy_on_a_late_node_has_what_the_home_has_acknowledged(
+def test_a_backup_or_copy_on_a_lagging_node_has_all_acknowledged_events(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     with pyesdb.open(address(served)) as db:
@@ -215,7 +215,7 @@ def test_a_backup_or_copy_on_a_late_node_has_what_the_home_has_acknowledged(
             assert db.copy_store("shop", "again").version("s") == 1
 
 
-def test_when_no_node_catches_up_a_backup_is_made_but_no_copy(
+def test_without_a_current_node_a_backup_succeeds_and_a_copy_fails(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(address(served)) as db:
@@ -230,7 +230,7 @@ def test_when_no_node_catches_up_a_backup_is_made_but_no_copy(
             db.copy_store("shop", "again")
 
 
-def test_reads_do_not_go_back_with_a_new_handle_on_a_late_node(served: Served) -> None:
+def test_reads_stay_monotonic_with_a_new_handle_on_a_lagging_node(served: Served) -> None:
     with pyesdb.open(address(served)) as db:
         db.create_store("shop").append("s", NewEvent("E", 0))
         second = keepers(served, "shop")[1]
@@ -275,7 +275,7 @@ def test_a_store_is_described_by_the_node_that_answers_its_reads(served: Served)
         assert served.calls("request")[home] == before[home] + 1
 
 
-def test_hosts_that_mean_nothing_are_refused(served: Served) -> None:
+def test_a_malformed_request_for_hosts_is_refused(served: Served) -> None:
     with pyesdb.open(address(served)) as db:
         db.create_store("shop")
     with raw(served.servers[keepers(served, "shop")[0]], SECRET) as client:

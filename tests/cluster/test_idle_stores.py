@@ -8,7 +8,7 @@ from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
 
 
-def test_an_idle_copy_stays_closed_until_an_entry_comes(nodes: Nodes) -> None:
+def test_an_idle_replica_stays_closed_until_an_entry_arrives(nodes: Nodes) -> None:
     fill(nodes, 1)
     node = node_of(nodes.databases[1])
     copy = node.runtime("shop")

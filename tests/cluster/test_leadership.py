@@ -43,7 +43,7 @@ def leaders(server: LogServer) -> list[str]:
     return [(group or {}).get("leader", "") for group in groups]
 
 
-def test_the_node_that_reaches_both_gets_all_groups(servers: Servers) -> None:
+def test_the_node_that_reaches_both_others_leads_all_groups(servers: Servers) -> None:
     middle, connection = servers["b"]
     for number in range(4):
         config = {"name": f"log{number}", "num_replicas": 3}
@@ -68,7 +68,7 @@ def test_the_node_that_reaches_both_gets_all_groups(servers: Servers) -> None:
     until(is_handed_over)
 
 
-def test_only_a_node_that_hears_from_all_is_better_connected(
+def test_only_a_node_that_reaches_all_others_counts_as_better_connected(
     servers: Servers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(heartbeats, "BEAT_S", 0.3)

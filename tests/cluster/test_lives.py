@@ -52,7 +52,7 @@ def test_all_stores_of_an_id_are_erased_on_every_node(nodes: Nodes) -> None:
     until(lambda: not any(list(place.iterdir()) for place in trash))
 
 
-def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Path) -> None:
+def test_an_erased_store_is_deleted_on_nodes_that_were_down(data_dir: Path, program: Path) -> None:
     """Another store has its id now. Only some of these nodes are to have that."""
     del program  # nats-server, which it skips without
     secret = "Ada Lovelace, 12 St James's Square"
@@ -97,7 +97,7 @@ def test_an_erased_store_leaves_nodes_that_were_away(data_dir: Path, program: Pa
         nodes.discard()
 
 
-def test_a_node_without_its_copy_removes_a_store_for_all(nodes: Nodes) -> None:
+def test_a_node_without_a_replica_removes_a_store_on_all_nodes(nodes: Nodes) -> None:
     """It has not copied it yet. When the call returns, no node stores more events."""
     first, second, _ = nodes.databases
     for database in nodes.databases:
@@ -126,7 +126,7 @@ def test_copies_that_were_set_aside_are_erased_on_every_node(nodes: Nodes) -> No
     assert next(trash.iterdir()).name.startswith("other.unknown.")
 
 
-def test_files_stay_that_are_newer_than_the_catalog(
+def test_files_that_are_newer_than_the_catalog_are_not_moved(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a power cut, until the log of the catalog answers."""
@@ -173,7 +173,7 @@ def test_a_store_that_is_recovered_while_another_node_removes_it_stays_open(
     assert [runtime.end_error for runtime in opened] == [None]
 
 
-def test_a_late_node_erases_a_store_of_which_it_has_not_heard(
+def test_a_lagging_node_erases_a_store_that_it_does_not_know_yet(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Entries reach it only after it has proposed one itself."""
@@ -188,7 +188,9 @@ def test_a_late_node_erases_a_store_of_which_it_has_not_heard(
     assert "shop" not in first.list_stores()
 
 
-def test_a_node_that_was_away_keeps_no_copy_under_a_former_id(nodes: Nodes, data_dir: Path) -> None:
+def test_a_node_that_was_down_keeps_no_replica_under_a_previous_id(
+    nodes: Nodes, data_dir: Path
+) -> None:
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     until(lambda: are_equal(nodes, "shop"))
     nodes.close()

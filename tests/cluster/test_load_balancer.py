@@ -128,7 +128,9 @@ def deployment(
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("fault", ["partition", "stalled disk", "hanging log server"])
-def test_clients_are_served_again(deployment: Deployment, fault: str) -> None:
+def test_clients_are_served_again_through_the_load_balancer(
+    deployment: Deployment, fault: str
+) -> None:
     deployment.connect_clients()
     clients = deployment.clients
     with ExitStack() as repairs:

@@ -127,7 +127,7 @@ def test_the_error_of_a_node_that_does_not_start_is_shown_as_text(
         cluster.stop()
 
 
-def test_the_directory_must_be_given(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_directory_is_required(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """PYESDB_DATA_DIR is a database, not a directory for nodes."""
     monkeypatch.setenv("PYESDB_DATA_DIR", str(tmp_path))
     answer = run_here("cluster", "dev")
@@ -145,7 +145,7 @@ def test_the_directory_must_be_given(monkeypatch: pytest.MonkeyPatch, tmp_path: 
         ("--cluster shop --node a --nodes a=10.0.0.1 --cluster-secret-file long", "without TLS"),
     ],
 )
-def test_options_of_a_node_that_do_not_fit_are_refused(
+def test_inconsistent_node_options_are_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: str, said: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

@@ -16,7 +16,9 @@ from tests.support.cluster.nodes import start_log_servers
 
 
 @pytest.mark.usefixtures("program")
-def test_they_are_checked_for_lost_entries_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_logs_of_a_single_node_are_checked_for_lost_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     unused: Any = None
     with ExitStack() as stack:
         [server] = start_log_servers("a", stack)

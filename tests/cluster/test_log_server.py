@@ -60,7 +60,7 @@ def left_by_a_killed_node(folder: Path, members: tuple[Member, ...]) -> tuple[st
     return name, pid
 
 
-def test_a_server_of_one_node_is_ready_at_once_and_ends(make: Make) -> None:
+def test_the_server_of_a_single_node_starts_and_stops_at_once(make: Make) -> None:
     server = make(one())
     server.start()
     server.wait_until_formed(60)
@@ -99,7 +99,7 @@ def test_a_restarted_server_has_its_name_and_address_again(make: Make) -> None:
     assert not server.adopted
 
 
-def test_the_server_of_a_killed_node_goes_on(make: Make) -> None:
+def test_a_restarted_node_adopts_the_server_of_its_killed_predecessor(make: Make) -> None:
     members = one()
     server = make(members)
     name, pid = left_by_a_killed_node(server.folder, members)
@@ -111,7 +111,7 @@ def test_the_server_of_a_killed_node_goes_on(make: Make) -> None:
     assert find_server_pid(server.folder) is None
 
 
-def test_copies_of_the_logs_that_an_administrator_has_made_stay(make: Make) -> None:
+def test_an_administrators_copies_of_the_logs_are_kept(make: Make) -> None:
     """Their names say nothing about the logs either."""
     server = make(one())
     server.start()
@@ -167,7 +167,7 @@ def test_a_paused_server_is_replaced(make: Make, monkeypatch: pytest.MonkeyPatch
     assert find_server_pid(server.folder) != pid
 
 
-def test_a_pid_that_another_program_has_now_is_left_alone(make: Make) -> None:
+def test_a_pid_that_another_program_reuses_is_not_signalled(make: Make) -> None:
     server = make(one())
     server.start()
     server.stop()
@@ -227,7 +227,7 @@ def test_a_port_that_is_taken_during_the_start_is_replaced(
     assert taken
 
 
-def test_a_taken_port_for_logs_is_named(make: Make) -> None:
+def test_the_error_names_a_log_port_that_is_in_use(make: Make) -> None:
     members = three()
     port = members[0].log_port
     said = f"did not start: .*{port}: address already in use by process {os.getpid()} "
@@ -236,7 +236,7 @@ def test_a_taken_port_for_logs_is_named(make: Make) -> None:
 
 
 @pytest.mark.slow
-def test_the_server_of_a_deleted_directory_is_named(make: Make) -> None:
+def test_the_error_names_the_server_of_a_deleted_directory(make: Make) -> None:
     members = three()
     server = make(members)
     _, pid = left_by_a_killed_node(server.folder, members)
@@ -251,7 +251,7 @@ def test_the_server_of_a_deleted_directory_is_named(make: Make) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="lsof is asked for the port only")
-def test_only_a_process_at_the_same_address_holds_a_port() -> None:
+def test_a_port_holder_is_found_only_at_the_same_address() -> None:
     with socket.create_server((LOOPBACK, 0)) as taken:
         port = taken.getsockname()[1]
         for host in (LOOPBACK, "localhost", "0.0.0.0", "::"):
@@ -341,7 +341,7 @@ def test_a_server_that_lost_its_streams_joins_under_a_new_name(make: Make) -> No
         ("hello", "is not a nats-server: it printed 'hello'"),
     ],
 )
-def test_a_program_that_is_not_suitable_is_refused(tmp_path: Path, answer: str, said: str) -> None:
+def test_an_unsuitable_server_program_is_refused(tmp_path: Path, answer: str, said: str) -> None:
     with pytest.raises(InvalidConfig, match=said):
         find_program(fake(tmp_path / "nats-server", answer))
 
@@ -365,7 +365,7 @@ def test_the_program_is_found_by_its_variable_and_in_the_path(
         find_program()
 
 
-def test_the_log_server_is_asked_for_nothing_before_it_starts(tmp_path: Path) -> None:
+def test_an_old_nats_server_is_refused_before_any_file_is_created(tmp_path: Path) -> None:
     old = fake(tmp_path / "nats-server", "nats-server: v2.10.1")
     server = LogServer(cluster_of("shop", "a", one(), SECRET), tmp_path / "a", old)
     with pytest.raises(InvalidConfig):
@@ -373,7 +373,7 @@ def test_the_log_server_is_asked_for_nothing_before_it_starts(tmp_path: Path) ->
     assert not server.folder.exists()
 
 
-def test_a_cluster_of_one_node_gets_no_others(make: Make) -> None:
+def test_the_data_of_a_single_server_is_refused_in_a_larger_cluster(make: Make) -> None:
     """Its server has kept its streams in another way, and the others would not find them."""
     server = make(one())
     server.start()

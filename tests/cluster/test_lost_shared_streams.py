@@ -101,7 +101,7 @@ def test_open_ended_and_removed_periods_leave_a_vanished_stream(tenants: Tenants
     tenants.check([0, 1, 2])
 
 
-def test_a_blocked_replica_counts_with_its_entries_and_holds_up_no_store(
+def test_a_blocked_replica_counts_with_its_entries_and_delays_no_store(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only node c gets the last entry of the shop, and applies it after the stream has vanished."""
@@ -147,7 +147,7 @@ def test_the_only_copy_of_an_event_survives_a_damaged_stream(
     tenants.check([0, 1, 2])
 
 
-def test_only_an_operator_gives_up_entries_that_no_file_has(
+def test_only_an_operator_can_abandon_entries_that_no_file_has(
     tenants: Tenants, data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     set_back(tenants, data_dir, "abc", lambda: lose_first_message(tenants))
@@ -169,7 +169,7 @@ def test_a_recovery_empties_the_list_before_stores_can_wake(
     tenants.check([0, 1])
 
 
-def test_no_former_shared_stream_outlasts_the_recovery_of_the_catalog(tenants: Tenants) -> None:
+def test_no_old_shared_stream_survives_the_recovery_of_the_catalog(tenants: Tenants) -> None:
     until(lambda: are_equal(tenants.nodes, "$system"))
     tenants.logs.streams.delete_stream("0")
     assert [log.store_id for log in recovery_of(tenants).recover().logs] == ["$system"]

@@ -19,7 +19,7 @@ ZONES = dict(zip("abcde", "xxyyz", strict=True))
 @pytest.mark.release
 @pytest.mark.timeout(300)
 @pytest.mark.usefixtures("raft_group")
-def test_all_stores_go_on_when_a_zone_is_lost(cluster: Cluster) -> None:
+def test_all_stores_stay_available_when_a_zone_is_lost(cluster: Cluster) -> None:
     cluster.have_five()
     nodes = {name: cluster.begin(name, "--zone", zone) for name, zone in ZONES.items()}
     for node in nodes.values():

@@ -152,7 +152,7 @@ def test_a_node_records_its_new_address(cluster: Cluster, tmp_path: Path) -> Non
 
 
 @pytest.mark.release
-def test_the_last_replica_of_a_store_is_not_given_up(cluster: Cluster) -> None:
+def test_the_last_replica_of_a_store_is_not_removed(cluster: Cluster) -> None:
     cluster.have_five()
     nodes = cluster.start()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:

@@ -45,13 +45,13 @@ def group_size(server: LogServer) -> int:
     return int(state.get("meta_cluster", {}).get("cluster_size", 0))
 
 
-def test_nodes_that_fit_find_nothing(make: Make) -> None:
+def test_matching_nodes_pass_the_peer_checks(make: Make) -> None:
     for node in compared(make, three()):
         node.wait()
 
 
 @pytest.mark.parametrize("other", [{"secret": OTHER}, {"name": "shops"}])
-def test_a_node_with_another_secret_is_the_one_that_ends(
+def test_only_the_node_with_a_different_secret_is_refused(
     make: Make, other: dict[str, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     *fit, misfit = compared(make, three(), **other)
@@ -63,7 +63,7 @@ def test_a_node_with_another_secret_is_the_one_that_ends(
 
 
 @pytest.mark.parametrize(("seconds", "said"), [(-60, "60 s behind"), (60, "60 s ahead of")])
-def test_a_node_whose_clock_is_wrong(make: Make, seconds: int, said: str) -> None:
+def test_a_node_with_a_wrong_clock_is_refused(make: Make, seconds: int, said: str) -> None:
     def is_refused() -> bool:
         """The time that answers take is left out of the difference, so late ones give 59 s."""
         try:
@@ -91,7 +91,7 @@ def test_a_clock_is_wrong_only_if_a_majority_agrees_on_another_time() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
+def test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Node a runs in this process, whose clock can be moved."""
@@ -130,7 +130,9 @@ def test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others(
 
 
 @pytest.mark.slow
-def test_two_nodes_of_one_name(make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_second_node_with_the_same_name_is_refused(
+    make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("pyesdb.cluster.nats.supervisor.TIDY_S", 0)
     members = three()
     nodes = compared(make, members)
@@ -198,7 +200,9 @@ def test_the_directory_of_another_cluster_of_the_same_name_is_refused(tmp_path: 
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_a_running_cluster_and_misfits(cluster: Cluster, tmp_path: Path) -> None:
+def test_misconfigured_nodes_exit_with_a_reason_and_the_cluster_continues(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """Each says what is wrong and ends, and the others go on."""
     nodes = cluster.start()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
@@ -229,7 +233,7 @@ def test_without_tokens_only_the_secret_opens_a_cluster(
         operations.remove_token(db, "billing")
 
 
-def test_a_local_database_is_left_as_it_is(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_local_database_is_left_unchanged(cluster: Cluster, tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "local") as db:
         db.store().append("s", NewEvent("E"))
     before = sorted((tmp_path / "local").iterdir())

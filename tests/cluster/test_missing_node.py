@@ -64,7 +64,7 @@ def test_a_new_log_gets_as_many_replicas_as_there_are_servers(
 
 
 @pytest.mark.parametrize(("replicas", "known"), [(3, 1), (5, 2)])
-def test_no_log_is_made_on_a_minority(
+def test_no_log_is_created_on_a_minority(
     replicas: int, known: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(new_streams, "_SERVERS_S", 0.0)
@@ -91,7 +91,7 @@ def test_only_the_first_log_waits_for_a_server_that_may_be_starting() -> None:
     assert servers.made == [2, 2, 3] * 2
 
 
-def test_a_log_grows_as_far_as_nodes_are_back() -> None:
+def test_a_log_gains_replicas_as_nodes_return() -> None:
     def grown(stream: dict[str, Any], placement: Placement, running: str) -> int | None:
         return (next_change(stream, placement, running) or {}).get("num_replicas")
 
@@ -104,7 +104,7 @@ def test_a_log_grows_as_far_as_nodes_are_back() -> None:
     assert grown(log("abc"), placed("   "), "a") is None  # it never shrinks for missing nodes
 
 
-def test_a_node_does_nothing_for_a_short_log_until_the_missing_one_is_back() -> None:
+def test_a_missing_replica_is_requested_only_after_its_node_returns() -> None:
     duty, node, asked = moving(placed("   "), lambda **_: [log("ab", 2)])
     server: Any = duty._server
     server.group.connected_names = lambda: {"b-1"}

@@ -123,7 +123,7 @@ def test_a_decision_on_a_lagging_node_is_about_the_current_state(served: Served,
             handle("new", withdraw)
 
 
-def test_a_halted_replica_is_marked_and_answers_no_other_node(served: Served) -> None:
+def test_a_halted_replica_is_marked_and_serves_no_other_node(served: Served) -> None:
     with pyesdb.open(served.url(0)) as first, pyesdb.open(served.url(1)) as second:
         stores = first.store("shop"), second.store("shop")
         for node, store in enumerate(stores):

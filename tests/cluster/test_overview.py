@@ -53,21 +53,21 @@ def judged(*copies: CopyState | None, log: LogSize | None = LOG) -> list[tuple[b
     return [(found.equal, found.problem) for found in store.copies]
 
 
-def test_copies_are_compared_at_an_entry_that_both_have() -> None:
+def test_replicas_are_compared_at_an_entry_that_both_have() -> None:
     assert judged(copy(4, "abcde"), copy(4, "abcde"), copy(4, "abcd")) == [(True, "")] * 3
 
 
-def test_the_copy_that_differs_from_most_others_is_named() -> None:
+def test_the_replica_that_differs_from_the_majority_is_reported() -> None:
     *whole, (equal, problem) = judged(copy(4, "abcde"), copy(4, "abcde"), copy(4, "abXYZ"))
     assert whole == [(True, "")] * 2
     assert (equal, problem) == (False, "its history differs from that of a and b")
 
 
-def test_of_two_copies_that_differ_neither_is_trusted() -> None:
+def test_neither_of_two_differing_replicas_is_trusted() -> None:
     assert [equal for equal, _ in judged(copy(4, "abcde"), copy(4, "abXYZ"))] == [False, False]
 
 
-def test_late_missing_and_broken_copies_are_named() -> None:
+def test_lagging_missing_and_broken_replicas_are_reported() -> None:
     found = judged(copy(4, "abcde"), copy(2, "abc"), None)
     assert found == [
         (True, ""),
@@ -78,7 +78,7 @@ def test_late_missing_and_broken_copies_are_named() -> None:
     assert judged(copy(3, "abcd"), log=None) == [(None, "")]
 
 
-def test_a_copy_tells_the_chain_of_earlier_entries(tmp_path: Path) -> None:
+def test_a_replica_reports_the_chain_of_earlier_entries(tmp_path: Path) -> None:
     """Of recent ones for a copy that is a little late, and of thousands for one that is later."""
     with pyesdb.open(tmp_path, durability="os") as db:
         store = db.create_store("shop")
@@ -106,7 +106,7 @@ def test_a_copy_tells_the_chain_of_earlier_entries(tmp_path: Path) -> None:
 # -- a cluster
 
 
-def test_copies_of_a_store_in_use_are_equal(nodes: Nodes) -> None:
+def test_replicas_of_a_store_in_use_are_equal(nodes: Nodes) -> None:
     stores = [nodes.databases[n].create_store("shop", exist_ok=True) for n in (0, 1)]
     stopped = Event()
 
@@ -146,9 +146,7 @@ def settled(nodes: Nodes) -> ClusterState:
         assert time.monotonic() < end
 
 
-def test_a_node_that_does_not_answer_is_named(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_unresponsive_node_is_reported(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.databases[0].create_store("shop").append("s", NewEvent("E"))
     seen = of(nodes)
     before = settled(nodes)
@@ -172,7 +170,7 @@ def test_a_node_that_does_not_answer_is_named(
     assert [found.node for found in after.stores[0].copies] == ["a", "b"]
 
 
-def test_copies_that_a_running_node_does_not_list_are_not_taken_for_well(
+def test_replicas_that_a_running_node_does_not_list_are_not_reported_as_healthy(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes.databases[0].create_store("shop")
@@ -217,7 +215,7 @@ def damage(path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_damaged_copy_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> None:
+def test_a_damaged_replica_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> None:
     store = nodes.databases[0].create_store("shop")
     store.append("s", NewEvent("E", "x" * 100_000))
     settled(nodes)
@@ -240,7 +238,7 @@ def test_a_damaged_copy_is_found_and_replaced(nodes: Nodes, data_dir: Path) -> N
 
 
 @pytest.mark.slow
-def test_the_commands_say_whether_all_is_well(
+def test_the_commands_report_whether_the_cluster_is_healthy(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("shop", "shop-2", "bank"):
@@ -294,7 +292,7 @@ def test_the_commands_say_whether_all_is_well(
         assert answer.lines[-1] == f"node b was not verified: {status.SILENT}"
 
 
-def test_a_store_that_is_created_meanwhile_is_not_said_to_have_lost_its_log(
+def test_a_store_created_during_the_check_is_not_reported_to_have_lost_its_log(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = nodes.replications[0].streams.sizes

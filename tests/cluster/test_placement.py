@@ -26,7 +26,7 @@ from tests.support.cluster.served import Served, overview
 from tests.support.waiting import until
 
 
-def test_copies_are_spread_and_few_move() -> None:
+def test_replicas_are_spread_evenly_and_few_of_them_move() -> None:
     stores = range(1, 1001)
     five, seven = (Placement(names, "a", 3) for names in (FIVE, "abcdefg"))
     for placement in (five, seven):
@@ -96,7 +96,7 @@ def test_stores_are_changed_removed_and_recovered_on_nodes_without_a_copy(served
         assert [event.json() for event in there.store("again").read("s")] == [0]
 
 
-def test_a_copy_that_is_not_needed_stays_until_the_others_have_it(
+def test_a_surplus_replica_is_kept_until_the_other_nodes_have_theirs(
     served: Served, tmp_path: Path
 ) -> None:
     nodes = served.nodes
@@ -137,7 +137,7 @@ def test_a_default_store_that_is_used_on_other_nodes_is_not_replaced(
 
 
 @pytest.mark.slow
-def test_the_only_copy_is_not_deleted(
+def test_the_only_replica_is_not_deleted(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node that is not to have a store has made it, and the others cannot copy it yet."""
@@ -189,7 +189,7 @@ def test_a_node_backs_up_stores_that_it_does_not_have(served: Served, tmp_path: 
             assert restored.read("s").first().json() == 0
 
 
-def test_a_log_is_shortened_to_what_the_nodes_with_its_store_have(
+def test_a_log_is_truncated_to_the_entries_that_all_its_replicas_have(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = served.nodes
@@ -206,7 +206,7 @@ def test_a_log_is_shortened_to_what_the_nodes_with_its_store_have(
         assert store.append("s", NewEvent("E", 20)).version == 20
 
 
-def test_a_call_finds_a_copy_whose_file_is_replaced_at_that_moment(
+def test_a_call_finds_a_replica_whose_file_is_being_replaced(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It must not be told that the store is lost."""

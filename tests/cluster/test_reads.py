@@ -61,7 +61,7 @@ def test_a_linearizable_read_sees_what_was_acknowledged_on_another_node(urls: li
             assert [event.json() for event in found] == [*range(number + 1)]
 
 
-def test_a_late_node_answers_http_requests_like_the_others(urls: list[str]) -> None:
+def test_a_lagging_node_answers_http_requests_like_the_others(urls: list[str]) -> None:
     ports = [urlsplit(url).port or 0 for url in urls]
     with http_client(ports[0]) as one, http_client(ports[1]) as two:
         here, there = Shop(one, "default"), Shop(two, "default")
@@ -189,7 +189,7 @@ def test_an_address_with_another_consistency_is_refused() -> None:
         pyesdb.open("pyesdb://127.0.0.1:1?consistency=strong")
 
 
-def test_a_client_that_changes_the_node_sees_what_it_has_seen(urls: list[str]) -> None:
+def test_a_client_reads_monotonically_after_it_switches_nodes(urls: list[str]) -> None:
     """Its reads say what it has seen, and the other node gets there first."""
     with pyesdb.open(urls[0]) as here, pyesdb.open(urls[2]) as there:
         written: Any = here.create_store("shop")
@@ -200,7 +200,9 @@ def test_a_client_that_changes_the_node_sees_what_it_has_seen(urls: list[str]) -
             assert len(list(read.read("s"))) == number + 1
 
 
-def test_a_late_node_is_not_taken_for_another_history(urls: list[str], tmp_path: Path) -> None:
+def test_a_lagging_node_is_not_mistaken_for_another_history(
+    urls: list[str], tmp_path: Path
+) -> None:
     projection = Projection("p")
     projection.on()(lambda tx, event: None)
     with (
@@ -229,7 +231,7 @@ def test_a_late_node_is_not_taken_for_another_history(urls: list[str], tmp_path:
         assert store.append("s", NewEvent("E")).position == 17
 
 
-def test_a_client_that_changes_the_node_finds_the_stores_that_it_has_changed(
+def test_a_client_sees_its_changes_to_stores_after_it_switches_nodes(
     urls: list[str],
 ) -> None:
     """The other node learns later that a store was made, removed or recovered."""

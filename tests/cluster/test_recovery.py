@@ -60,7 +60,7 @@ def copy(marks: str, problem: str = "") -> CopyState:
         ({"c": "abc"}, "c", 2, {}, ()),
     ],
 )
-def test_the_newest_copy_of_the_history_that_most_have(
+def test_recovery_chooses_the_newest_replica_of_the_majority_history(
     copies: dict[str, str], node: str, entry: int, late: dict[str, int], differing: tuple[str, ...]
 ) -> None:
     found = choose_history("shop", 3, {name: copy(marks) for name, marks in copies.items()})
@@ -70,13 +70,13 @@ def test_the_newest_copy_of_the_history_that_most_have(
 
 @pytest.mark.parametrize("cause", [CopyState.MISFIT, CopyState.AHEAD, "store_failed", "disk_full"])
 @pytest.mark.parametrize("third", ["ab", "abX", "abXYZ"])
-def test_stopped_copies_outvote_the_copy_that_follows_the_log(cause: str, third: str) -> None:
+def test_stopped_replicas_outvote_the_replica_that_follows_the_log(cause: str, third: str) -> None:
     stopped = replace(copy("abc", "it has stopped"), cause=cause)
     choice = choose_history("shop", 3, {"a": copy(third), "b": stopped, "c": stopped})
     assert (choice.node, choice.differing) == ("b", ("a",) if "X" in third else ())
 
 
-def test_a_copy_that_fails_is_followed_only_if_there_is_no_other() -> None:
+def test_a_failing_replica_is_chosen_only_if_there_is_no_other() -> None:
     damaged = copy("abcde", "a page is damaged")
     found = choose_history("shop", 3, {"a": damaged, "b": copy("abc")})
     assert (found.node, found.entry, found.differing) == ("b", 2, ("a",))
@@ -88,7 +88,7 @@ def test_a_copy_that_fails_is_followed_only_if_there_is_no_other() -> None:
 
 
 @pytest.mark.slow
-def test_a_copy_with_another_history_goes_to_the_trash(nodes: Nodes, data_dir: Path) -> None:
+def test_a_replica_with_another_history_moves_to_the_trash(nodes: Nodes, data_dir: Path) -> None:
     fill(nodes, 3)
     until(lambda: are_equal(nodes, "shop"))
     node = node_of(nodes.databases[2])
@@ -111,7 +111,7 @@ def test_a_catalog_is_set_aside_once(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize(("new", "lost", "aside"), [(3, 0, 0), (3, 1, 1), (0, 1, 0), (1, 2, 0)])
-def test_a_copy_with_events_that_no_other_has_is_not_deleted(
+def test_a_replica_with_events_that_no_other_has_is_not_deleted(
     tmp_path: Path, new: int, lost: int, aside: int
 ) -> None:
     """From a machine that was replaced and comes back, when the new log is already shorter.
@@ -133,7 +133,7 @@ def test_a_copy_with_events_that_no_other_has_is_not_deleted(
         assert len(list(node.layout.trash.glob("shop.unknown.*/store.db"))) == aside
 
 
-def test_a_node_without_a_catalog_copies_it_also_while_the_logs_are_lost(
+def test_a_node_without_a_catalog_copies_it_even_while_the_logs_are_lost(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its own was set aside, and then the recovery was interrupted: it goes on when all run."""
@@ -168,7 +168,7 @@ def sizes(logs: Replication) -> list[LogSize] | None:
 
 
 @pytest.mark.timeout(120)
-def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make: Make) -> None:
+def test_a_returning_server_does_not_bring_back_abandoned_logs(make: Make) -> None:
     members = three()
     servers = {name: make(members, name) for name in "abc"}
     for server in servers.values():
@@ -200,7 +200,7 @@ def test_a_server_that_was_away_does_not_bring_back_logs_that_were_given_up(make
 
 
 @pytest.mark.parametrize(("same", "begins"), [(True, 2), (False, 0)])
-def test_a_node_that_is_left_of_an_earlier_cluster_does_not_end_the_logs(
+def test_a_node_of_an_earlier_cluster_does_not_invalidate_the_logs(
     tmp_path: Path, same: bool, begins: int
 ) -> None:
     """Its logs began twice, and it has the same name and secret."""
@@ -291,13 +291,13 @@ def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         yield found
 
 
-def test_a_log_that_does_not_answer_is_not_lost(recovery: Any) -> None:
+def test_an_unresponsive_log_does_not_count_as_lost(recovery: Any) -> None:
     recovery._server.formed = True
     assert recovery.recover().logs == ()
     assert recovery._replication.made == []
 
 
-def test_a_second_operator_does_not_end_the_new_logs_of_the_first(recovery: Any) -> None:
+def test_a_second_recovery_keeps_the_new_logs_of_the_first(recovery: Any) -> None:
     copies = recovery._sync_replicas
 
     def meanwhile() -> Any:
@@ -319,7 +319,9 @@ def test_a_second_operator_does_not_end_the_new_logs_of_the_first(recovery: Any)
     "how", ["two directories", pytest.param("one log after the other", marks=pytest.mark.release)]
 )
 @pytest.mark.usefixtures("raft_group")
-def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> None:
+def test_the_cluster_recovers_after_two_of_three_nodes_lose_their_logs(
+    cluster: Cluster, how: str
+) -> None:
     shop = Shop(cluster)
     if how == "two directories":
         shop.lose("bc")
@@ -348,7 +350,7 @@ def test_two_of_three_nodes_have_lost_their_logs(cluster: Cluster, how: str) -> 
 @pytest.mark.release
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
-def test_all_nodes_have_lost_their_logs_and_one_has_another_history(cluster: Cluster) -> None:
+def test_the_cluster_recovers_from_lost_logs_and_one_divergent_node(cluster: Cluster) -> None:
     """Entries that differ: from a node that went on with logs which were given up."""
     shop = Shop(cluster)
     shop.lose("abc", "log")
@@ -371,7 +373,7 @@ def test_all_nodes_have_lost_their_logs_and_one_has_another_history(cluster: Clu
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
-def test_a_node_whose_catalog_is_too_old_ends_and_copies_it(cluster: Cluster) -> None:
+def test_a_node_whose_catalog_is_too_old_exits_and_copies_it(cluster: Cluster) -> None:
     shop = Shop(cluster)
     shop.nodes["b"].stop()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:
@@ -397,7 +399,7 @@ def test_a_node_whose_catalog_is_too_old_ends_and_copies_it(cluster: Cluster) ->
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_one_node_becomes_three(cluster: Cluster) -> None:
+def test_recovery_turns_one_node_into_three(cluster: Cluster) -> None:
     members = cluster.members
     cluster.members = {"a": members["a"]}
     shop = Shop(cluster, "")

@@ -77,7 +77,9 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
         (cycle([STORE_CLOSED, TOO_MANY_REQUESTS]), State.NO_LEADER),
     ],
 )
-def test_a_log_is_full_when_its_leaders_keep_saying_so(codes: Iterable[int], state: State) -> None:
+def test_a_log_counts_as_full_after_repeated_refusals_by_its_leaders(
+    codes: Iterable[int], state: State
+) -> None:
     async def test() -> None:
         server = Scripted(codes)
         log, _ = await proposing(server)

@@ -19,7 +19,9 @@ from tests.support.cluster.nodes import Nodes
 KEY = b"k" * 32
 
 
-def test_a_node_does_not_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_refuses_to_start_with_an_unsupported_setting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     config, said = {"durability": "os"}, 'no durability "os".*Remove that setting'
     monkeypatch.setattr(join, "LogServer", lambda *_: pytest.fail("the node starts"))
     cluster = cluster_of("shop", "a", three(), SECRET)
@@ -53,7 +55,7 @@ def test_durability_os_is_refused(nodes: Nodes) -> None:
 
 
 @pytest.mark.slow
-def test_a_store_that_comes_with_durability_os_is_synced_and_says_so(
+def test_a_restored_store_with_durability_os_is_synced_and_reports_that(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     with pyesdb.open(tmp_path / "local") as local:

@@ -59,20 +59,34 @@ FOLLOWED = {
     Remedy.START_OTHERS: (
         "test_missing_node::test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down"
     ),
-    Remedy.START_NODE: "test_remedies::test_a_node_is_started_and_one_is_restarted",
+    Remedy.START_NODE: (
+        "test_remedies::test_starting_or_restarting_a_node_as_advised_resolves_its_problem"
+    ),
     Remedy.START_ALL: (
         "test_vanished_streams::test_the_period_ends_only_when_all_nodes_have_answered"
     ),
-    Remedy.KEEP_MAJORITY: "test_remedies::test_two_copies_outvote_their_log_and_the_third",
-    Remedy.ACCEPT_LOSS: "test_remedies::test_a_recovery_names_the_store_that_it_sets_back",
-    Remedy.START_MAJORITY: "test_without_majority::test_two_of_three_nodes_are_down",
-    Remedy.RESTART_NODE: "test_remedies::test_a_node_is_started_and_one_is_restarted",
-    Remedy.SYNCHRONIZE_CLOCKS: (
-        "test_misfits::test_a_node_whose_clock_goes_wrong_leaves_clients_and_logs_to_the_others"
+    Remedy.KEEP_MAJORITY: (
+        "test_remedies::test_two_replicas_outvote_their_log_and_the_third_replica"
     ),
-    Remedy.UPGRADE_NODE: "test_remedies::test_a_copy_goes_on_with_the_later_release",
-    Remedy.UPGRADE_CLUSTER: "test_upgrade::test_the_last_node_gets_the_later_release",
-    Remedy.RECOVER: "test_recovery::test_two_of_three_nodes_have_lost_their_logs",
+    Remedy.ACCEPT_LOSS: "test_remedies::test_a_recovery_names_the_store_that_it_rolls_back",
+    Remedy.START_MAJORITY: (
+        "test_without_majority::test_a_node_without_a_majority_refuses_writes_and_recovers"
+    ),
+    Remedy.RESTART_NODE: (
+        "test_remedies::test_starting_or_restarting_a_node_as_advised_resolves_its_problem"
+    ),
+    Remedy.SYNCHRONIZE_CLOCKS: (
+        "test_misfits::test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others"
+    ),
+    Remedy.UPGRADE_NODE: (
+        "test_remedies::test_a_halted_replica_continues_after_its_node_is_upgraded"
+    ),
+    Remedy.UPGRADE_CLUSTER: (
+        "test_upgrade::test_a_cluster_is_upgraded_after_its_last_node_gets_the_later_release"
+    ),
+    Remedy.RECOVER: (
+        "test_recovery::test_the_cluster_recovers_after_two_of_three_nodes_lose_their_logs"
+    ),
     Remedy.SAME_REPLICAS: (
         "test_five_copies::test_three_copies_become_five_and_survive_the_loss_of_two_nodes"
     ),
@@ -80,30 +94,32 @@ FOLLOWED = {
         "test_refused_batches::test_full_logs_are_reported_and_take_events_after_a_restart"
     ),
     Remedy.SAME_RAFT_GROUP: "test_remedies::test_nodes_get_the_same_raft_group",
-    Remedy.RELEASE_STREAM: "test_remedies::test_a_store_that_holds_a_retired_stream_is_named",
+    Remedy.RELEASE_STREAM: "test_remedies::test_a_store_that_holds_a_retired_stream_is_reported",
     Remedy.RELEASE_FROM_TRASH: (
-        "test_stuck_periods::test_before_the_upgrade_a_removed_store_is_named"
+        "test_stuck_periods::test_before_the_upgrade_a_removed_store_is_reported"
     ),
     Remedy.GIVE_KEY: "test_encryption::test_a_node_without_the_key_halts_and_resumes",
-    Remedy.GIVE_TRASH_KEY: "test_encryption::test_a_removed_store_without_its_key_is_named",
-    Remedy.NEW_LOGS: "test_remedies::test_copies_that_all_contradict_their_log_get_new_logs",
-    Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
-    Remedy.SAVE_AND_REPLACE_ALL: "test_remedies::test_a_node_with_another_catalog_is_saved",
-    Remedy.KEEP_COPY: "test_remedies::test_a_copy_is_saved_before_it_is_replaced",
-    Remedy.AWAIT_NEW_LOG: "test_cut_logs::test_a_copy_that_is_ahead_of_its_log_wins",
-    Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_copy_needs_no_backup_if_another_is_whole",
-    Remedy.RESTORE_BACKUP: "test_remedies::test_a_backup_is_restored_beside_damaged_copies",
+    Remedy.GIVE_TRASH_KEY: "test_encryption::test_a_removed_store_without_its_key_is_reported",
+    Remedy.NEW_LOGS: "test_remedies::test_replicas_that_all_contradict_their_log_get_new_logs",
+    Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_replica_is_saved_before_it_is_replaced",
+    Remedy.SAVE_AND_REPLACE_ALL: (
+        "test_remedies::test_the_remedy_repairs_a_node_with_another_catalog"
+    ),
+    Remedy.KEEP_COPY: "test_remedies::test_a_replica_is_saved_before_it_is_replaced",
+    Remedy.AWAIT_NEW_LOG: "test_cut_logs::test_a_replica_that_is_ahead_of_its_log_wins",
+    Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_replica_needs_no_backup_if_another_is_intact",
+    Remedy.RESTORE_BACKUP: "test_remedies::test_a_backup_is_restored_beside_damaged_replicas",
     Remedy.SAME_NODES: "test_membership::test_one_changed_settings_file_changes_no_member",
     Remedy.USE_COMMANDS: "test_membership::test_a_node_is_added_and_removed",
     Remedy.ADD_OR_REMOVE: "test_membership::test_an_unknown_node_holds_nothing",
     Remedy.REMOVE_STOPPED: "test_membership::test_an_unknown_node_holds_nothing",
     Remedy.START_OR_CANCEL: "test_membership::test_a_node_is_added_and_removed",
     Remedy.USE_ODD_NUMBER: "test_membership::test_a_node_is_added_and_removed",
-    Remedy.ADD_NODES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
-    Remedy.LOWER_REPLICAS: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
-    Remedy.GIVE_ZONES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
-    Remedy.USE_THREE_ZONES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
-    Remedy.FILL_ZONES: "test_remedies::test_each_warning_about_placement_ends_by_its_remedy",
+    Remedy.ADD_NODES: "test_remedies::test_each_placement_warning_is_resolved_by_its_remedy",
+    Remedy.LOWER_REPLICAS: "test_remedies::test_each_placement_warning_is_resolved_by_its_remedy",
+    Remedy.GIVE_ZONES: "test_remedies::test_each_placement_warning_is_resolved_by_its_remedy",
+    Remedy.USE_THREE_ZONES: "test_remedies::test_each_placement_warning_is_resolved_by_its_remedy",
+    Remedy.FILL_ZONES: "test_remedies::test_each_placement_warning_is_resolved_by_its_remedy",
 }
 """The test that does what each remedy says, and then reads the events."""
 
@@ -166,7 +182,7 @@ def test_the_status_gives_no_advice_besides_the_remedies(file: str) -> None:
         ({}, True),
     ],
 )
-def test_all_is_not_well_while_a_replica_cannot_stand_in(
+def test_the_status_reports_a_replica_that_could_not_take_over(
     replica: dict[str, Any], *, is_late: bool
 ) -> None:
     stream, rest = log("abc"), Mock()
@@ -177,7 +193,7 @@ def test_all_is_not_well_while_a_replica_cannot_stand_in(
     assert problem.endswith("restart node c") if is_late else not problem
 
 
-def test_a_server_whose_name_is_unknown_is_not_named() -> None:
+def test_the_remedy_does_not_name_a_server_whose_name_is_unknown() -> None:
     stream, rest = log("abc"), Mock()
     stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "unknown (peer x)"}]
     with closing(Replication(rest, placed("   "), rest)) as logs:
@@ -211,7 +227,7 @@ DAMAGED = CopyState("shop", 3, 0, "", "store.db is damaged: restore a backup", c
         ((DAMAGED, DAMAGED, DAMAGED), [Remedy.RESTORE_BACKUP] * 3),
     ],
 )
-def test_a_copy_is_given_up_only_for_a_better_one(
+def test_the_remedy_replaces_a_replica_only_with_a_better_one(
     copies: tuple[CopyState, ...], remedies: Sequence[str]
 ) -> None:
     """The store has three nodes, of which the last may be down."""
@@ -278,7 +294,7 @@ def data_in(backup: Path | str, folder: Path) -> list[Any]:
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("later", [1, 20])
-def test_a_copy_is_saved_before_it_is_replaced(
+def test_a_replica_is_saved_before_it_is_replaced(
     nodes: Nodes, data_dir: Path, tmp_path: Path, later: int
 ) -> None:
     """Only node c has the fourth event. The others have stored `later` events since."""
@@ -306,7 +322,7 @@ def test_a_copy_is_saved_before_it_is_replaced(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
+def test_a_resolved_problem_is_no_longer_reported(nodes: Nodes) -> None:
     fill(nodes, 2)
     last_entry(nodes, "shop")
     runtime: Any = node_of(nodes.databases[2]).runtime("shop")
@@ -324,7 +340,7 @@ def test_a_problem_that_has_passed_goes_away(nodes: Nodes) -> None:
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("lost", ["folder", "file"])
 @pytest.mark.parametrize("state", ["written", "idle", "asleep"])
-def test_a_copy_whose_file_is_gone_is_replaced(
+def test_a_replica_whose_file_is_gone_is_replaced(
     nodes: Nodes, data_dir: Path, state: str, lost: str
 ) -> None:
     nodes.raise_machine()
@@ -360,7 +376,7 @@ def damage_copies(nodes: Nodes, names: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_damaged_copy_needs_no_backup_if_another_is_whole(nodes: Nodes) -> None:
+def test_a_damaged_replica_needs_no_backup_if_another_is_intact(nodes: Nodes) -> None:
     fill(nodes, 3, size=20_000)
     last_entry(nodes, "shop")
     with pytest.MonkeyPatch.context() as patch:
@@ -372,7 +388,7 @@ def test_a_damaged_copy_needs_no_backup_if_another_is_whole(nodes: Nodes) -> Non
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_backup_is_restored_beside_damaged_copies(
+def test_a_backup_is_restored_beside_damaged_replicas(
     nodes: Nodes, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3, size=20_000)
@@ -389,7 +405,7 @@ def test_a_backup_is_restored_beside_damaged_copies(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_store_that_holds_a_retired_stream_is_named(
+def test_a_store_that_holds_a_retired_stream_is_reported(
     nodes: Nodes, data_dir: Path, tmp_path: Path
 ) -> None:
     nodes.raise_machine(4)  # later versions take the store out of the stream
@@ -444,7 +460,7 @@ def test_the_problem_of_a_shared_stream_is_printed_once(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_copy_goes_on_with_the_later_release(
+def test_a_halted_replica_continues_after_its_node_is_upgraded(
     nodes: Nodes, replayed: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(replayed, "paused", True)  # the replay does not know the later version
@@ -472,7 +488,7 @@ def five(data_dir: Path, program: Path) -> Iterator[Nodes]:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_each_warning_about_placement_ends_by_its_remedy(five: Nodes) -> None:
+def test_each_placement_warning_is_resolved_by_its_remedy(five: Nodes) -> None:
     """A node gets its zone as `serve --zone` records it, and is added by ending its drain."""
     db, node = five.databases[0], node_of(five.databases[0])
 
@@ -522,7 +538,7 @@ def restart(shop: Shop, names: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_a_node_is_started_and_one_is_restarted(cluster: Cluster) -> None:
+def test_starting_or_restarting_a_node_as_advised_resolves_its_problem(cluster: Cluster) -> None:
     """Node c answers while its log server hangs, so no other node may be stopped."""
     shop, url = Shop(cluster), cluster.url("a")
     shop.nodes["b"].stop()
@@ -557,7 +573,7 @@ def stop(shop: Shop, names: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_a_node_with_another_catalog_is_saved(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_remedy_repairs_a_node_with_another_catalog(cluster: Cluster, tmp_path: Path) -> None:
     """Nodes a and b are put back from snapshots, so only node c has a store."""
     shop, folder = Shop(cluster), cluster.folder
     stop(shop, "abc")
@@ -600,7 +616,7 @@ def follow_new_logs(shop: Shop) -> None:
 
 @pytest.mark.release
 @pytest.mark.timeout(280)
-def test_copies_that_all_contradict_their_log_get_new_logs(cluster: Cluster) -> None:
+def test_replicas_that_all_contradict_their_log_get_new_logs(cluster: Cluster) -> None:
     """The store sleeps, so no stream is left that the nodes could replace by themselves."""
     shop, folder = Shop(cluster), cluster.folder
     shop.nodes["c"].stop()
@@ -662,7 +678,9 @@ def replace_copies(shop: Shop, names: str, source: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_two_copies_outvote_their_log_and_the_third(cluster: Cluster, tmp_path: Path) -> None:
+def test_two_replicas_outvote_their_log_and_the_third_replica(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     shop, folder = Shop(cluster), cluster.folder
     shop.nodes["b"].stop()
     most = shutil.copytree(folder / "b" / "stores" / "shop", tmp_path / "most")
@@ -686,7 +704,7 @@ def test_two_copies_outvote_their_log_and_the_third(cluster: Cluster, tmp_path: 
 
 @pytest.mark.release
 @pytest.mark.timeout(280)
-def test_a_recovery_names_the_store_that_it_sets_back(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_recovery_names_the_store_that_it_rolls_back(cluster: Cluster, tmp_path: Path) -> None:
     """All nodes have an old file of a sleeping store."""
     shop, url = Shop(cluster), cluster.url("a")
     shop.nodes["c"].stop()

@@ -36,7 +36,7 @@ def test_a_repeated_freeze_is_answered_when_the_log_of_the_store_has_it(nodes: N
     "change",
     [a.SetFrozen("shop", frozen=True), a.RemoveStore("shop", missing_ok=False, purge=False)],
 )
-def test_a_node_without_a_copy_leaves_the_answer_to_one_that_has_it(
+def test_a_node_without_a_replica_forwards_a_repeated_change(
     nodes: Nodes, change: a.Request[None]
 ) -> None:
     first = shop(nodes, 1)

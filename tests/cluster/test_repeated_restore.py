@@ -89,7 +89,7 @@ def test_a_repeated_copy_is_answered_when_a_majority_has_it(nodes: Nodes, slow: 
     assert len(answered.result(60)) >= 2
 
 
-def test_a_node_that_does_not_keep_a_restored_store_waits_for_those_that_do(
+def test_a_node_that_does_not_host_a_restored_store_waits_for_its_hosts(
     nodes: Nodes, slow: SlowCopies, tmp_path: Path
 ) -> None:
     shop(nodes, 1).backup_store("shop", tmp_path / "backup")
@@ -98,7 +98,7 @@ def test_a_node_that_does_not_keep_a_restored_store_waits_for_those_that_do(
     assert answered.result(60) >= hosts(nodes, "new")
 
 
-def test_a_copy_that_stays_on_one_node_is_not_answered_as_done(
+def test_a_copy_that_exists_on_only_one_node_is_not_reported_as_done(
     nodes: Nodes, slow: SlowCopies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(waiting, "_COPIES_S", 0.0)
@@ -107,7 +107,7 @@ def test_a_copy_that_stays_on_one_node_is_not_answered_as_done(
         slow.send_twice(a.CopyStore("shop", "new", None, None)).result(60)
 
 
-def test_no_copies_of_a_removed_store_are_waited_for(
+def test_a_copy_does_not_wait_for_replicas_of_a_store_removed_meanwhile(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     database = shop(nodes, 3)

@@ -34,7 +34,7 @@ from tests.support.waiting import until
 NO_ZONES = " " * 5
 
 
-def test_a_store_has_its_own_number_of_copies() -> None:
+def test_a_store_has_its_own_number_of_replicas() -> None:
     ranked = placed("xxyyz", 5).hosts(3)
     for own in 1, 3, 5:
         placement = placed("xxyyz", own=own)
@@ -54,7 +54,7 @@ def test_the_only_replica_of_a_log_gets_others_and_is_never_removed() -> None:
     assert next_change(log("a", 1), placed(NO_ZONES, 1, "a"), FIVE) == more
 
 
-def test_a_node_that_is_alone_leads_its_logs() -> None:
+def test_the_log_of_a_single_node_reports_no_problem() -> None:
     rest: Any = None
     stream = log("a", 1)
     del stream["cluster"]
@@ -63,7 +63,7 @@ def test_a_node_that_is_alone_leads_its_logs() -> None:
     assert compare_replicas(("shop", 3), {}, [], found, "").problem == ""
 
 
-def test_all_is_not_well_until_the_new_replicas_have_the_log() -> None:
+def test_the_status_reports_a_problem_until_the_new_replicas_have_the_log() -> None:
     rest: Any = None
     with closing(Replication(rest, placed(NO_ZONES, own=5), rest)) as logs:
         found = logs.streams.sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
@@ -81,7 +81,7 @@ def test_a_node_reads_the_newest_catalog_before_it_changes_the_number() -> None:
     asked.assert_not_called()
 
 
-def test_a_log_that_does_not_answer_stops_no_other() -> None:
+def test_an_unresponsive_log_blocks_no_other_log() -> None:
     def streams(*, whole: bool = False) -> list[dict[str, Any]]:
         if whole:
             raise Unavailable("some logs do not answer at the moment")
@@ -104,7 +104,7 @@ def test_a_log_leaves_a_server_that_has_outlived_its_node() -> None:
     assert asked.call_args.args[1] == {"peer": "d-1"}
 
 
-def test_the_settings_of_a_node_can_take_over_a_directory_and_look_at_it(tmp_path: Path) -> None:
+def test_the_setting_replicas_allows_a_take_over_and_a_read_only_open(tmp_path: Path) -> None:
     pyesdb.open(tmp_path / "data").close()
     TakeOver(tmp_path / "data", {"replicas": 3}).close()
     with pyesdb.open(tmp_path / "data", read_only=True, config={"replicas": 3}) as db:
@@ -112,7 +112,7 @@ def test_the_settings_of_a_node_can_take_over_a_directory_and_look_at_it(tmp_pat
 
 
 @pytest.mark.slow
-def test_two_nodes_do_not_delete_their_copies_because_of_each_other(
+def test_two_nodes_do_not_delete_their_replicas_because_of_each_other(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The only node that is to have a store is drained, just after it has said that it keeps it."""
@@ -163,7 +163,7 @@ def test_a_directory_refuses_the_setting(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_three_nodes(
+def test_the_setting_replicas_is_checked_templated_and_backed_up_on_three_nodes(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Too many copies are refused, a template changes them, and backups keep the setting."""

@@ -26,7 +26,7 @@ from tests.support.cluster.nodes import Nodes
 PLACED = Placement("abc", "a", 3)
 
 
-def test_a_log_says_how_many_replicas_it_lacks() -> None:
+def test_a_log_reports_how_many_replicas_it_lacks() -> None:
     """Until it has them, the status of the cluster must not say that all is well."""
     rest: Any = None
     config = {"name": "pyesdb-3", "num_replicas": 3, "metadata": {"store": "shop"}}
@@ -50,7 +50,7 @@ def test_a_log_is_found_though_the_leader_does_not_answer_at_first() -> None:
     assert answers.asked == [info, info, create, info]
 
 
-def test_an_unexpected_answer_ends_neither_the_comparison_of_logs_nor_their_shortening(
+def test_an_unexpected_answer_stops_neither_log_comparison_nor_truncation(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     listed = {"streams": [], "total": 0, "limit": 256}
@@ -73,7 +73,7 @@ def test_an_unexpected_answer_ends_neither_the_comparison_of_logs_nor_their_shor
             time.sleep(0.001)
 
 
-def test_a_list_without_some_logs_is_no_list_of_all() -> None:
+def test_an_incomplete_list_of_logs_is_refused_when_all_are_needed() -> None:
     """A node would be taken for empty that has one of them."""
     listed = {"streams": [], "total": 1, "limit": 256, "missing": ["pyesdb-3"]}
     answers: Any = Answers(listed, listed)
@@ -91,7 +91,7 @@ def page(*leaders: str, first: int = 0, total: int = 2) -> dict[str, Any]:
     return {"streams": streams, "total": total, "limit": 2}
 
 
-def test_a_page_whose_logs_do_not_answer_does_not_end_the_list() -> None:
+def test_a_page_of_unresponsive_logs_does_not_end_the_list() -> None:
     answers: Any = Answers(page(total=4), page("a", first=2, total=4))
     found = Replication(answers, PLACED, answers).streams.infos()
     assert [stream["config"]["name"] for stream in found] == ["pyesdb-2"]
@@ -126,7 +126,7 @@ def test_an_empty_replica_does_not_decide_where_a_log_begins() -> None:
     assert logs.first_entry(0) == 2
 
 
-def test_a_node_hears_of_a_new_leader(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_is_notified_of_a_new_leader(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     logs, resent = nodes.replications[0], threading.Event()
     stream, connection = f"{nodes.prefix}-0", logs._connection
     nodes.databases[0].create_store("shop")  # so it follows the log of the catalog

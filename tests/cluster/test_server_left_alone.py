@@ -11,7 +11,7 @@ from tests.support.waiting import until
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_it_waits_for_the_others_and_then_works_with_them(make: Make) -> None:
+def test_a_lone_server_waits_for_the_others_and_then_joins_them(make: Make) -> None:
     members = three()
     servers = [make(members, name) for name in "abc"]
     alone, *others = servers

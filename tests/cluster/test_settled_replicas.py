@@ -130,7 +130,7 @@ def test_a_settled_replica_is_replaced_when_damage_is_found(nodes: Nodes, node: 
     soon(lambda: damaged.end_error is not None and are_equal(nodes, "shop"))
 
 
-def test_a_replica_that_is_ahead_of_its_stream_gets_a_runtime(
+def test_a_replica_ahead_of_its_stream_gets_a_runtime(
     node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     drop_runtime(node)

@@ -128,7 +128,7 @@ def test_a_missing_file_is_a_failure_only_after_the_first_write(upgraded: Nodes)
     assert "copies it from another node" in reason
 
 
-def test_the_stores_idle_longest_sleep_and_lose_their_runtimes(upgraded: Nodes) -> None:
+def test_the_longest_idle_stores_sleep_and_lose_their_runtimes(upgraded: Nodes) -> None:
     first = upgraded.databases[0]
     put_to_sleep(upgraded)
     for store_id in "abc":
@@ -169,7 +169,7 @@ def test_an_idle_replica_empties_its_log_before_it_closes_unless_its_file_was_re
     assert bool(own.file_states.incarnations()) != is_replaced
 
 
-def test_a_store_with_one_copy_stays_awake(upgraded: Nodes) -> None:
+def test_a_store_with_one_replica_stays_awake(upgraded: Nodes) -> None:
     first = upgraded.databases[0]
     first.create_store("shop", replicas=1)
     upgraded.catch_up()
@@ -270,7 +270,7 @@ def test_a_later_period_is_truncated(upgraded: Nodes, monkeypatch: pytest.Monkey
     assert upgraded.replications[1].first_entry(log.incarnation) == log.first
 
 
-def test_a_lost_copy_is_fetched_and_one_with_another_history_is_not_used(upgraded: Nodes) -> None:
+def test_a_lost_replica_is_fetched_and_a_divergent_one_is_not_used(upgraded: Nodes) -> None:
     path = upgraded.base / "c" / "stores" / "shop" / "store.db"
     fill(upgraded, 1)
     put_to_sleep(upgraded)
@@ -296,7 +296,7 @@ def test_a_lost_copy_is_fetched_and_one_with_another_history_is_not_used(upgrade
 
 
 @pytest.mark.parametrize("fault", ["a page", "emptied", "deleted"])
-def test_the_daily_check_repairs_a_sleeping_copy(
+def test_the_daily_check_repairs_a_sleeping_replica(
     upgraded: Nodes, fault: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     path = upgraded.base / "c" / "stores" / "shop" / "store.db"
@@ -455,7 +455,7 @@ def test_a_stream_that_is_lost_after_an_error_of_the_catalog_is_not_recorded(
     assert record(upgraded, "shop").current.stream != lost[0]
 
 
-def test_no_empty_file_replaces_the_last_copy_of_a_sleeping_store(upgraded: Nodes) -> None:
+def test_no_empty_file_replaces_the_last_replica_of_a_sleeping_store(upgraded: Nodes) -> None:
     fill(upgraded, 1)
     put_to_sleep(upgraded)
     upgraded.close()

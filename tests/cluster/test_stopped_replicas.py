@@ -101,14 +101,14 @@ def test_only_a_replica_that_has_stopped_needs_a_restart(
         ("abcde", "bcd", True),
     ],
 )
-def test_a_restart_never_takes_the_majority_away(
+def test_a_restart_never_costs_the_majority(
     servers: Servers, names: str, others: str, restarts: bool
 ) -> None:
     servers.errors, servers.connected = [QUOTA], dict.fromkeys(others, 0)
     assert bool(servers.restarts(watch_of("a", names), 60)) is restarts
 
 
-def test_it_names_the_missing_node_and_waits_until_that_has_settled(
+def test_a_restart_names_the_missing_node_and_waits_until_it_is_stable(
     servers: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:
     servers.errors, servers.connected, watch = [QUOTA], {"b": 0}, watch_of("a")
@@ -129,7 +129,7 @@ def test_nodes_with_the_same_error_take_turns(servers: Servers) -> None:
     assert min(later - earlier for earlier, later in pairwise(sorted(firsts))) >= 2
 
 
-def test_restarts_become_rare_while_the_error_returns(servers: Servers) -> None:
+def test_restarts_back_off_while_the_error_recurs(servers: Servers) -> None:
     servers.errors, servers.connected, watch = [QUOTA], {"b": 0, "c": 0}, watch_of("a")
     assert len(servers.restarts(watch, 3600)) <= 10
     servers.errors = []

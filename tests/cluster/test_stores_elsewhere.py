@@ -33,7 +33,7 @@ def unreachable(served: Served, nodes: list[int]) -> Iterator[None]:
             served.ways[node].target = served.servers[node].port
 
 
-def test_a_call_goes_on_elsewhere_when_its_node_begins_to_stop(
+def test_a_call_continues_elsewhere_when_its_node_begins_to_stop(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, (first, second) = shop(served)
@@ -53,7 +53,7 @@ def test_a_call_goes_on_elsewhere_when_its_node_begins_to_stop(
     assert stopped.shared.health.is_stopping
 
 
-def test_a_call_waits_for_the_nodes_with_a_copy_although_another_one_answers(
+def test_a_call_waits_for_the_nodes_with_a_replica_although_another_answers(
     served: Served,
 ) -> None:
     keeping, (own, _) = shop(served)
@@ -66,14 +66,14 @@ def test_a_call_waits_for_the_nodes_with_a_copy_although_another_one_answers(
         assert call.result().version == 1
 
 
-def test_nobody_is_told_to_ask_another_node(served: Served) -> None:
+def test_a_client_is_never_told_to_ask_another_node(served: Served) -> None:
     keeping, (own, _) = shop(served)
     late = pytest.raises((pyesdb.LeaderUnavailable, pyesdb.DeadlineExceeded))
     with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), late:
         db.store("shop").append("s", NewEvent("E", 1), timeout=0.5)
 
 
-def test_a_backup_does_not_wait_for_them_until_its_deadline(
+def test_a_backup_fails_early_when_no_node_with_a_replica_answers(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(forwarding, "PATIENCE_S", 0.2)
@@ -83,7 +83,7 @@ def test_a_backup_does_not_wait_for_them_until_its_deadline(
         db.backup_store("shop", tmp_path / "backup")
 
 
-def test_forwarded_calls_avoid_a_node_with_an_outage(
+def test_forwarded_calls_avoid_a_node_that_has_an_outage(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def append() -> int:

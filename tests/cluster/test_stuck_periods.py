@@ -83,7 +83,7 @@ def ruin(tenants: Tenants) -> None:
 
 @pytest.mark.encryption
 @pytest.mark.parametrize("meanwhile", ["nothing", "restart", "removal"])
-def test_entries_outlast_their_stream_until_the_key_returns(
+def test_entries_are_saved_past_their_stream_until_the_key_returns(
     keyed: Nodes, tmp_path: Path, meanwhile: str
 ) -> None:
     tenants, secret = Tenants(keyed), uuid4().hex
@@ -131,7 +131,7 @@ def test_a_period_stays_until_every_node_has_saved_it(
 
 
 @pytest.mark.encryption
-def test_a_period_stays_while_a_node_is_silent(
+def test_a_period_stays_while_a_node_is_unresponsive(
     keyed: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tenants, surveys = Tenants(keyed), list[None]()
@@ -206,7 +206,7 @@ def test_upkeep_counts_an_open_replica_and_no_missing_file(keyed: Nodes) -> None
     assert list_copies(c, synced) == []
 
 
-def test_a_removed_store_with_damaged_replicas_leaves(
+def test_a_removed_store_with_damaged_replicas_releases_its_stream(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stuck_periods, "GRACE_S", 0.2)
@@ -220,7 +220,7 @@ def test_a_removed_store_with_damaged_replicas_leaves(
     until(lambda: saved_files(nodes.base) == [])
 
 
-def test_before_the_upgrade_a_removed_store_is_named(
+def test_before_the_upgrade_a_removed_store_is_reported(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stuck_periods, "GRACE_S", 0.0)

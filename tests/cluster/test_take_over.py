@@ -67,7 +67,9 @@ def fill(base: Path) -> tuple[str, str]:
 
 
 @pytest.mark.slow
-def test_everything_stays(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_take_over_preserves_all_stores_tokens_and_cursors(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     token, cursor = fill(tmp_path / "a")
     with pyesdb.open(tmp_path / "a") as db:
         before = [(event.position, event.type) for event in db.audit()]
@@ -153,7 +155,7 @@ def replication(program: Path) -> Iterator[Replication]:
     connection.close()
 
 
-def test_logs_begin_after_the_last_entry_also_after_an_interrupt(
+def test_logs_begin_after_the_last_entry_even_after_an_interruption(
     data_dir: Path, replication: Replication
 ) -> None:
     fill(data_dir)
@@ -208,7 +210,7 @@ def test_the_stores_of_a_large_directory_begin_asleep(
         nodes.discard()
 
 
-def test_logs_of_a_take_over_that_was_given_up_are_not_used(
+def test_the_logs_of_an_abandoned_take_over_are_not_used(
     tmp_path: Path, replication: Replication
 ) -> None:
     """The directory was restored from a copy, and has new events when it is taken over again."""
@@ -234,7 +236,7 @@ def test_logs_of_a_take_over_that_was_given_up_are_not_used(
     assert log.first == last_entry(tmp_path / "a" / "stores" / "shop" / "store.db", None) + 1
 
 
-def test_a_new_cluster_without_stores_does_not_use_them_either(
+def test_a_new_empty_cluster_does_not_use_the_logs_of_an_abandoned_take_over(
     tmp_path: Path, replication: Replication, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clusters = [cluster_of("shop", name, three(), SECRET) for name in "abc"]
@@ -251,7 +253,7 @@ def test_a_new_cluster_without_stores_does_not_use_them_either(
     find_or_make_catalog(replication, connection, clusters[2], 10)
 
 
-def test_there_is_a_way_back_until_other_nodes_may_have_the_stores(
+def test_a_take_over_can_be_undone_until_other_nodes_may_have_the_stores(
     data_dir: Path, replication: Replication
 ) -> None:
     fill(data_dir)
@@ -273,7 +275,7 @@ def test_there_is_a_way_back_until_other_nodes_may_have_the_stores(
         pyesdb.open(data_dir)
 
 
-def test_a_take_over_that_comes_too_late_leaves_the_directory_as_it_was(
+def test_a_take_over_that_comes_too_late_leaves_the_directory_unchanged(
     data_dir: Path, replication: Replication
 ) -> None:
     fill(data_dir)
@@ -285,7 +287,7 @@ def test_a_take_over_that_comes_too_late_leaves_the_directory_as_it_was(
         assert len(list(db.store("shop").read("s"))) == 4
 
 
-def test_a_program_that_has_just_looked_at_the_directory_is_refused(
+def test_a_program_that_opens_the_directory_during_a_take_over_is_refused(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It took the directory for a local one, and gets the lock while the node is stopped."""
@@ -302,7 +304,7 @@ def test_a_program_that_has_just_looked_at_the_directory_is_refused(
         pyesdb.open(data_dir)
 
 
-def test_no_new_catalog_is_made_while_a_node_has_stores(
+def test_no_new_catalog_is_created_while_a_node_has_stores(
     tmp_path: Path, replication: Replication
 ) -> None:
     """They would be gone for all clients."""
@@ -324,7 +326,7 @@ def test_no_new_catalog_is_made_while_a_node_has_stores(
     assert find_or_make_catalog(replication, connection, clusters[2], 10) == made
 
 
-def test_the_option_can_stay_when_the_node_has_lost_its_stores_and_all_logs_are_lost(
+def test_an_emptied_node_with_the_take_over_option_waits_for_new_logs(
     tmp_path: Path, replication: Replication, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It waits for new logs like others, and `pyesdb cluster recover` takes it for empty."""
@@ -360,7 +362,7 @@ def test_a_directory_in_use_is_left_alone(data_dir: Path) -> None:
         assert db.store().stats().events == 1
 
 
-def test_a_damaged_store_is_named(data_dir: Path) -> None:
+def test_a_take_over_names_a_damaged_store(data_dir: Path) -> None:
     fill(data_dir)
     (data_dir / "stores" / "shop" / "store.db").unlink()
     with pytest.raises(pyesdb.InvalidTarget, match=r"damaged or missing: shop\. Restore"):
@@ -368,9 +370,7 @@ def test_a_damaged_store_is_named(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("place", ["stores/shop", "trash/gone.*"])
-def test_damage_that_nobody_has_met_is_found_before_anything_changes(
-    data_dir: Path, place: str
-) -> None:
+def test_undetected_damage_is_found_before_anything_changes(data_dir: Path, place: str) -> None:
     """Later the directory is that of a node, and no program could repair the store."""
     fill(data_dir)
     (folder,) = data_dir.glob(place)
@@ -384,7 +384,7 @@ def test_damage_that_nobody_has_met_is_found_before_anything_changes(
     TakeOver(data_dir, None).close()
 
 
-def test_stores_whose_keys_are_missing_are_named(data_dir: Path) -> None:
+def test_a_take_over_names_the_stores_whose_keys_are_missing(data_dir: Path) -> None:
     fill(data_dir)
     write_key_check(data_dir / "stores" / "shop" / "store.db", new_key_check(Key(b"k" * 32)))
     with pytest.raises(pyesdb.InvalidTarget, match=r"keys this node lacks: shop\..*--purge"):

@@ -96,7 +96,7 @@ def test_the_check_knows_whether_this_python_is_strict() -> None:
     assert (ssl.VERIFY_X509_STRICT in get_tls_context(None).verify_flags) == certificates.IS_STRICT
 
 
-def test_an_only_node_needs_no_certificate_for_nats_server(authority: Authority) -> None:
+def test_a_single_node_needs_no_certificate_for_nats_server(authority: Authority) -> None:
     tls = Tls(*authority.sign("localhost", places=""), authority.ca)
     assert check_tls(tls, "localhost", is_alone=True).warnings == ()
 
@@ -120,7 +120,7 @@ def test_the_status_warns_30_days_before_the_expiry(days: int, warns: int, fails
     assert ("expired on" in certificate_problem(state)) == fails
 
 
-def test_the_copy_for_nats_server_takes_only_checked_files(
+def test_only_checked_files_are_copied_for_nats_server(
     tmp_path: Path, authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     def refuse() -> None:
@@ -198,7 +198,7 @@ def test_logs_use_a_renewed_certificate(make: Make, authority: Authority) -> Non
 
 
 @pytest.mark.slow
-def test_a_log_server_that_starts_again_does_not_take_a_refused_certificate(
+def test_a_restarted_log_server_does_not_load_a_refused_certificate(
     make: Make, authority: Authority
 ) -> None:
     members = three()
@@ -261,7 +261,7 @@ def test_the_advice_of_the_status_renews_a_certificate(
 @pytest.mark.slow
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
-def test_a_cluster_whose_nodes_use_tls(tmp_path: Path, authority: Authority) -> None:
+def test_a_cluster_replicates_over_tls(tmp_path: Path, authority: Authority) -> None:
     cert, key = authority.sign("nodes")
     files = ("--tls-cert", str(cert), "--tls-key", str(key), "--tls-ca", str(authority.ca))
     cluster = Cluster(tmp_path, *files)

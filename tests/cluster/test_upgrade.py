@@ -79,7 +79,7 @@ def versions(nodes: Nodes, store_id: str) -> set[int]:
     return {copy.peek(answers.read_machine_version) for copy in copies}
 
 
-def test_nothing_is_raised_until_all_nodes_know_it_and_the_operator_says_so(
+def test_the_machine_version_rises_only_on_request_and_if_all_nodes_know_it(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes.raise_machine()
@@ -154,7 +154,7 @@ def test_a_backup_of_a_later_version_is_restored_only_after_the_upgrade(
 
 
 @pytest.mark.parametrize("is_empty", [False, True])
-def test_a_node_of_the_former_release_does_not_start_after_the_upgrade(
+def test_a_node_of_the_previous_release_does_not_start_after_the_upgrade(
     nodes: Nodes, data_dir: Path, *, is_empty: bool
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
@@ -168,7 +168,7 @@ def test_a_node_of_the_former_release_does_not_start_after_the_upgrade(
         nodes.open()
 
 
-def test_a_running_node_ends_at_an_entry_of_the_catalog_that_it_does_not_know(nodes: Nodes) -> None:
+def test_a_running_node_exits_at_an_unknown_entry_of_the_catalog(nodes: Nodes) -> None:
     """It would go on accepting access tokens that were removed."""
     node, sent = node_of(nodes.databases[0]), list[int]()
     peers: Any = nodes
@@ -328,13 +328,13 @@ def test_the_http_api_defers_no_event_before_the_upgrade(nodes: Nodes) -> None:
         assert ok(client.post(f"{path}/settle?name=n", json=body)) == {"settled": 2}
 
 
-def test_a_release_that_names_no_machine_version_knows_the_second() -> None:
+def test_a_node_that_reports_no_machine_version_is_assumed_to_know_version_2() -> None:
     said = b'{"version": "0.1.0", "time": "2026-01-01T00:00:00Z"}'
     assert msgspec.json.decode(said, type=ServerState).machine == 2
 
 
 @pytest.mark.timeout(240)
-def test_the_last_node_gets_the_later_release(cluster: Cluster) -> None:
+def test_a_cluster_is_upgraded_after_its_last_node_gets_the_later_release(cluster: Cluster) -> None:
     later = [cluster.begin(name, wrapper=AS_LATER) for name in "ab"]
     old = cluster.begin("c")
     for node in *later, old:

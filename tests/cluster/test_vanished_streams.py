@@ -178,7 +178,7 @@ def test_the_period_ends_only_when_all_nodes_have_answered(
 
 
 @pytest.mark.slow
-def test_a_file_that_cannot_be_read_counts_with_the_entries_that_it_was_given(
+def test_an_unreadable_file_counts_with_the_entries_that_it_received(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = Shop(nodes)
@@ -206,7 +206,7 @@ def test_a_node_answers_only_for_a_named_stream_of_a_store_that_it_knows(nodes: 
 
 
 @pytest.mark.slow
-def test_a_file_that_is_leaving_the_trash_does_not_count_as_no_replica(
+def test_a_file_that_is_leaving_the_trash_counts_as_a_replica(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     shop = Shop(nodes)
@@ -225,7 +225,7 @@ def test_a_file_that_is_leaving_the_trash_does_not_count_as_no_replica(
 
 
 @pytest.mark.slow
-def test_a_file_that_has_moved_to_a_newer_id_does_not_count_as_no_replica(nodes: Nodes) -> None:
+def test_a_file_that_has_moved_to_a_newer_id_counts_as_a_replica(nodes: Nodes) -> None:
     """The store is recovered after the request has read its record."""
     shop = Shop(nodes)
     node = shop.nodes[0]
@@ -238,7 +238,7 @@ def test_a_file_that_has_moved_to_a_newer_id_does_not_count_as_no_replica(nodes:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("new_ids", [["market"], ["market", "mall"]], ids=["once", "twice"])
-def test_a_file_under_a_former_id_does_not_count_as_no_replica(
+def test_a_file_under_a_previous_id_counts_as_a_replica(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, new_ids: list[str]
 ) -> None:
     """Node c has the recovery in its catalog, but has not moved its file yet."""
@@ -272,7 +272,7 @@ def test_a_file_under_a_former_id_does_not_count_as_no_replica(
 
 
 @pytest.mark.slow
-def test_a_late_node_moves_its_file_from_the_oldest_former_id_instead_of_copying(
+def test_a_lagging_node_moves_its_file_from_the_oldest_id_instead_of_copying(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On node c, only the test's thread moves files, so the catalog's follower cannot help."""

@@ -14,7 +14,9 @@ from tests.support.server.small_site import SmallSite, use_everything
 
 
 @pytest.mark.slow
-def test_a_node_without_a_copy_answers_every_kind_of_call(served: Served, tmp_path: Path) -> None:
+def test_a_node_without_a_replica_answers_every_kind_of_call(
+    served: Served, tmp_path: Path
+) -> None:
     _, (own, _) = shop(served)
     server = served.servers[own]
     SmallSite(server).work = partial(use_everything, tmp_path)

@@ -38,7 +38,7 @@ def test_a_leader_that_is_cut_off_has_no_majority() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_two_of_three_nodes_are_down(cluster: Cluster) -> None:
+def test_a_node_without_a_majority_refuses_writes_and_recovers(cluster: Cluster) -> None:
     shop = Shop(cluster)
     address = cluster.url("a")
     with pyesdb.open(address) as db, pyesdb.open(f"{address}?consistency=linearizable") as strict:

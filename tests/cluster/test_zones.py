@@ -60,7 +60,7 @@ def test_without_zones_stores_are_where_earlier_releases_put_them() -> None:
 
 
 @pytest.mark.parametrize("zones", ["xyz", "xxyyz", "xxxyyzz", "xxxyyyz", "wwxxyyz", "xxxyyyzzz"])
-def test_the_loss_of_a_zone_leaves_most_copies(zones: str) -> None:
+def test_the_loss_of_a_zone_leaves_a_majority_of_replicas(zones: str) -> None:
     for copies in (3, 5) if len(zones) > 3 else (3,):
         placement = placed(zones, copies)
         assert placement.warnings() == ()
@@ -70,14 +70,14 @@ def test_the_loss_of_a_zone_leaves_most_copies(zones: str) -> None:
             assert survives(placement.hosts(number), placement)
 
 
-def test_the_nodes_of_a_zone_share_its_copies() -> None:
+def test_the_nodes_of_a_zone_share_its_replicas() -> None:
     placement = placed("xxyyz")
     counts = Counter(node for number in STORES for node in placement.hosts(number))
     assert counts["e"] == len(STORES)
     assert all(120 < counts[node] < 180 for node in "abcd")
 
 
-def test_a_drained_node_gives_its_copies_to_its_zone() -> None:
+def test_a_drained_node_moves_its_replicas_within_its_zone() -> None:
     before, after = placed("xxyyz"), placed("xxyyz", drained="a")
     for number in STORES:
         assert set(after.hosts(number)) == {*before.hosts(number), "b"} - {"a"}
@@ -98,7 +98,9 @@ def test_a_drained_node_gives_its_copies_to_its_zone() -> None:
         (placed("xx y "), "no zone is known for c, e"),
     ],
 )
-def test_a_layout_that_a_lost_zone_would_stop_is_named(placement: Placement, said: str) -> None:
+def test_a_layout_that_would_not_survive_the_loss_of_a_zone_is_reported(
+    placement: Placement, said: str
+) -> None:
     assert [said in warning for warning in placement.warnings()] == [True] * bool(said)
 
 
@@ -120,7 +122,7 @@ def test_a_log_does_not_move_to_a_node_that_is_down() -> None:
     assert next_change(log("abc"), placed("xxyyz"), "abcd") is None
 
 
-def test_tags_that_are_in_the_way_are_removed() -> None:
+def test_obsolete_placement_tags_are_removed() -> None:
     zones, cleared = placed("xxyyz", drained="a"), {"placement": None}
     assert next_change(log("ace", without="ad"), zones, FIVE) == cleared
     assert next_change(log("ace", without="bd"), placed("     "), FIVE) == cleared
@@ -128,7 +130,7 @@ def test_tags_that_are_in_the_way_are_removed() -> None:
     assert found == {"num_replicas": 5, **cleared}
 
 
-def test_all_is_not_well_until_a_log_is_spread() -> None:
+def test_the_status_reports_a_problem_until_a_log_is_spread_over_zones() -> None:
     rest: Any = None
     with closing(Replication(rest, placed("xxyyz"), rest)) as logs:
         found = logs.streams.sizes([log("ace"), log("abc"), log("abcde", 5)])
@@ -138,7 +140,7 @@ def test_all_is_not_well_until_a_log_is_spread() -> None:
     assert said == ["", "its log is not spread over the zones yet", ""]
 
 
-def test_a_new_log_names_its_nodes_and_is_made_elsewhere_if_they_are_down() -> None:
+def test_a_new_log_names_its_nodes_and_is_created_elsewhere_if_they_are_down() -> None:
     answers: Any = Answers(
         StreamError("stream not found", number=NO_STREAM),
         StreamError("no suitable peers for placement", number=NO_SERVERS),
@@ -190,7 +192,7 @@ def test_a_drain_waits_for_a_silent_log_but_not_for_a_store_that_is_newer_than_t
 
 
 @pytest.mark.parametrize(("drained_at", "left"), [(9, 2), (8, 1), (6, 0)])
-def test_a_node_that_is_down_has_no_store_that_is_newer_than_its_drain(
+def test_a_drain_does_not_count_stores_created_after_it_on_a_stopped_node(
     drained_at: int, left: int
 ) -> None:
     node, replication = Mock(periods=None), Mock()
@@ -287,7 +289,7 @@ def five(
 
 
 @pytest.mark.slow
-def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) -> None:
+def test_replicas_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) -> None:
     def spread(logs: Logs) -> bool:
         return all(sorted(zones[node] for node in nodes) == [*"xyz"] for nodes in logs.values())
 
@@ -327,7 +329,7 @@ def test_copies_and_logs_follow_the_zones(five: Five, servers: list[LogServer]) 
 
 
 @pytest.mark.slow
-def test_copies_and_log_follow_the_setting_replicas(five: Five) -> None:
+def test_replicas_and_log_follow_the_setting_replicas(five: Five) -> None:
     def arrive(count: int) -> None:
         """Wait until copies and log are on so many nodes, then append."""
         five.nodes.catch_up()

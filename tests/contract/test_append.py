@@ -22,7 +22,7 @@ def test_names_may_be_subclasses_of_str(store: Any) -> None:
     assert (event.stream, event.type, event.content_type, *event.tags) == ("s", "T", "a/b", "t")
 
 
-def test_events_is_one_event_or_any_iterable(store: Any) -> None:
+def test_append_takes_one_event_or_any_iterable(store: Any) -> None:
     store.append("s", one("One"))
     store.append("s", [one("Two"), one("Three")])
     store.append("s", (one("Four"),))
@@ -34,7 +34,7 @@ def test_events_is_one_event_or_any_iterable(store: Any) -> None:
     ("stream", "expected", "error"),
     [("", StreamState.ANY, pyesdb.InvalidStreamName), ("s", -5, pyesdb.RequestError)],
 )
-def test_a_bad_stream_is_refused_before_the_events_are_looked_at(
+def test_a_bad_stream_is_refused_before_the_events_are_iterated(
     store: Any, stream: str, expected: Any, error: type[Exception]
 ) -> None:
     events = iter([one("One"), one("Two")])
@@ -45,7 +45,7 @@ def test_a_bad_stream_is_refused_before_the_events_are_looked_at(
         store.append(stream, None, expected=expected)
 
 
-def test_the_result_gives_first_and_last_of_the_call(store: Any) -> None:
+def test_the_result_has_the_first_and_last_version_of_the_call(store: Any) -> None:
     store.append("other", new_events(4))
     result = store.append("s", new_events(3))
     assert (result.first_version, result.version) == (0, 2)
@@ -61,7 +61,7 @@ def test_an_append_is_all_or_nothing(store: Any) -> None:
     assert everything(store) == before
 
 
-def test_an_empty_append_stores_nothing_and_tells_the_version(store: Any) -> None:
+def test_an_empty_append_stores_nothing_and_returns_the_version(store: Any) -> None:
     nothing = store.append("s", [])
     assert (nothing.count, nothing.version, nothing.first_version) == (0, None, None)
     assert not store.exists("s")
@@ -79,7 +79,7 @@ def test_an_empty_append_checks_expected_and_condition(store: Any) -> None:
         store.append("s", [], condition=AppendCondition(select.event_type("Taken")))
 
 
-def test_no_stream_records_under_events_visible_everywhere(store: Any) -> None:
+def test_events_without_a_stream_are_stored_in_the_events_stream(store: Any) -> None:
     first = store.append(None, one("Loose", tags=["a"]))
     second = store.append(None, one("Loose"))
     assert (first.stream, first.version, second.version) == ("$events", 0, 1)
@@ -90,7 +90,7 @@ def test_no_stream_records_under_events_visible_everywhere(store: Any) -> None:
 
 
 @pytest.mark.parametrize("expected", [0, StreamState.NO_STREAM, StreamState.EXISTS])
-def test_no_stream_takes_only_any(store: Any, expected: Any) -> None:
+def test_an_append_without_a_stream_accepts_only_expected_any(store: Any, expected: Any) -> None:
     store.append(None, one())
     with pytest.raises(pyesdb.RequestError):
         store.append(None, one(), expected=expected)
@@ -116,7 +116,7 @@ def test_expected_refuses_bool_negative_and_other_types(own_store: Any, expected
 
 
 @pytest.mark.slow
-def test_ten_thousand_events_are_one_call(own_store: Any) -> None:
+def test_one_call_can_append_ten_thousand_events(own_store: Any) -> None:
     result = own_store.append("s", new_events(10_000))
     assert (result.count, result.version, result.position) == (10_000, 9_999, 10_000)
     with own_store.read("s", from_version=9_998) as events:
@@ -141,7 +141,7 @@ def test_an_event_of_one_mebibyte_is_kept_and_a_bigger_one_refused(own_store: An
     assert versions(own_store.read("s")) == [0]
 
 
-def test_more_than_four_mebibytes_a_call_are_refused(own_store: Any) -> None:
+def test_more_than_four_mebibytes_in_one_call_are_refused(own_store: Any) -> None:
     big = [one(data=b"x" * (MIB - 4096)) for _ in range(3)]
     own_store.append("s", big)
     with pytest.raises(pyesdb.LimitExceeded) as caught:

@@ -33,7 +33,7 @@ def test_positions_follow_the_order_of_the_appends(store: Any) -> None:
     assert [e.stream for e in store.read_all()] == ["b", "b", "a"]
 
 
-def test_one_refusal_leaves_nothing_of_all(store: Any) -> None:
+def test_one_refusal_stores_none_of_the_appends(store: Any) -> None:
     store.append("b", one())
     before = everything(store)
     with pytest.raises(pyesdb.WrongExpectedVersion) as caught:
@@ -50,7 +50,7 @@ def test_one_refusal_leaves_nothing_of_all(store: Any) -> None:
     assert not store.exists("c")
 
 
-def test_a_tombstoned_stream_refuses_all(store: Any) -> None:
+def test_a_tombstoned_stream_fails_all_appends(store: Any) -> None:
     store.append("dead", one())
     store.tombstone_stream("dead")
     with pytest.raises(pyesdb.StreamTombstoned):
@@ -58,7 +58,7 @@ def test_a_tombstoned_stream_refuses_all(store: Any) -> None:
     assert not store.exists("a")
 
 
-def test_a_stream_may_appear_again(store: Any) -> None:
+def test_a_stream_may_appear_more_than_once(store: Any) -> None:
     appends = [
         Append("a", [], expected=NO_STREAM),
         Append("a", new_events(2)),
@@ -152,7 +152,7 @@ def test_the_same_new_events_with_expected_versions_are_stored_once(store: Any) 
     assert head(store) == 4
 
 
-def test_a_condition_holds_for_all_of_them(store: Any) -> None:
+def test_a_condition_applies_to_all_appends(store: Any) -> None:
     store.append("s", one("Taken", tags=["seat-1"]))
     condition = AppendCondition(select.tags("seat-1"))
     with pytest.raises(pyesdb.ConditionFailed) as caught:
@@ -161,27 +161,27 @@ def test_a_condition_holds_for_all_of_them(store: Any) -> None:
     assert head(store) == 1
 
 
-def test_expected_is_judged_before_condition(store: Any) -> None:
+def test_expected_is_checked_before_the_condition(store: Any) -> None:
     store.append("s", one("Taken"))
     condition = AppendCondition(select.event_type("Taken"))
     with pytest.raises(pyesdb.WrongExpectedVersion):
         store.append_many([Append("a", one(), expected=EXISTS)], condition=condition)
 
 
-def test_events_of_no_stream_may_be_among_them(store: Any) -> None:
+def test_an_append_without_a_stream_may_be_among_the_appends(store: Any) -> None:
     done = store.append_many([Append(None, one("Loose")), Append("a", one())])
     assert [r.stream for r in done.results] == ["$events", "a"]
     assert [e.stream for e in store.read_all()] == ["$events", "a"]
 
 
-def test_no_appends_store_nothing(store: Any) -> None:
+def test_an_empty_list_of_appends_stores_nothing(store: Any) -> None:
     done = store.append_many([])
     assert done.results == ()
     assert head(store) == 0
 
 
 @pytest.mark.parametrize("bad", [None, 5, "a", [one()], [("a", one())]])
-def test_what_is_not_an_append_is_refused(store: Any, bad: Any) -> None:
+def test_an_item_that_is_not_an_append_is_refused(store: Any, bad: Any) -> None:
     with pytest.raises(pyesdb.RequestError):
         store.append_many(bad)
     assert head(store) == 0

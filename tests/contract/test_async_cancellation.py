@@ -42,7 +42,7 @@ def test_a_cancelled_append_is_withdrawn_or_committed_never_half(data_dir: Path)
     asyncio.run(main())
 
 
-def test_a_task_that_saw_its_result_had_it_stored(data_dir: Path) -> None:
+def test_an_append_whose_task_saw_its_result_is_stored(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()
@@ -66,7 +66,7 @@ def test_a_task_that_saw_its_result_had_it_stored(data_dir: Path) -> None:
     asyncio.run(main())
 
 
-def test_a_cancelled_call_may_be_asked_for_or_repeated_by_its_command_id(data_dir: Path) -> None:
+def test_a_cancelled_call_can_be_looked_up_or_repeated_by_its_command_id(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store, command, event = db.store(), uuid4(), one()
@@ -81,7 +81,7 @@ def test_a_cancelled_call_may_be_asked_for_or_repeated_by_its_command_id(data_di
     asyncio.run(main())
 
 
-def test_cancelling_one_of_a_group_disturbs_nobody_else(data_dir: Path) -> None:
+def test_cancelling_one_call_of_a_batch_does_not_affect_the_others(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()
@@ -112,7 +112,7 @@ def test_a_cancelled_read_leaves_the_store_usable(data_dir: Path) -> None:
     asyncio.run(main())
 
 
-def test_wait_for_raises_its_timeout_and_the_store_goes_on(data_dir: Path) -> None:
+def test_a_timeout_of_wait_for_leaves_the_store_usable(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()
@@ -156,7 +156,7 @@ def test_each_task_has_its_own_deadline(data_dir: Path, monkeypatch: pytest.Monk
     asyncio.run(main())
 
 
-def test_a_handle_of_another_loop_is_a_wrong_event_loop(data_dir: Path) -> None:
+def test_using_a_handle_on_another_loop_raises_wrong_event_loop(data_dir: Path) -> None:
     kept: dict[str, Any] = {}
 
     async def first() -> None:
@@ -196,9 +196,7 @@ def test_two_loops_may_each_have_their_own_handle(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("steps", range(8))
-def test_closing_with_calls_in_flight_answers_each_of_them_truly(
-    data_dir: Path, steps: int
-) -> None:
+def test_closing_gives_each_call_in_flight_a_correct_outcome(data_dir: Path, steps: int) -> None:
     async def main() -> tuple[set[str], set[str]]:
         db = await pyesdb.open_async(data_dir, durability="os")
         store = db.store()
@@ -251,7 +249,7 @@ def test_a_database_whose_opening_was_cancelled_is_closed(
     pyesdb.open(data_dir, exclusive=True).close()  # this process has it closed
 
 
-def test_a_database_that_was_just_open_when_it_was_cancelled_is_closed(data_dir: Path) -> None:
+def test_a_database_that_opened_just_before_the_cancellation_is_closed(data_dir: Path) -> None:
     async def main() -> None:
         threads = ThreadPoolExecutor(1)
         asyncio.get_running_loop().set_default_executor(threads)
@@ -267,7 +265,7 @@ def test_a_database_that_was_just_open_when_it_was_cancelled_is_closed(data_dir:
     pyesdb.open(data_dir, exclusive=True).close()
 
 
-def test_what_is_open_is_not_opened_again_by_entering_it(data_dir: Path) -> None:
+def test_entering_an_awaited_opening_does_not_open_a_second_time(data_dir: Path) -> None:
     async def main() -> None:
         opening = pyesdb.open_async(data_dir, durability="os")
         async with opening as db:

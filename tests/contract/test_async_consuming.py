@@ -60,7 +60,9 @@ def test_a_consumer_starts_when_it_is_entered_or_first_stepped(tmp_path: Path) -
     run(tmp_path, test)
 
 
-def test_iterating_handling_and_coroutine_handlers(tmp_path: Path) -> None:
+def test_a_consumer_supports_iteration_handling_blocks_and_coroutine_handlers(
+    tmp_path: Path,
+) -> None:
     async def test(store: Any) -> None:
         handled: list[int] = []
         async with store.consume("sub") as consumer:
@@ -86,7 +88,7 @@ def test_iterating_handling_and_coroutine_handlers(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("workers", [2, 4])
-def test_worker_tasks_overlap_but_not_in_one_stream(tmp_path: Path, workers: int) -> None:
+def test_worker_tasks_overlap_except_within_one_stream(tmp_path: Path, workers: int) -> None:
     async def test(store: Any) -> None:
         under_way: set[str] = set()
         most = 0
@@ -154,7 +156,7 @@ def test_a_cancelled_get_loses_nothing(tmp_path: Path) -> None:
     run(tmp_path, test)
 
 
-def test_a_claim_that_was_stored_while_its_task_was_cancelled_is_not_forgotten(
+def test_a_claim_stored_during_the_cancellation_of_its_task_is_not_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = StoreRuntime.submit_async

@@ -28,7 +28,7 @@ def run(data_dir: Path, body: Callable[[Any], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_it_starts_when_it_is_entered_or_first_stepped(data_dir: Path) -> None:
+def test_a_follower_starts_when_it_is_entered_or_first_stepped(data_dir: Path) -> None:
     async def body(store: Any) -> None:
         await store.append("a", new_events(2))
         entered, stepped = store.follow(after="end"), store.follow(after="end")
@@ -48,7 +48,7 @@ def test_it_starts_when_it_is_entered_or_first_stepped(data_dir: Path) -> None:
     run(data_dir, body)
 
 
-def test_errors_come_when_it_starts(data_dir: Path) -> None:
+def test_errors_are_raised_when_the_follower_starts(data_dir: Path) -> None:
     async def body(store: Any) -> None:
         follower = store.follow(after=-1)
         with pytest.raises(pyesdb.RequestError):
@@ -76,7 +76,7 @@ def test_a_cancelled_wait_loses_nothing(data_dir: Path) -> None:
     run(data_dir, body)
 
 
-def test_a_commit_between_the_look_and_the_wait_is_not_missed(
+def test_a_commit_between_the_poll_and_the_wait_is_not_missed(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def body(store: Any) -> None:
@@ -128,7 +128,7 @@ def test_a_step_that_is_cancelled_while_it_reads_loses_nothing(
     run(data_dir, body)
 
 
-def test_an_error_of_a_read_that_was_cancelled_is_not_left_over(
+def test_the_error_of_a_cancelled_read_is_not_raised_later(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go_on = threading.Event(), threading.Event()
@@ -157,7 +157,7 @@ def test_an_error_of_a_read_that_was_cancelled_is_not_left_over(
     run(data_dir, body)
 
 
-def test_every_task_of_the_loop_is_cancelled_while_it_reads(
+def test_a_follower_survives_the_cancellation_of_all_tasks_during_a_read(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Including the follower's own task: its thread continues to read, and nothing awaits it."""
@@ -211,7 +211,7 @@ def test_stop_ends_a_wait_from_the_loop_and_from_a_thread(data_dir: Path) -> Non
     run(data_dir, body)
 
 
-def test_stopped_before_it_started(data_dir: Path) -> None:
+def test_a_follower_can_be_stopped_before_it_starts(data_dir: Path) -> None:
     async def body(store: Any) -> None:
         await store.append("a", one())
         follower = store.follow()

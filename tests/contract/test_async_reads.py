@@ -51,7 +51,7 @@ def test_open_async_can_be_awaited_or_entered(data_dir: Path) -> None:
     asyncio.run(main())
 
 
-def test_errors_of_opening_come_when_awaited(data_dir: Path) -> None:
+def test_errors_of_opening_are_raised_when_awaited(data_dir: Path) -> None:
     async def main() -> None:
         with pytest.raises(pyesdb.DatabaseNotFound):
             await pyesdb.open_async(data_dir, create=False)
@@ -76,7 +76,7 @@ PLAIN["Database"].append("audit")
 
 
 @pytest.mark.parametrize("kind", PLAIN)
-def test_what_is_never_awaited_is_no_coroutine_and_the_rest_is(kind: str) -> None:
+def test_only_the_methods_that_are_awaited_are_coroutine_functions(kind: str) -> None:
     twin = getattr(pyesdb, f"Async{kind}")
     for name, member in vars(getattr(pyesdb, kind)).items():
         if name.startswith("_") or not callable(member):
@@ -151,7 +151,7 @@ def test_to_list_and_first_start_the_read(play: Any) -> None:
     play(body)
 
 
-def test_missing_ok_gives_no_stream_once_started(play: Any) -> None:
+def test_missing_ok_reports_no_stream_after_the_start(play: Any) -> None:
     async def body(db: Any, store: Any) -> None:
         async with store.read("never", missing_ok=True) as events:
             assert events.version is StreamState.NO_STREAM
@@ -265,7 +265,7 @@ def test_32_tasks_creating_one_store_have_one_winner(play: Any) -> None:
     play(body)
 
 
-def test_the_loop_goes_on_while_calls_wait(play: Any) -> None:
+def test_the_loop_keeps_running_while_calls_wait(play: Any) -> None:
     """A call that kept the loop would end by its deadline before the loop turns again."""
 
     async def body(db: Any, store: Any) -> None:
@@ -299,7 +299,7 @@ def test_a_read_of_one_page_takes_one_trip_to_the_pool(
     play(body)
 
 
-def test_to_list_gives_what_is_left_over_many_pages(play: Any) -> None:
+def test_to_list_returns_the_remaining_events_of_many_pages(play: Any) -> None:
     async def body(db: Any, store: Any) -> None:
         await store.append("s", new_events(3000))
         events = store.read("s")
@@ -311,7 +311,7 @@ def test_to_list_gives_what_is_left_over_many_pages(play: Any) -> None:
 
 
 @pytest.mark.parametrize("entered", [False, True])
-def test_others_come_in_between_the_pieces_of_a_scan(
+def test_other_calls_run_between_the_pieces_of_a_scan(
     play: Any, monkeypatch: pytest.MonkeyPatch, entered: bool
 ) -> None:
     answered = threading.Event()
@@ -348,7 +348,7 @@ def test_others_come_in_between_the_pieces_of_a_scan(
     play(body)
 
 
-def test_calls_go_on_while_stores_are_scavenged(play: Any) -> None:
+def test_calls_continue_while_stores_are_scavenged(play: Any) -> None:
     answered, waited = threading.Event(), list[bool]()
 
     async def body(db: Any, store: Any) -> None:
@@ -372,7 +372,9 @@ def test_calls_go_on_while_stores_are_scavenged(play: Any) -> None:
     play(body)
 
 
-def test_calls_go_on_while_stores_are_updated(play: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_calls_continue_while_stores_are_updated(
+    play: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     answered, waited = threading.Event(), list[bool]()
     real = settings.apply_to_store
 

@@ -39,7 +39,9 @@ def test_audit_is_in_order_and_continues_after_a_position(db: Any) -> None:
 
 
 @pytest.mark.parametrize("store_id", [None, "default"])
-def test_audit_ends_where_it_was_when_it_began(db: Any, store_id: str | None) -> None:
+def test_the_audit_ends_at_the_position_that_it_had_when_it_began(
+    db: Any, store_id: str | None
+) -> None:
     before = [e.position for e in db.audit(store_id=store_id)]
     found: list[int] = []
     for event in db.audit(store_id=store_id):
@@ -49,7 +51,7 @@ def test_audit_ends_where_it_was_when_it_began(db: Any, store_id: str | None) ->
     assert found == before
 
 
-def test_audit_of_one_store_is_only_about_it(db: Any) -> None:
+def test_the_audit_of_one_store_has_only_its_entries(db: Any) -> None:
     for name in ("a", "ab", "b"):
         db.create_store(name)
     about = list(db.audit(store_id="a"))
@@ -57,7 +59,7 @@ def test_audit_of_one_store_is_only_about_it(db: Any) -> None:
     assert {e.stream for e in about} == {"$store-a"}
 
 
-def test_an_entry_tells_who_when_what_from_where(clock: Any, db: Any) -> None:
+def test_an_entry_records_the_time_the_change_the_process_and_the_host(clock: Any, db: Any) -> None:
     clock.move(days=1)
     db.create_store("a", description="Acme")
     created = next(e for e in db.audit(store_id="a") if e.type == "StoreCreated")
@@ -68,7 +70,7 @@ def test_an_entry_tells_who_when_what_from_where(clock: Any, db: Any) -> None:
     assert socket.gethostname() in told
 
 
-def test_the_incarnation_is_the_position_of_created(db: Any) -> None:
+def test_the_incarnation_is_the_position_of_the_creation_event(db: Any) -> None:
     db.create_store("a")
     created = next(e for e in db.audit(store_id="a") if e.type == "StoreCreated")
     assert db.list_stores()["a"].incarnation == created.position
@@ -95,6 +97,6 @@ def test_audit_survives_purge_and_restart(open_db: Any, data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("after", [-1, True, "1", 1.5])
-def test_after_of_audit_is_a_position(db: Any, after: Any) -> None:
+def test_the_after_argument_of_audit_must_be_a_position(db: Any, after: Any) -> None:
     with pytest.raises(pyesdb.RequestError):
         list(db.audit(after=after))

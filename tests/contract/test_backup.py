@@ -32,7 +32,7 @@ def left(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir() if path.name != "data")
 
 
-def test_a_backup_says_what_it_is(db: Any, target: Path) -> None:
+def test_a_backup_returns_its_path_position_size_and_checksum(db: Any, target: Path) -> None:
     store = db.store()
     store.append("s", new_events(3))
     info = db.backup_store("default", target)
@@ -73,7 +73,7 @@ def test_progress_ends_at_the_total(db: Any, target: Path) -> None:
     assert seen[-1][0] == seen[-1][1] == backup_format.read_manifest(target).bytes
 
 
-def test_what_progress_raises_ends_the_backup(db: Any, target: Path) -> None:
+def test_an_exception_in_on_progress_aborts_the_backup(db: Any, target: Path) -> None:
     def enough(done: int, total: int) -> None:
         raise BrokenPipeError(f"{done} of {total}")
 
@@ -83,7 +83,7 @@ def test_what_progress_raises_ends_the_backup(db: Any, target: Path) -> None:
     db.backup_store("default", target)
 
 
-def test_what_is_written_meanwhile_is_not_in_it(
+def test_a_backup_excludes_events_that_are_written_meanwhile(
     db: Any, target: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a commit between any two pages, the backup is still a consistent state."""
@@ -131,12 +131,14 @@ def test_a_path_that_is_taken_meanwhile_is_not_overwritten(
 
 
 @pytest.mark.parametrize("path", ["", "a\0b", b"bytes", 7, None, "missing/folder/file"])
-def test_paths_that_name_no_file(db: Any, path: Any) -> None:
+def test_a_path_that_names_no_file_is_refused(db: Any, path: Any) -> None:
     with pytest.raises(RequestError):
         db.backup_store("default", path)
 
 
-def test_paths_that_are_refused(db: Any, data_dir: Path, tmp_path: Path) -> None:
+def test_bad_targets_and_arguments_are_refused_and_leave_no_file(
+    db: Any, data_dir: Path, tmp_path: Path
+) -> None:
     for path in (tmp_path, data_dir / "stores" / "x", data_dir / "trash" / "y"):
         with pytest.raises(RequestError):
             db.backup_store("default", path)
@@ -188,7 +190,7 @@ def test_macos_flushes_the_drive_as_appends_do(
         assert {"exports", "events"} <= flushed
 
 
-def test_a_damaged_store_is_named(db: Any, data_dir: Path, target: Path) -> None:
+def test_the_error_names_a_damaged_store(db: Any, data_dir: Path, target: Path) -> None:
     file = data_dir / "stores" / "default" / "store.db"
     db.store().append("s", [NewEvent("Big", b"x" * 3000) for _ in range(500)])
     db.close()
@@ -205,7 +207,7 @@ def test_a_damaged_store_is_named(db: Any, data_dir: Path, target: Path) -> None
 
 
 @pytest.mark.slow
-def test_a_killed_backup_is_no_backup(db: Any, data_dir: Path, target: Path) -> None:
+def test_a_killed_backup_leaves_no_valid_file(db: Any, data_dir: Path, target: Path) -> None:
     code = (
         "import os, signal, sys, pyesdb\n"
         "from pyesdb.engine.node import reconcile\n"
@@ -219,7 +221,9 @@ def test_a_killed_backup_is_no_backup(db: Any, data_dir: Path, target: Path) -> 
     assert [name.rpartition(".")[2] for name in left(target.parent)] == ["part"]
 
 
-def test_read_only_and_other_threads(db: Any, data_dir: Path, target: Path) -> None:
+def test_backups_work_from_several_threads_and_read_only_handles(
+    db: Any, data_dir: Path, target: Path
+) -> None:
     store = db.store()
     store.append("s", new_events(2))
     threads = [

@@ -212,7 +212,7 @@ def test_a_callback_that_raises_ends_scavenge_and_damages_nothing(own_store: Any
     assert [e.stream for e in own_store.read_all()] == ["t"]
 
 
-def test_a_huge_condition_or_query_is_judged_or_refused_by_name(own_store: Any) -> None:
+def test_a_huge_condition_or_query_is_evaluated_or_refused_by_name(own_store: Any) -> None:
     own_store.append("s", one("Taken", tags=["t7"]))
 
     def wide() -> None:
@@ -231,7 +231,7 @@ def test_a_huge_condition_or_query_is_judged_or_refused_by_name(own_store: Any) 
     assert own_store.append("s", one()).version == 1
 
 
-def test_a_command_id_may_not_be_taken_for_something_else(own_store: Any) -> None:
+def test_a_command_id_cannot_be_reused_for_other_content(own_store: Any) -> None:
     command = uuid4()
     own_store.append("s", one(), command_id=command)
     with pytest.raises(pyesdb.CommandMismatch):
@@ -273,7 +273,7 @@ def test_a_directory_without_permission_is_access_denied() -> None:
         assert list(closed.iterdir()) == []
 
 
-def test_a_place_where_nothing_can_be_made_is_a_named_error(open_db: Any) -> None:
+def test_an_unusable_location_raises_a_typed_error(open_db: Any) -> None:
     with pytest.raises(pyesdb.PyesdbError) as caught:
         open_db("/proc/pyesdb-data")
     assert "/proc/pyesdb-data" in str(caught.value)
@@ -281,7 +281,7 @@ def test_a_place_where_nothing_can_be_made_is_a_named_error(open_db: Any) -> Non
         open_db("/dev/null/data")
 
 
-def test_a_path_of_a_megabyte_is_a_named_error(open_db: Any, tmp_path: Path) -> None:
+def test_a_path_of_a_megabyte_raises_a_typed_error(open_db: Any, tmp_path: Path) -> None:
     for target in ("x" * 1_000_000, str(tmp_path / ("y" * 300)), "a/" * 5000):
         with pytest.raises(pyesdb.PyesdbError) as caught:
             open_db(target)
@@ -311,14 +311,14 @@ ADVICE: dict[str, tuple[Any, str]] = {
 
 
 @pytest.mark.parametrize("name", ADVICE)
-def test_a_near_miss_says_what_to_write(store: Any, name: str) -> None:
+def test_the_error_for_a_near_miss_suggests_the_correct_call(store: Any, name: str) -> None:
     call, advice = ADVICE[name]
     with pytest.raises(pyesdb.RequestError) as caught:
         call(store)
     assert advice in str(caught.value)
 
 
-def test_a_version_that_is_a_cursor_has_no_position_to_give(two: Any) -> None:
+def test_the_error_for_a_cursor_as_version_does_not_suggest_its_position(two: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         two.read("s", from_version=CURSOR)
     assert ".position" not in str(caught.value)

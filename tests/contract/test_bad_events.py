@@ -57,7 +57,7 @@ def test_a_bad_stream_name_is_refused_by_every_call(own_store: Any, name: str) -
     assert list(own_store.streams(system=True)) == []
 
 
-def test_none_is_no_stream_only_in_append(own_store: Any) -> None:
+def test_only_append_accepts_none_as_the_stream(own_store: Any) -> None:
     for call in READERS.keys() - {"append", "append_many"}:
         with pytest.raises(pyesdb.InvalidStreamName):
             READERS[call](own_store, None)
@@ -109,7 +109,7 @@ def test_a_bad_part_of_an_event_is_an_invalid_event_naming_it(name: str) -> None
     assert len(str(caught.value)) < 2000
 
 
-def test_bare_text_as_tags_says_how_to_write_it() -> None:
+def test_the_error_for_a_bare_string_as_tags_shows_the_correct_form() -> None:
     with pytest.raises(pyesdb.InvalidEvent) as caught:
         NewEvent("T", tags="eu")
     assert "[" in str(caught.value) or "list" in str(caught.value)
@@ -131,7 +131,9 @@ def test_bare_text_as_tags_says_how_to_write_it() -> None:
     ],
     ids=lambda bad: type(bad).__name__,
 )
-def test_what_is_no_event_is_refused_and_nothing_stored(own_store: Any, bad: Any) -> None:
+def test_an_object_that_is_not_an_event_is_refused_and_nothing_is_stored(
+    own_store: Any, bad: Any
+) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         own_store.append("s", bad)
     assert "NewEvent" in str(caught.value)
@@ -147,7 +149,7 @@ def test_a_recorded_event_is_not_appended_by_accident(own_store: Any) -> None:
 
 
 @pytest.mark.parametrize("error", [KeyError, TypeError, AttributeError, RuntimeError])
-def test_an_iterable_that_raises_stores_nothing_and_its_error_comes_out(
+def test_an_iterable_that_raises_stores_nothing_and_its_error_propagates(
     own_store: Any, error: type[Exception]
 ) -> None:
     def broken() -> Any:

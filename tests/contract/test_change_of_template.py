@@ -34,7 +34,7 @@ def test_a_store_moves_to_another_template_and_follows_it(plans: Any) -> None:
     assert full(store)
 
 
-def test_the_move_holds_after_reopening_and_in_the_trash(
+def test_the_new_template_persists_after_reopening_and_in_the_trash(
     plans: Any, open_db: Callable[..., Any], data_dir: Path
 ) -> None:
     plans.create_store("t", template="free")
@@ -48,13 +48,13 @@ def test_the_move_holds_after_reopening_and_in_the_trash(
     assert db.list_stores()["t"].template == "gold"
 
 
-def test_none_leaves_it_without_a_template(plans: Any) -> None:
+def test_none_removes_the_template_of_a_store(plans: Any) -> None:
     plans.create_store("t", template="free")
     assert plans.update_store("t", template=None).max_events is None
     assert plans.list_stores()["t"].template is None
 
 
-def test_one_that_does_not_exist_changes_nothing(plans: Any) -> None:
+def test_an_unknown_template_changes_nothing(plans: Any) -> None:
     plans.create_store("t", template="free")
     with pytest.raises(pyesdb.InvalidConfig, match="the templates are free, gold"):
         plans.update_store("t", template="glod", max_events=9)

@@ -7,7 +7,7 @@ from typing import Any
 from pyesdb import NewEvent, select
 
 
-def test_what_a_lost_consumer_held_comes_again_after_ack_timeout(
+def test_the_events_of_a_lost_consumer_are_redelivered_after_ack_timeout(
     open_db: Any, data_dir: Any, clock: Any
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -24,7 +24,7 @@ def test_what_a_lost_consumer_held_comes_again_after_ack_timeout(
         assert consumer.get(0).attempt == 2
 
 
-def test_created_goes_on_and_never_back(own_store: Any, clock: Any) -> None:
+def test_created_keeps_advancing_after_the_clock_is_set_back(own_store: Any, clock: Any) -> None:
     first = own_store.append("s", NewEvent("A"))
     assert first.version == 0
     clock.move(hours=-1)

@@ -74,14 +74,14 @@ def test_a_cloudevent_comes_back_equal(own_store: Any, name: str) -> None:
     assert own_store.read("s").first().to_cloudevent() == cloud
 
 
-def test_what_times_mean() -> None:
+def test_times_with_leap_seconds_and_offsets_are_parsed() -> None:
     seconds = {"2016-12-31T23:59:60Z": 0, "2017-01-01t00:00:07z": 7, "2017-01-01T05:30:09+05:30": 9}
     for text, second in seconds.items():
         event = NewEvent.from_cloudevent(MINIMAL | {"time": text})
         assert event.time == datetime(2017, 1, 1, 0, 0, second, tzinfo=UTC)
 
 
-def test_what_data_means() -> None:
+def test_data_and_its_content_type_are_taken_from_the_cloudevent() -> None:
     """Without a type it is JSON, however it is written."""
     for cloud, data, kind in (
         (MINIMAL, b"{}", "application/json"),
@@ -132,7 +132,7 @@ def test_an_event_comes_back_equal_through_a_cloudevent(db: Any) -> None:
         assert set(second.tags) == set(first.tags)
 
 
-def test_what_is_given_out_is_a_valid_cloudevent(own_store: Any) -> None:
+def test_to_cloudevent_returns_a_valid_cloudevent(own_store: Any) -> None:
     own_store.append("order-1", [one("T", {"a": 1}, tags=["x"]), NewEvent("T", b"\xff")])
     for event in own_store.read("order-1"):
         cloud = event.to_cloudevent()
@@ -163,7 +163,7 @@ BAD: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_is_no_cloudevent_is_an_invalid_event(name: str) -> None:
+def test_an_invalid_cloudevent_raises_invalid_event(name: str) -> None:
     with pytest.raises(pyesdb.InvalidEvent) as caught:
         NewEvent.from_cloudevent(BAD[name])
     assert len(str(caught.value)) > 15

@@ -68,7 +68,7 @@ def test_without_a_match_the_append_is_stored(seats: Any, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", MATCHING)
-def test_after_looks_only_at_later_positions(seats: Any, name: str) -> None:
+def test_after_checks_only_later_positions(seats: Any, name: str) -> None:
     selector, matching = MATCHING[name]
     last = max(matching)
     with pytest.raises(pyesdb.ConditionFailed) as caught:
@@ -77,7 +77,7 @@ def test_after_looks_only_at_later_positions(seats: Any, name: str) -> None:
     assert seats.append("x", one(), condition=AppendCondition(selector, after=last)).count == 1
 
 
-def test_the_head_of_a_read_is_what_after_needs(seats: Any) -> None:
+def test_the_head_of_a_read_can_be_used_as_after(seats: Any) -> None:
     boundary = select.tags("flight-1")
     with seats.read_all(select=boundary) as events:
         seen = [e.position for e in events]
@@ -100,7 +100,7 @@ def test_a_condition_does_not_see_its_own_events(store: Any) -> None:
         store.append(None, one(tags=["user-1"]), condition=unique)
 
 
-def test_expected_is_judged_before_condition_and_both_must_hold(seats: Any) -> None:
+def test_expected_is_checked_before_the_condition_and_both_must_hold(seats: Any) -> None:
     fails = AppendCondition(select.event_type("Booked"))
     holds = AppendCondition(select.event_type("Nothing"))
     with pytest.raises(pyesdb.WrongExpectedVersion):
@@ -125,7 +125,7 @@ def test_a_condition_still_sees_deleted_and_truncated_events_until_scavenge(stor
         store.append(None, one(), condition=AppendCondition(select.tags(tag)))
 
 
-def test_a_pattern_and_a_payload_are_refused_or_judged_but_never_ignored(seats: Any) -> None:
+def test_a_pattern_and_a_payload_are_refused_or_checked_but_never_ignored(seats: Any) -> None:
     seats.append("p", one("Paid", data={"customer": 42}))
     for selector in (select.pattern(stream="p*"), select.payload({"customer": 42})):
         with pytest.raises((pyesdb.ConditionFailed, pyesdb.InvalidSelector)):
@@ -142,7 +142,7 @@ def test_a_repeat_of_a_conditional_append_gets_its_first_result(store: Any) -> N
 
 
 @pytest.mark.parametrize("after", [-1, True, 1.5, "1"])
-def test_after_of_a_condition_is_a_position(kept_own: Any, after: Any) -> None:
+def test_the_after_argument_of_a_condition_must_be_a_position(kept_own: Any, after: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         kept_own.append(None, one(), condition=AppendCondition(select.tags("a"), after=after))
     assert "after" in str(caught.value)
@@ -155,7 +155,7 @@ def test_a_condition_takes_a_selector(kept_own: Any, bad: Any) -> None:
 
 
 @pytest.mark.parametrize("bad", ["Booked", 5, select.tags("a")])
-def test_condition_takes_an_append_condition(kept_own: Any, bad: Any) -> None:
+def test_the_condition_argument_must_be_an_append_condition(kept_own: Any, bad: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         kept_own.append(None, one(), condition=bad)
     assert "AppendCondition" in str(caught.value)

@@ -40,7 +40,7 @@ def in_a_file_of_a_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("says", [in_code, in_a_file, in_variables, in_a_file_of_a_variable])
-def test_every_setting_reaches_stores_that_are_created_and_no_other(
+def test_settings_apply_only_to_newly_created_stores(
     says: Says, open_db: Any, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -69,12 +69,12 @@ def test_parameters_win_over_config_and_config_over_variables(
     assert (found.timeout, found.durability, found.max_events) == (40.0, "os", 30)
 
 
-def test_memory_is_durable_by_os_whatever_config_says(open_db: Any) -> None:
+def test_a_memory_database_always_has_durability_os(open_db: Any) -> None:
     db = open_db(":memory:", config={"durability": "fsync"})
     assert db.get_store_config("default").durability == "os"
 
 
-def test_a_limit_from_config_holds(open_db: Any) -> None:
+def test_a_limit_from_config_is_enforced(open_db: Any) -> None:
     db = open_db(":memory:", config={"max_events": 1})
     db.store().append("s", one())
     with pytest.raises(pyesdb.LimitExceeded):
@@ -88,7 +88,7 @@ def test_a_bad_config_opens_nothing(config: Any, open_db: Any, data_dir: Path) -
     assert not data_dir.exists()
 
 
-def test_max_stores_counts_what_exists(open_db: Any, data_dir: Path) -> None:
+def test_max_stores_counts_existing_stores(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os", config={"max_stores": 3})
     db.create_store("a")
     db.create_store("b")
@@ -107,7 +107,7 @@ def test_max_stores_counts_what_exists(open_db: Any, data_dir: Path) -> None:
         db.create_store("a")
 
 
-def test_max_stores_counts_what_is_recovered(open_db: Any, data_dir: Path) -> None:
+def test_max_stores_counts_recovered_stores(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os", config={"max_stores": 2})
     db.create_store("a").append("s", one())
     db.remove_store("a")
@@ -146,13 +146,13 @@ def test_max_open_stores_belongs_to_the_directory_in_this_process(data_dir: Path
                 assert most(db) == 9
 
 
-def test_a_directory_that_is_full_opens(open_db: Any, data_dir: Path) -> None:
+def test_a_directory_that_has_reached_max_stores_opens(open_db: Any, data_dir: Path) -> None:
     open_db(data_dir, durability="os").create_store("a")
     db = open_db(data_dir, durability="os", config={"max_stores": 1})
     assert sorted(db.list_stores()) == ["a", "default"]
 
 
-def test_a_store_that_is_added_behind_the_count_counts(
+def test_max_stores_counts_a_store_that_is_added_during_the_check(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = {"max_stores": 2}
@@ -172,7 +172,7 @@ def test_a_store_that_is_added_behind_the_count_counts(
         assert sorted(db.list_stores()) == ["default", "other"]
 
 
-def test_32_threads_make_as_many_stores_as_max_stores_allows(data_dir: Path) -> None:
+def test_32_threads_create_exactly_as_many_stores_as_max_stores_allows(data_dir: Path) -> None:
     config = {"max_stores": 10}
     with (
         pyesdb.open(data_dir, durability="os", config=config) as db,
@@ -196,7 +196,7 @@ def test_32_threads_make_as_many_stores_as_max_stores_allows(data_dir: Path) -> 
 
 
 @pytest.mark.slow
-def test_four_processes_make_as_many_stores_as_max_stores_allows(data_dir: Path) -> None:
+def test_four_processes_create_exactly_as_many_stores_as_max_stores_allows(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         with children(4, "fill", data_dir, 10) as started:
             for child in started:
@@ -206,7 +206,7 @@ def test_four_processes_make_as_many_stores_as_max_stores_allows(data_dir: Path)
         assert len(db.list_stores()) == 10
 
 
-def test_variables_of_other_programs_are_passed_over(
+def test_variables_of_other_programs_are_ignored(
     open_db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYESDB_COLOUR", "red")

@@ -47,7 +47,7 @@ def held(db: Any) -> Iterator[None]:
         lock.release(holder)
 
 
-def test_a_word_that_rode_in_a_cancelled_claim_is_sent_in_time(data_dir: Path) -> None:
+def test_an_ack_that_was_part_of_a_cancelled_claim_is_sent_in_time(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()
@@ -69,7 +69,7 @@ def test_a_word_that_rode_in_a_cancelled_claim_is_sent_in_time(data_dir: Path) -
     asyncio.run(main())
 
 
-def test_an_end_that_is_collected_where_the_hands_are_locked_waits_for_nothing(sub: Any) -> None:
+def test_closing_by_garbage_collection_under_the_consumers_lock_does_not_block(sub: Any) -> None:
     consumer = sub.consume("sub")
     consumer.ack(consumer.get(0))
     hands = consumer._steps.in_flight
@@ -87,7 +87,7 @@ def test_an_end_that_is_collected_where_the_hands_are_locked_waits_for_nothing(s
     until(lambda: sub.subscription_info("sub").in_flight == 0)
 
 
-def test_an_end_interrupted_at_its_beginning_says_the_rest(
+def test_an_interrupted_close_still_sends_acks_and_releases_the_rest(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted() -> None:
@@ -103,7 +103,7 @@ def test_an_end_interrupted_at_its_beginning_says_the_rest(
         assert seen(again) == [(2, 1), (3, 1)]
 
 
-def test_an_end_in_a_child_takes_no_lock_of_the_parents(sub: Any) -> None:
+def test_closing_in_a_forked_child_takes_no_lock_of_the_parent(sub: Any) -> None:
     consumer = sub.consume("sub")
     hands = consumer._steps.in_flight
     with hands._mutex:  # as another thread had it when the process forked
@@ -135,7 +135,7 @@ def test_a_frozen_store_is_logged_once(
         until(lambda: store.subscription_info("sub").in_flight == 2)
 
 
-def test_a_database_that_waits_for_last_words_keeps_no_other_from_opening(
+def test_a_database_that_waits_for_final_acks_does_not_block_opening_another(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waiting, go_on = threading.Event(), threading.Event()
@@ -167,7 +167,7 @@ def test_a_database_that_waits_for_last_words_keeps_no_other_from_opening(
         assert seen(again) == [(2, 1), (3, 1)]
 
 
-def test_handles_that_close_at_once_say_the_last_words(data_dir: Path) -> None:
+def test_handles_that_close_concurrently_release_their_events(data_dir: Path) -> None:
     handles = [pyesdb.open(data_dir, durability="os") for _ in range(2)]
     for stream in "abc":
         handles[0].store().append(stream, new_events())

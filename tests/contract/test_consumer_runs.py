@@ -25,7 +25,7 @@ def sub(own_store: Any) -> Any:
     return own_store
 
 
-def test_a_block_that_ends_well_acknowledges(sub: Any) -> None:
+def test_a_block_that_ends_normally_acknowledges_the_event(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         for event in taken(consumer, 5):
             with consumer.handling(event):
@@ -34,7 +34,7 @@ def test_a_block_that_ends_well_acknowledges(sub: Any) -> None:
         assert seen(consumer) == [(6, 1)]
 
 
-def test_an_exception_in_the_block_is_logged_and_the_event_comes_again(
+def test_an_exception_in_the_block_is_logged_and_the_event_is_redelivered(
     sub: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     with sub.consume("sub") as consumer, caplog.at_level(logging.WARNING, "pyesdb"):
@@ -50,7 +50,7 @@ def test_an_exception_in_the_block_is_logged_and_the_event_comes_again(
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, SystemExit])
-def test_what_ends_the_program_passes_the_block_and_settles_nothing(
+def test_an_exit_exception_propagates_from_the_block_and_settles_nothing(
     sub: Any, face: Any, error: type[BaseException]
 ) -> None:
     if face.name == "async":
@@ -76,7 +76,7 @@ def test_a_handler_gets_every_event_until_it_stops(sub: Any) -> None:
     assert (info.in_flight, info.lag) == (0, 0)
 
 
-def test_a_handler_that_fails_parks_and_the_rest_flows(sub: Any) -> None:
+def test_a_failing_handler_parks_its_event_and_the_rest_are_delivered(sub: Any) -> None:
     handled: list[tuple[int, int]] = []
 
     def handler(event: Any) -> None:
@@ -128,7 +128,7 @@ def test_workers_share_the_events_and_no_two_have_events_of_one_stream(
     assert own_store.subscription_info("sub").in_flight == 0
 
 
-def test_what_ends_one_worker_ends_the_run(sub: Any) -> None:
+def test_a_fatal_error_in_one_worker_ends_the_run(sub: Any) -> None:
     def handler(event: Any) -> None:
         if event.position == 2:
             removing.set()
@@ -149,13 +149,13 @@ def test_what_ends_one_worker_ends_the_run(sub: Any) -> None:
 @pytest.mark.parametrize(
     ("handler", "workers"), [(None, 1), ("print", 1), (print, 0), (print, True), (print, "2")]
 )
-def test_a_run_of_nothing_is_refused(sub: Any, handler: Any, workers: Any) -> None:
+def test_a_run_with_invalid_arguments_is_refused(sub: Any, handler: Any, workers: Any) -> None:
     with sub.consume("sub") as consumer, pytest.raises(pyesdb.RequestError):
         consumer.run(handler, workers=workers)
     assert sub.subscription_info("sub").position == 0
 
 
-def test_who_waits_gets_what_is_appended(store: Any) -> None:
+def test_a_waiting_consumer_gets_appended_events(store: Any) -> None:
     store.save_subscription("sub", select.event_type("Wanted"))
     with store.consume("sub") as consumer:
         found: list[Any] = []
@@ -168,7 +168,7 @@ def test_who_waits_gets_what_is_appended(store: Any) -> None:
         assert [event.version for event in found] == [20, 21]
 
 
-def test_who_waits_is_let_go_by_stop(sub: Any) -> None:
+def test_stop_releases_waiting_threads(sub: Any) -> None:
     sub.reset_subscription("sub", after="end")
     with sub.consume("sub") as consumer:
         found: list[Any] = [1]
@@ -182,7 +182,7 @@ def test_who_waits_is_let_go_by_stop(sub: Any) -> None:
 
 
 @pytest.mark.parametrize("what", ["removed", "store", "database"])
-def test_who_waits_learns_of_the_end(db: Any, what: str) -> None:
+def test_waiting_threads_get_the_error_that_ends_the_consumer(db: Any, what: str) -> None:
     store = db.create_store("short")
     store.save_subscription("sub", select.everything)
     consumers = [store.consume("sub") for _ in range(3)]
@@ -224,7 +224,7 @@ def waiting_begun(monkeypatch: pytest.MonkeyPatch) -> threading.Event:
 
 
 @pytest.mark.parametrize("how", ["leaving", "nack", "skip"])
-def test_who_waits_gets_what_another_leaves(
+def test_a_waiting_consumer_gets_the_events_that_another_releases(
     sub: Any, how: str, waiting_begun: threading.Event
 ) -> None:
     sub.update_subscription("sub", ack_timeout=3600)
@@ -251,7 +251,7 @@ def test_who_waits_gets_what_another_leaves(
     holder.__exit__(None, None, None)
 
 
-def test_a_thread_that_finds_the_window_in_other_hands_waits_for_them(sub: Any, face: Any) -> None:
+def test_a_thread_waits_while_other_threads_fill_the_window(sub: Any, face: Any) -> None:
     if face.name == "async":
         pytest.skip("the driver's tasks are gone at once; see test_async_consuming")
     with sub.consume("sub", window=2) as consumer:
@@ -266,7 +266,7 @@ def test_a_thread_that_finds_the_window_in_other_hands_waits_for_them(sub: Any, 
         assert found[0].position == 3
 
 
-def test_a_consumer_that_waits_for_itself_is_not_in_the_way_of_others(sub: Any, face: Any) -> None:
+def test_a_consumer_with_a_full_window_does_not_block_other_consumers(sub: Any, face: Any) -> None:
     if face.name == "async":
         pytest.skip("the driver's tasks are gone at once; see test_async_consuming")
     with sub.consume("sub", window=1) as consumer, sub.consume("sub") as other:
@@ -282,7 +282,7 @@ def test_a_consumer_that_waits_for_itself_is_not_in_the_way_of_others(sub: Any, 
         assert found[0].position == 3
 
 
-def test_threads_that_all_ask_for_more_with_all_in_their_hands_are_told(
+def test_window_full_is_raised_when_all_threads_hold_events_and_ask_for_more(
     sub: Any, face: Any
 ) -> None:
     if face.name == "async":
@@ -328,7 +328,7 @@ def test_events_of_one_stream_are_not_given_to_two_threads(sub: Any, face: Any) 
         consumer.ack(first)
 
 
-def test_a_consumer_that_is_forgotten_says_so(sub: Any) -> None:
+def test_an_unclosed_consumer_emits_a_resource_warning(sub: Any) -> None:
     consumer = sub.consume("sub")
     consumer.get(0)
     with pytest.warns(ResourceWarning, match="with"):

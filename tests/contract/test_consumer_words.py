@@ -65,7 +65,9 @@ HANDLERS = {
 @pytest.mark.usefixtures("sync_only")
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.parametrize("handler", HANDLERS.values(), ids=HANDLERS)
-def test_a_handler_that_nobody_awaits_handles_nothing(sub: Any, handler: Any, workers: int) -> None:
+def test_an_async_handler_that_is_never_awaited_handles_nothing(
+    sub: Any, handler: Any, workers: int
+) -> None:
     with sub.consume("sub") as consumer, pytest.raises(pyesdb.RequestError, match="open_async"):
         consumer.run(handler, workers=workers)
     with sub.consume("sub") as consumer:
@@ -77,14 +79,14 @@ def _generator(event: Any) -> Iterator[None]:
     yield
 
 
-def test_a_generator_function_is_no_handler(sub: Any) -> None:
+def test_a_generator_function_is_refused_as_a_handler(sub: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="generator"):
         sub.consume("sub").run(_generator)
     assert sub.subscription_info("sub").position == 0
 
 
 @pytest.mark.parametrize("what", [None, 5, "event", [None], "recorded", "of another"])
-def test_only_an_event_that_it_delivered_is_settled(sub: Any, what: Any) -> None:
+def test_a_consumer_settles_only_the_events_that_it_delivered(sub: Any, what: Any) -> None:
     with sub.consume("sub") as consumer, sub.consume("sub") as other:
         event = what
         if what == "recorded":
@@ -100,7 +102,7 @@ def test_only_an_event_that_it_delivered_is_settled(sub: Any, what: Any) -> None
         assert not entered
 
 
-def test_what_fails_is_tried_again_later_and_later(clock: Any, sub: Any) -> None:
+def test_a_failing_event_is_retried_with_growing_delays(clock: Any, sub: Any) -> None:
     waits: list[int] = []
     with sub.consume("sub") as consumer:
         event = consumer.get(0)
@@ -121,7 +123,7 @@ def test_what_fails_is_tried_again_later_and_later(clock: Any, sub: Any) -> None
 
 
 @pytest.mark.usefixtures("sync_only")
-def test_flush_waits_for_words_that_another_thread_has_just_taken_up(
+def test_flush_waits_for_acks_that_another_thread_has_just_dequeued(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The acks have left the queue, and their command is not created yet."""
@@ -148,7 +150,7 @@ def test_flush_waits_for_words_that_another_thread_has_just_taken_up(
 
 
 @pytest.mark.usefixtures("sync_only")
-def test_flush_says_again_what_could_not_be_sent_meanwhile(
+def test_flush_resends_acks_that_failed_meanwhile(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Words that come back unstored at any moment are stored when it returns."""
@@ -173,7 +175,7 @@ def test_flush_says_again_what_could_not_be_sent_meanwhile(
 
 
 @pytest.mark.usefixtures("sync_only")
-def test_without_a_thread_for_acknowledgements_they_go_later(
+def test_acks_are_sent_later_if_their_thread_cannot_start(
     sub: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     real = threading.Thread.start
@@ -197,7 +199,7 @@ def test_without_a_thread_for_acknowledgements_they_go_later(
         until(lambda: sub.subscription_info("sub").in_flight == 0)
 
 
-def test_a_batch_that_took_longer_than_its_leases_is_done_all_the_same(
+def test_a_batch_that_outlasts_its_leases_can_still_be_acknowledged(
     sub: Any,
     later: Any,  # noqa: F811
 ) -> None:
@@ -216,7 +218,7 @@ def test_a_batch_that_took_longer_than_its_leases_is_done_all_the_same(
 
 
 @pytest.mark.parametrize("tick_s", [0, 0.25])
-def test_a_get_with_little_time_does_not_wait_long_for_its_turn(
+def test_a_get_with_a_short_timeout_does_not_wait_for_a_busy_write_queue(
     db: Any, monkeypatch: pytest.MonkeyPatch, tick_s: float
 ) -> None:
     if tick_s:  # a coarse clock, as on Windows
@@ -250,7 +252,7 @@ def test_a_get_with_little_time_does_not_wait_long_for_its_turn(
 
 
 @pytest.mark.parametrize(("is_acked", "wanted"), [(True, (2, 1)), (False, (1, 2))])
-def test_a_get_without_waiting_counts_what_the_background_is_still_storing(
+def test_a_nonblocking_get_waits_for_acks_that_the_background_is_storing(
     sub: Any, monkeypatch: pytest.MonkeyPatch, is_acked: bool, wanted: tuple[int, int]
 ) -> None:
     sub.update_subscription("sub", window=1)
@@ -292,7 +294,7 @@ def _runtime(consumer: Any) -> Any:
 # -- the end
 
 
-def test_closing_the_database_stores_what_was_said_and_returns_the_rest(
+def test_closing_the_database_stores_acks_and_releases_other_events(
     open_db: Any, data_dir: Any
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -312,7 +314,7 @@ def test_closing_the_database_stores_what_was_said_and_returns_the_rest(
             assert [(event.position, event.attempt) for event in found] == [(6, 1), (7, 1)]
 
 
-def test_one_handle_that_closes_keeps_no_event_from_the_others(
+def test_closing_one_handle_releases_its_events_to_the_others(
     open_db: Any, data_dir: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     db, other = open_db(data_dir, durability="os"), open_db(data_dir)
@@ -327,7 +329,7 @@ def test_one_handle_that_closes_keeps_no_event_from_the_others(
     assert caplog.text == ""
 
 
-def test_a_removed_store_hands_nothing_out(db: Any) -> None:
+def test_a_removed_store_delivers_nothing(db: Any) -> None:
     store = db.create_store("short")
     store.append("s", new_events(3))
     store.save_subscription("sub", select.everything)
@@ -340,7 +342,7 @@ def test_a_removed_store_hands_nothing_out(db: Any) -> None:
 
 @pytest.mark.usefixtures("sync_only")
 @pytest.mark.parametrize("kind", ["Settle", "Gone"])
-def test_an_interrupted_end_stores_what_was_said_and_returns_the_rest(
+def test_an_interrupted_exit_stores_acks_and_releases_other_events(
     sub: Any, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     consumer = sub.consume("sub")
@@ -364,7 +366,7 @@ def test_an_interrupted_end_stores_what_was_said_and_returns_the_rest(
         assert seen(consumer) == [(3, 1), (4, 1), (5, 1), (6, 1)]
 
 
-def test_flush_and_the_end_have_a_deadline(
+def test_flush_and_close_have_a_deadline(
     sub: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The store is locked, as by another process, and the timer has queued an ack."""
@@ -387,7 +389,7 @@ def test_flush_and_the_end_have_a_deadline(
         assert seen(again)[0] == (2, 1)
 
 
-def test_the_end_of_a_removed_subscription_is_no_warning(
+def test_closing_the_consumer_of_a_removed_subscription_logs_no_warning(
     sub: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     with sub.consume("sub") as consumer:
@@ -397,7 +399,7 @@ def test_the_end_of_a_removed_subscription_is_no_warning(
 
 
 @pytest.mark.usefixtures("sync_only")
-def test_an_end_beside_a_claim_of_another_thread_leaves_nothing_in_flight(
+def test_closing_during_a_claim_of_another_thread_leaves_nothing_in_flight(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     consumer = sub.consume("sub")
@@ -418,7 +420,7 @@ def test_an_end_beside_a_claim_of_another_thread_leaves_nothing_in_flight(
         assert again.get(0).attempt == 1
 
 
-def test_a_hint_that_fails_takes_nothing_back(
+def test_a_failing_notification_does_not_undo_a_commit(
     sub: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with sub.consume("sub", window=1) as consumer:
@@ -433,7 +435,7 @@ def test_a_hint_that_fails_takes_nothing_back(
 # -- loops
 
 
-def test_a_loop_that_stands_still_keeps_no_thread_from_its_events(tmp_path: Any) -> None:
+def test_a_blocked_event_loop_does_not_delay_the_events_of_a_thread(tmp_path: Any) -> None:
     """Its task had polled, found nothing, and was waiting on behalf of all."""
     with pyesdb.open(tmp_path / "db", durability="os") as db:
         store = db.store()
@@ -470,7 +472,7 @@ def test_a_loop_that_stands_still_keeps_no_thread_from_its_events(tmp_path: Any)
             loop.join()
 
 
-def test_a_cancelled_end_stores_what_was_said_and_returns_the_rest(
+def test_a_cancelled_exit_stores_acks_and_releases_other_events(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = StoreRuntime.submit_async

@@ -49,7 +49,7 @@ def at_submit(monkeypatch: pytest.MonkeyPatch, consumer: Any, kind: str, act: An
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_a_flush_beside_a_claim_hands_nothing_out_twice(
+def test_a_flush_during_a_claim_delivers_nothing_twice(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     handed: list[int] = []
@@ -65,7 +65,7 @@ def test_a_flush_beside_a_claim_hands_nothing_out_twice(
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_flush_waits_for_what_another_thread_is_saying(
+def test_flush_waits_for_acks_that_another_thread_is_sending(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     order: list[str] = []
@@ -89,7 +89,7 @@ def test_flush_waits_for_what_another_thread_is_saying(
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_a_consumer_that_is_full_keeps_no_other_from_its_events(sub: Any) -> None:
+def test_a_full_consumer_does_not_keep_events_from_another(sub: Any) -> None:
     with sub.consume("sub", window=1) as full, sub.consume("sub") as other:
         full.get(0)
         waiting = in_thread(full.get, MOMENT_S)
@@ -99,7 +99,7 @@ def test_a_consumer_that_is_full_keeps_no_other_from_its_events(sub: Any) -> Non
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_who_has_waited_behind_others_gets_what_comes_when_they_have_theirs(store: Any) -> None:
+def test_the_last_waiting_consumer_gets_an_event_after_the_others_have_theirs(store: Any) -> None:
     store.save_subscription("sub", select.everything)
     found: list[int] = []
     with store.consume("sub") as left, store.consume("sub") as right:
@@ -119,7 +119,9 @@ def test_who_has_waited_behind_others_gets_what_comes_when_they_have_theirs(stor
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_what_a_dead_thread_held_comes_before_what_follows_it(clock: Any, sub: Any) -> None:
+def test_the_event_of_a_dead_thread_is_redelivered_before_its_successors(
+    clock: Any, sub: Any
+) -> None:
     sub.update_subscription("sub", ack_timeout=10)
     handed: list[int] = []
     with sub.consume("sub") as consumer:
@@ -136,7 +138,9 @@ def test_what_a_dead_thread_held_comes_before_what_follows_it(clock: Any, sub: A
         assert seen(consumer) == [(1, 2), (3, 1), (5, 1)]
 
 
-def test_what_ran_out_while_the_machine_slept_is_not_handed_out(clock: Any, sub: Any) -> None:
+def test_an_event_whose_lease_expired_during_a_suspend_is_not_delivered(
+    clock: Any, sub: Any
+) -> None:
     sub.update_subscription("sub", ack_timeout=10)
     with sub.consume("sub") as sleeper, sub.consume("sub") as other:
         assert sleeper.get(0).position == 1
@@ -147,7 +151,7 @@ def test_what_ran_out_while_the_machine_slept_is_not_handed_out(clock: Any, sub:
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_an_event_of_another_stream_does_not_wait_with_those_of_a_parked_one(sub: Any) -> None:
+def test_an_event_of_another_stream_is_not_delayed_by_a_parked_stream(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         consumer.nack(consumer.get(0), "park")
         assert [position for position, _ in seen(consumer)] == [2, 4, 6]
@@ -160,7 +164,7 @@ def test_an_event_of_another_stream_does_not_wait_with_those_of_a_parked_one(sub
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_what_waits_behind_a_parked_event_is_passed_in_large_steps(
+def test_events_after_a_parked_event_are_skipped_in_large_steps(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for _ in range(4):
@@ -180,7 +184,7 @@ def test_what_waits_behind_a_parked_event_is_passed_in_large_steps(
         assert len(commands) < 25
 
 
-def test_pages_fit_into_memory(sub: Any) -> None:
+def test_the_size_of_a_claim_is_limited_by_bytes(sub: Any) -> None:
     (event,) = sub.read("a", limit=1)
     small, large = ClaimSizer(), ClaimSizer()
     for _ in range(20):
@@ -215,7 +219,7 @@ with consumer:
 """
 
 
-def test_a_forked_child_is_handed_nothing_of_its_parent(tmp_path: Path) -> None:
+def test_a_forked_child_gets_no_events_from_its_parents_consumer(tmp_path: Path) -> None:
     found = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", FORK, str(tmp_path / "db")],
         capture_output=True,

@@ -56,7 +56,7 @@ def test_a_delivered_event_can_be_sent_to_another_process(sub: Any) -> None:
         assert consumer.get(0).position == 2
 
 
-def test_only_what_is_selected_is_delivered(own_store: Any) -> None:
+def test_only_selected_events_are_delivered(own_store: Any) -> None:
     for number in range(300):
         own_store.append(f"s-{number % 3}", NewEvent(f"T{number % 2}", {"n": number % 5}))
     for selector, wanted in (
@@ -86,7 +86,7 @@ def test_many_pages_come_without_gap_or_repeat(own_store: Any) -> None:
         assert seen(consumer) == []
 
 
-def test_leaving_the_block_returns_what_is_unsettled_and_counts_nothing(sub: Any) -> None:
+def test_leaving_the_block_releases_unsettled_events_without_counting_an_attempt(sub: Any) -> None:
     for _ in range(3):
         with sub.consume("sub") as consumer:
             first, second = taken(consumer, 2)
@@ -98,7 +98,7 @@ def test_leaving_the_block_returns_what_is_unsettled_and_counts_nothing(sub: Any
         assert seen(consumer) == [(2, 1), (3, 1), (4, 1), (5, 1), (6, 1)]
 
 
-def test_an_exception_that_leaves_the_block_returns_them_too(sub: Any) -> None:
+def test_an_exception_that_leaves_the_block_releases_unsettled_events(sub: Any) -> None:
     def handle() -> None:
         with sub.consume("sub") as consumer:
             consumer.ack(consumer.get(0))
@@ -134,7 +134,7 @@ def test_acknowledgements_are_durable_after_flush(sub: Any) -> None:
             assert 1 not in [event.position for event in rest_of(other)]
 
 
-def test_ack_takes_one_or_several_and_ack_until_all_up_to_it(sub: Any) -> None:
+def test_ack_takes_one_or_several_events_and_ack_until_takes_a_prefix(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         events = taken(consumer, 6)
         consumer.ack(events[4])
@@ -146,7 +146,7 @@ def test_ack_takes_one_or_several_and_ack_until_all_up_to_it(sub: Any) -> None:
         assert [position for position, _ in seen(consumer)] == [4, 6]
 
 
-def test_a_nacked_event_comes_again_before_what_follows_in_its_stream(sub: Any) -> None:
+def test_a_nacked_event_is_redelivered_before_later_events_of_its_stream(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         first = consumer.get(0)
         consumer.nack(first, reason="no stock")
@@ -176,7 +176,9 @@ def test_skipped_events_are_done(sub: Any) -> None:
     assert sub.subscription_info("sub").parked == 0
 
 
-def test_after_ack_timeout_an_event_comes_again_and_is_counted(clock: Any, sub: Any) -> None:
+def test_after_ack_timeout_an_event_is_redelivered_and_the_attempt_counts(
+    clock: Any, sub: Any
+) -> None:
     sub.update_subscription("sub", ack_timeout=10, order="none")
     holder = sub.consume("sub", window=1)
     late = holder.get(0)
@@ -196,7 +198,7 @@ def test_after_ack_timeout_an_event_comes_again_and_is_counted(clock: Any, sub: 
     assert sub.subscription_info("sub").in_flight == 0
 
 
-def test_asking_for_more_with_a_full_window_in_hand_is_an_error(sub: Any) -> None:
+def test_asking_for_more_while_holding_a_full_window_is_an_error(sub: Any) -> None:
     sub.update_subscription("sub", window=3)
     with sub.consume("sub") as consumer:
         held = taken(consumer, 3)
@@ -217,7 +219,7 @@ def test_a_consumer_holds_no_more_than_its_own_window(sub: Any) -> None:
         assert [event.position for event in taken(consumer, 2)] == [3, 4]
 
 
-def test_the_window_counts_all_consumers_and_who_finds_it_full_waits(sub: Any) -> None:
+def test_the_window_is_shared_by_all_consumers(sub: Any) -> None:
     sub.update_subscription("sub", window=2, order="none")
     with sub.consume("sub") as one_, sub.consume("sub") as other:
         held = taken(one_, 2)
@@ -246,7 +248,7 @@ def test_two_consumers_share_the_events_and_keep_the_order_of_streams(own_store:
         assert [v for s, v in got if s == f"s{stream}"] == list(range(10))
 
 
-def test_a_stream_in_hand_elsewhere_is_not_delivered(sub: Any) -> None:
+def test_a_stream_that_is_in_flight_elsewhere_is_not_delivered(sub: Any) -> None:
     with sub.consume("sub", window=1) as one_:
         first = one_.get(0)
         with sub.consume("sub") as other:
@@ -256,7 +258,9 @@ def test_a_stream_in_hand_elsewhere_is_not_delivered(sub: Any) -> None:
             assert seen(other) == [(3, 1), (5, 1)]
 
 
-def test_info_says_what_is_held_and_since_when(clock: Any, sub: Any) -> None:
+def test_info_reports_the_events_in_flight_and_the_oldest_unacked_time(
+    clock: Any, sub: Any
+) -> None:
     with sub.consume("sub", window=2) as one_, sub.consume("sub", window=2) as other:
         one_.get(0)
         given = clock.now
@@ -303,7 +307,7 @@ def test_a_wait_of_no_length_is_refused(sub: Any, timeout: Any) -> None:
         consumer.get(timeout)
 
 
-def test_after_stop_nothing_is_delivered_and_what_is_held_can_be_settled(sub: Any) -> None:
+def test_after_stop_nothing_is_delivered_and_held_events_can_be_settled(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         event = consumer.get(0)
         consumer.stop()
@@ -315,7 +319,7 @@ def test_after_stop_nothing_is_delivered_and_what_is_held_can_be_settled(sub: An
         assert consumer.get(0).position == 2
 
 
-def test_what_was_claimed_before_a_reset_settles_nothing_after_it(sub: Any) -> None:
+def test_an_event_claimed_before_a_reset_settles_nothing_after_it(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         first = consumer.get(0)
         sub.reset_subscription("sub", after=0)

@@ -40,7 +40,7 @@ def source(db: Any) -> Any:
     return store
 
 
-def test_a_clone_is_the_same_store_with_another_history(db: Any, source: Any) -> None:
+def test_a_clone_has_the_same_events_and_another_history(db: Any, source: Any) -> None:
     source.record_snapshot("src", "a", 3, {"n": 3})
     source.append("t", one(), tracking=("feed", 9))
     source.set_stream_metadata("a", custom={"x": 1}, max_count=100)
@@ -62,7 +62,7 @@ def test_a_clone_is_the_same_store_with_another_history(db: Any, source: Any) ->
 
 
 @pytest.mark.parametrize("position", [0, 1, 3, 5, 7, 9, 12, 40])
-def test_a_fork_at_a_position(db: Any, source: Any, position: int) -> None:
+def test_a_fork_ends_at_the_given_position(db: Any, source: Any, position: int) -> None:
     before = everything(source)
     fork = db.copy_store("source", "fork", as_of=position)
     assert everything(fork) == [event for event in before if event[0] <= position]
@@ -78,7 +78,7 @@ def test_a_fork_at_a_position(db: Any, source: Any, position: int) -> None:
     assert everything(source) == before
 
 
-def test_a_fork_at_a_moment(clock: Any, db: Any) -> None:
+def test_a_fork_ends_at_the_given_time(clock: Any, db: Any) -> None:
     store = db.create_store("source")
     moments = []
     for n in range(4):
@@ -97,7 +97,7 @@ def test_a_fork_at_a_moment(clock: Any, db: Any) -> None:
         assert fork.verify().ok
 
 
-def test_a_fork_of_a_store_that_is_larger_than_any_cache(db: Any) -> None:
+def test_a_store_larger_than_any_cache_can_be_forked(db: Any) -> None:
     store = db.create_store("source")
     for n in range(5):
         store.append(f"s{n}", [NewEvent("Big", b"x" * 200_000) for _ in range(10)])
@@ -106,7 +106,7 @@ def test_a_fork_of_a_store_that_is_larger_than_any_cache(db: Any) -> None:
     assert positions(fork.read_all()) == list(range(1, 42))
 
 
-def test_what_a_fork_forgets(db: Any, source: Any) -> None:
+def test_a_fork_has_no_trace_of_later_events(db: Any, source: Any) -> None:
     """It has no trace of later events, and a retry of their call is a new call."""
     source.record_snapshot("src", "a", 2, {"n": 2})
     source.record_snapshot("src", "a", 5, {"n": 5})
@@ -122,7 +122,7 @@ def test_what_a_fork_forgets(db: Any, source: Any) -> None:
     assert b"the tail" not in Path(earlier.info().config.data_dir, "store.db").read_bytes()
 
 
-def test_streams_are_as_they_are_now(db: Any, source: Any) -> None:
+def test_a_fork_has_the_current_metadata_of_its_streams(db: Any, source: Any) -> None:
     source.truncate_stream("a", before_version=5)
     source.delete_stream("b")
     source.set_stream_metadata("c", max_count=9)
@@ -151,7 +151,7 @@ def test_a_split_keeps_ids_order_and_times(db: Any, source: Any) -> None:
     assert split.append("b", one()).version == 5
 
 
-def test_a_split_up_to_a_moment(db: Any, source: Any) -> None:
+def test_a_split_ends_at_the_given_position(db: Any, source: Any) -> None:
     split = db.copy_store("source", "split", select=select.stream("b"), as_of=10)
     assert types(split.read_all()) == ["B", "B", "B2"]
     nothing = db.copy_store("source", "nothing", select=select.stream("nobody"))
@@ -159,7 +159,7 @@ def test_a_split_up_to_a_moment(db: Any, source: Any) -> None:
     assert nothing.append("s", one()).position == 1
 
 
-def test_what_streams_hide_stays_hidden_in_a_split(db: Any, source: Any) -> None:
+def test_hidden_events_stay_hidden_in_a_split(db: Any, source: Any) -> None:
     source.truncate_stream("a", before_version=4)
     source.delete_stream("b")
     source.set_stream_metadata("a", max_age=3600, max_count=3, custom={"x": 1})
@@ -170,7 +170,9 @@ def test_what_streams_hide_stays_hidden_in_a_split(db: Any, source: Any) -> None
     assert split.verify().ok
 
 
-def test_a_split_in_many_pieces(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_split_in_many_transactions_keeps_all_events(
+    db: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Appends, entries and transactions end where they must, not where the source's ended."""
     from pyesdb.engine.store.offline import extract
 
@@ -213,7 +215,7 @@ def test_a_copy_of_a_frozen_store_is_not_frozen(db: Any, source: Any) -> None:
     assert db.get_store_status("frozen") == "frozen"
 
 
-def test_calls_that_are_refused(db: Any, source: Any, data_dir: Path) -> None:
+def test_bad_calls_are_refused_and_leave_no_draft(db: Any, source: Any, data_dir: Path) -> None:
     calls: list[tuple[type[Exception], Callable[[], Any]]] = [
         (pyesdb.StoreAlreadyExists, lambda: db.copy_store("source", "source")),
         (pyesdb.StoreNotFound, lambda: db.copy_store("nobody", "x")),
@@ -231,7 +233,9 @@ def test_calls_that_are_refused(db: Any, source: Any, data_dir: Path) -> None:
     assert list(data_dir.glob("**/drafts/*")) == []
 
 
-def test_a_copy_while_others_write(db: Any, source: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_can_be_copied_while_others_write(
+    db: Any, source: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The copy is of one moment, whatever is committed between its pages."""
     from pyesdb.engine.store.offline import extract
 
@@ -249,7 +253,7 @@ def test_a_copy_while_others_write(db: Any, source: Any, monkeypatch: pytest.Mon
     assert [same(event) for event in split.read_all()] == before
 
 
-def test_copies_are_for_the_owner_only(db: Any, source: Any) -> None:
+def test_only_the_owner_can_read_the_files_of_a_copy(db: Any, source: Any) -> None:
     db.copy_store("source", "whole")
     db.copy_store("source", "past", as_of=3)
     db.copy_store("source", "part", select=select.stream("a"))

@@ -21,7 +21,7 @@ def damage(file: Path) -> bytes:
     return whole
 
 
-def test_who_may_only_read_logs_it_and_changes_nothing(
+def test_a_read_only_handle_logs_damage_once_and_changes_nothing(
     data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pyesdb.open(data_dir) as db:
@@ -38,7 +38,7 @@ def test_who_may_only_read_logs_it_and_changes_nothing(
     assert sorted(file.parent.iterdir()) == before
 
 
-def test_it_is_logged_once_and_told_to_other_processes(
+def test_damage_is_logged_once_and_reported_to_other_processes(
     data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pyesdb.open(data_dir) as db:
@@ -63,7 +63,7 @@ def test_it_is_logged_once_and_told_to_other_processes(
         assert not (file.parent / "damage.json").exists()
 
 
-def test_a_missing_file_is_logged_once_and_told_to_other_processes(
+def test_a_missing_file_is_logged_once_and_reported_to_other_processes(
     data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pyesdb.open(data_dir) as db:

@@ -107,7 +107,7 @@ def test_bytes_are_kept_as_they_are(own_store: Any, data: bytes) -> None:
     assert event.content_type == "application/octet-stream"
 
 
-def test_bytes_with_a_content_type_are_what_it_says(own_store: Any) -> None:
+def test_bytes_keep_their_content_type(own_store: Any) -> None:
     own_store.append(
         "s",
         [
@@ -144,13 +144,13 @@ def test_decode_takes_abstract_annotations(own_store: Any) -> None:
     assert own_store.read("s").first().decode(Numbers) == Numbers([1, 2])
 
 
-def test_decode_into_the_wrong_type_is_an_error_never_silence(own_store: Any) -> None:
+def test_decoding_into_the_wrong_type_raises(own_store: Any) -> None:
     own_store.append("s", NewEvent("T", {"sku": 5}))
     with pytest.raises(ValueError):
         own_store.read("s").first().decode(Line)
 
 
-def test_json_of_what_is_not_json_is_an_error_never_silence(own_store: Any) -> None:
+def test_json_raises_for_data_that_is_not_json(own_store: Any) -> None:
     own_store.append("s", NewEvent("T", b"\xff\x00"))
     with pytest.raises(ValueError):
         own_store.read("s").first().json()
@@ -203,7 +203,7 @@ BAD: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("kind", BAD)
-def test_what_cannot_be_encoded_is_an_invalid_event(kind: str) -> None:
+def test_data_that_cannot_be_encoded_raises_invalid_event(kind: str) -> None:
     with pytest.raises(pyesdb.InvalidEvent) as caught:
         NewEvent("T", BAD[kind]())
     assert isinstance(caught.value, ValueError)
@@ -215,7 +215,7 @@ def test_nan_in_metadata_is_an_invalid_event() -> None:
         one(metadata={"x": float("nan")})
 
 
-def test_nan_text_in_data_is_only_text(own_store: Any) -> None:
+def test_the_text_nan_in_data_is_accepted(own_store: Any) -> None:
     own_store.append("s", one(data={"x": "NaN", "null": None, "y": ["nan", "Infinity"]}))
     assert own_store.read("s").first().json() == {
         "x": "NaN",

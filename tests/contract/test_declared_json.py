@@ -29,7 +29,7 @@ TYPES = ["application/json", "Application/JSON; charset=utf-8", "application/vnd
 
 
 @pytest.mark.parametrize("what", NO_JSON)
-def test_what_is_no_json_is_refused(what: str) -> None:
+def test_invalid_json_is_refused(what: str) -> None:
     for content_type in TYPES:
         with pytest.raises(pyesdb.InvalidEvent, match="is not JSON"):
             NewEvent("T", NO_JSON[what], content_type=content_type)
@@ -51,7 +51,7 @@ def test_json_is_stored_as_it_is(own_store: Any) -> None:
     assert [event.data for event in own_store.read("s")] == JSON
 
 
-def test_an_odd_event_of_an_earlier_version_harms_no_other(own_store: Any) -> None:
+def test_a_malformed_event_of_an_earlier_version_affects_no_other_event(own_store: Any) -> None:
     odd = NewEvent._as_stored("T", b"no json", "application/json")
     own_store.append("s", [NewEvent("T", {"n": 0}), odd, NewEvent("T", {"n": 2})])
     first, second, third = own_store.read("s")

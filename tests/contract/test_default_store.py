@@ -55,7 +55,7 @@ BRINGING = [restore, copy, split, recover]
 
 @pytest.mark.parametrize("bring", BRINGING)
 @pytest.mark.parametrize("exclusive", [False, True])
-def test_it_gives_way_while_nobody_has_used_it(
+def test_an_unused_default_store_can_be_replaced(
     open_db: Any, data_dir: Path, backup: Path, bring: Any, *, exclusive: bool
 ) -> None:
     with open_db(data_dir, durability="os", exclusive=exclusive) as db:
@@ -78,7 +78,9 @@ def test_it_gives_way_while_nobody_has_used_it(
         assert db.store().version("s") == 3
 
 
-def test_one_of_the_same_id_comes_back(open_db: Any, data_dir: Path, monkeypatch: Any) -> None:
+def test_a_removed_store_with_the_default_id_can_be_recovered(
+    open_db: Any, data_dir: Path, monkeypatch: Any
+) -> None:
     """It was no default store when it was removed."""
     with open_db(data_dir, durability="os") as db:
         db.create_store("main").append("s", new_events(2))
@@ -107,7 +109,7 @@ USES: dict[str, Callable[[Any], object]] = {
 
 
 @pytest.mark.parametrize("use", USES)
-def test_it_stays_when_it_was_used(
+def test_a_used_default_store_is_not_replaced(
     db: Any, data_dir: Path, backup: Path, use: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Even if it is used between the first check and the lock."""
@@ -131,7 +133,7 @@ def test_it_stays_when_it_was_used(
     assert db.restore_backup(backup, as_="other").version("s") == 2
 
 
-def test_another_process_notices(data_dir: Path, backup: Path) -> None:
+def test_another_process_notices_the_replacement(data_dir: Path, backup: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         assert say("handles.update(d=db.store()) or handles['d'].exists('s')") == "False"
         db.restore_backup(backup)
@@ -140,7 +142,9 @@ def test_another_process_notices(data_dir: Path, backup: Path) -> None:
 
 
 @pytest.mark.parametrize("exclusive", [False, True])
-def test_of_many_one_takes_its_place(data_dir: Path, backup: Path, exclusive: bool) -> None:
+def test_only_one_of_many_concurrent_restores_replaces_it(
+    data_dir: Path, backup: Path, exclusive: bool
+) -> None:
     outcomes: list[str] = []
     with pyesdb.open(data_dir, durability="os", exclusive=exclusive) as db:
 
@@ -158,7 +162,7 @@ def test_of_many_one_takes_its_place(data_dir: Path, backup: Path, exclusive: bo
         assert sorted(outcomes) == ["2", *["exists"] * 3]
 
 
-def test_it_is_moved_while_another_call_opens_its_file(
+def test_a_replacement_during_another_calls_open_has_one_winner(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     moved, go_on = threading.Event(), threading.Event()
@@ -194,12 +198,12 @@ def test_it_is_moved_while_another_call_opens_its_file(
         assert restored == ["2"]
 
 
-def test_max_stores_counts_it_once(data_dir: Path, backup: Path) -> None:
+def test_max_stores_counts_a_replaced_default_store_once(data_dir: Path, backup: Path) -> None:
     with pyesdb.open(data_dir, durability="os", config={"max_stores": 1}) as db:
         assert db.restore_backup(backup).version("s") == 2
 
 
-def test_one_that_was_lost_or_damaged(data_dir: Path, backup: Path) -> None:
+def test_a_lost_or_damaged_default_store_can_be_replaced(data_dir: Path, backup: Path) -> None:
     """The error for a damaged one says how to replace it, and following it works."""
     folder = data_dir / "stores" / "default"
     with pyesdb.open(data_dir, durability="os") as db:
@@ -220,7 +224,9 @@ def test_one_that_was_lost_or_damaged(data_dir: Path, backup: Path) -> None:
         assert [event[2] for event in everything(before)] == [0, 1, 2]
 
 
-def test_one_whose_change_of_key_was_cut_short_is_used(data_dir: Path, backup: Path) -> None:
+def test_a_default_store_with_an_interrupted_key_change_counts_as_used(
+    data_dir: Path, backup: Path
+) -> None:
     """Its directory is being moved, before the first check or after it."""
     folder, aside = data_dir / "stores" / "default", data_dir / "swap" / "default.old"
     found = default_store.replace
@@ -247,7 +253,7 @@ def test_one_whose_change_of_key_was_cut_short_is_used(data_dir: Path, backup: P
 
 
 @pytest.mark.parametrize("bring", [restore, copy, split])
-def test_what_fails_late_leaves_a_default_store(
+def test_a_late_failure_of_the_replacement_leaves_a_default_store(
     db: Any, backup: Path, bring: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(step: str) -> None:
@@ -270,19 +276,19 @@ SETTING_UP: dict[str, Callable[[Any], object]] = {
 
 
 @pytest.mark.parametrize("what", SETTING_UP)
-def test_one_that_was_set_up_stays(db: Any, backup: Path, what: str) -> None:
+def test_a_configured_default_store_is_not_replaced(db: Any, backup: Path, what: str) -> None:
     SETTING_UP[what](db)
     with pytest.raises(pyesdb.StoreAlreadyExists, match="used or set up"):
         db.restore_backup(backup)
 
 
-def test_what_made_room_is_erased_where_nothing_is_kept(data_dir: Path, backup: Path) -> None:
+def test_the_replaced_store_is_erased_if_trash_keep_is_zero(data_dir: Path, backup: Path) -> None:
     with pyesdb.open(data_dir, durability="os", config={"trash_keep": 0}) as db:
         assert db.restore_backup(backup).version("s") == 2
         assert (db.trash(), list((data_dir / "trash").iterdir())) == ([], [])
 
 
-def test_one_that_cannot_be_moved_at_once_makes_room_later(
+def test_a_replaced_store_that_cannot_be_moved_at_once_is_moved_later(
     db: Any, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Handles that had it open get an error, and the next operation moves it."""

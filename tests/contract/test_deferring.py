@@ -28,7 +28,9 @@ def figures(store: Any) -> tuple[int, int, int]:
     return info.deferred, info.lag, info.in_flight
 
 
-def test_it_comes_at_its_time_and_is_neither_lag_nor_an_attempt(clock: Any, bookings: Any) -> None:
+def test_a_deferred_event_is_delivered_on_time_and_is_neither_lag_nor_an_attempt(
+    clock: Any, bookings: Any
+) -> None:
     with bookings.consume("sub") as consumer:
         consumer.defer(consumer.get(SOON_S), until=clock.now + HOUR)
         assert seen(consumer) == [(2, 1)]
@@ -43,7 +45,7 @@ def test_it_comes_at_its_time_and_is_neither_lag_nor_an_attempt(clock: Any, book
     assert bookings.subscription_info("sub").next_deferred is None
 
 
-def test_a_waiting_consumer_wakes_up_for_it(bookings: Any) -> None:
+def test_a_waiting_consumer_wakes_up_for_a_deferred_event(bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
         first, second = taken(consumer, 2)
         consumer.defer(first, until=datetime.max.replace(tzinfo=UTC))
@@ -55,7 +57,7 @@ def test_a_waiting_consumer_wakes_up_for_it(bookings: Any) -> None:
         assert consumer.get(0.01) is None
 
 
-def test_an_ack_after_it_does_not_settle_the_next_delivery(bookings: Any) -> None:
+def test_an_ack_after_defer_does_not_settle_the_next_delivery(bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
         first, second = taken(consumer, 2)
         consumer.ack(second)
@@ -68,7 +70,7 @@ def test_an_ack_after_it_does_not_settle_the_next_delivery(bookings: Any) -> Non
         assert figures(bookings) == (0, 0, 1)
 
 
-def test_it_waits_for_a_parked_event_and_is_no_lag_meanwhile(bookings: Any) -> None:
+def test_a_deferred_event_waits_for_a_parked_event_and_is_no_lag_meanwhile(bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
         first, second = taken(consumer, 2)
         consumer.defer(first, until=-HOUR)
@@ -80,7 +82,7 @@ def test_it_waits_for_a_parked_event_and_is_no_lag_meanwhile(bookings: Any) -> N
         assert seen(consumer) == [(2, 1), (1, 1)]
 
 
-def test_it_survives_retention_but_not_an_erasure(clock: Any, bookings: Any) -> None:
+def test_a_deferred_event_survives_retention_but_not_an_erasure(clock: Any, bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
         for hours, event in enumerate(taken(consumer, 2), 1):
             consumer.defer(event, until=clock.now + hours * HOUR)
@@ -98,7 +100,9 @@ def test_it_survives_retention_but_not_an_erasure(clock: Any, bookings: Any) -> 
 
 
 @pytest.mark.slow
-def test_a_copy_and_a_backup_keep_it(clock: Any, db: Any, bookings: Any, tmp_path: Any) -> None:
+def test_a_copy_and_a_backup_keep_deferred_events(
+    clock: Any, db: Any, bookings: Any, tmp_path: Any
+) -> None:
     with bookings.consume("sub") as consumer:
         for event in taken(consumer, 2):
             consumer.defer(event, until=HOUR)
@@ -112,7 +116,7 @@ def test_a_copy_and_a_backup_keep_it(clock: Any, db: Any, bookings: Any, tmp_pat
 
 
 @pytest.mark.slow
-def test_it_comes_in_a_copy_without_the_event_that_it_waited_for(db: Any, bookings: Any) -> None:
+def test_a_copy_delivers_a_deferred_event_whose_blocker_was_cut_off(db: Any, bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
         first, second = taken(consumer, 2)
         consumer.defer(first, until=-HOUR)

@@ -25,7 +25,7 @@ def test_delete_is_soft_and_numbering_continues(store: Any) -> None:
     assert store.version("s") == 4
 
 
-def test_tombstone_is_for_ever(open_db: Any, data_dir: Any) -> None:
+def test_a_tombstone_is_permanent(open_db: Any, data_dir: Any) -> None:
     db = open_db(data_dir, durability="os")
     store = db.store()
     store.append("s", new_events(3))
@@ -52,7 +52,7 @@ def test_delete_checks_the_expected_version(store: Any, call: str) -> None:
     assert not store.exists("s")
 
 
-def test_deleting_what_is_not_there_is_an_error(store: Any) -> None:
+def test_deleting_a_missing_stream_is_an_error(store: Any) -> None:
     with pytest.raises(pyesdb.StreamNotFound):
         store.delete_stream("never")
     store.append("t", one())
@@ -80,7 +80,7 @@ def test_truncate_hides_at_once_and_only_in_the_stream(store: Any) -> None:
     assert positions(store.read_all(select=select.event_type("Happened"))) == [1, 2, 3, 4, 5]
 
 
-def test_truncate_never_shows_again_what_it_hid(store: Any) -> None:
+def test_truncate_never_reveals_events_that_it_has_hidden(store: Any) -> None:
     store.append("s", new_events(5))
     store.truncate_stream("s", before_version=3)
     assert store.truncate_stream("s", before_version=1).first_version == 3
@@ -93,7 +93,7 @@ def test_truncate_of_a_missing_stream_is_an_error(store: Any) -> None:
 
 
 @pytest.mark.parametrize("bad", [-1, True, "1", 1.5, None])
-def test_before_version_is_a_version(store: Any, bad: Any) -> None:
+def test_before_version_must_be_a_version(store: Any, bad: Any) -> None:
     store.append("s", new_events(3))
     with pytest.raises(pyesdb.RequestError) as caught:
         store.truncate_stream("s", before_version=bad)
@@ -125,7 +125,7 @@ def test_scavenge_leaves_holes_and_reuses_nothing(store: Any) -> None:
     assert positions(store.read_all()) == [3, 10, 11]
 
 
-def test_scavenge_half_append_and_every_kept_event_is_unchanged(store: Any) -> None:
+def test_kept_events_are_unchanged_after_a_partial_scavenge_and_further_appends(store: Any) -> None:
     for n in range(10):
         store.append(f"s{n}", new_events(10, tags=[f"t{n}"]))
     for n in range(0, 10, 2):
@@ -201,7 +201,7 @@ def test_scavenge_of_an_untouched_store_keeps_everything(store: Any) -> None:
     assert everything(store) == before
 
 
-def test_selectors_forget_what_was_scavenged(store: Any) -> None:
+def test_selectors_do_not_find_scavenged_events(store: Any) -> None:
     store.append("s", new_events(3, "Old", tags=["x"]))
     store.append("t", one("Old", tags=["x"]))
     store.delete_stream("s")

@@ -49,7 +49,7 @@ def shop(db: Any) -> Any:
 
 
 @pytest.mark.parametrize("tombstone", [True, False])
-def test_a_customer_is_in_no_byte_afterwards(
+def test_an_erased_customer_is_in_no_file(
     db: Any, shop: Any, data_dir: Path, tmp_path: Path, tombstone: bool
 ) -> None:
     stream = f"customer-{MARKER}"
@@ -76,7 +76,7 @@ def test_a_customer_is_in_no_byte_afterwards(
     assert db.store("copy").verify().ok
 
 
-def test_an_erased_stream_is_what_it_was(shop: Any) -> None:
+def test_an_erased_stream_behaves_as_before_its_name_was_erased(shop: Any) -> None:
     """Its name is gone from the file, but calls with the name give the same results as before."""
     for name in ("dead", "gone"):
         shop.append(name, [NewEvent("E")] * 3)
@@ -129,7 +129,7 @@ def test_names_that_others_use_stay(shop: Any) -> None:
     assert shop.verify().ok
 
 
-def test_a_large_file_is_written_anew_on_request(
+def test_a_large_file_is_rewritten_on_request(
     db: Any,
     shop: Any,
     data_dir: Path,
@@ -150,7 +150,7 @@ def test_a_large_file_is_written_anew_on_request(
     assert is_clean(shop.scavenge())  # it knows that nothing was removed since
 
 
-def test_files_shrink_and_the_figure_is_true(shop: Any, data_dir: Path) -> None:
+def test_files_shrink_by_the_reported_number_of_bytes(shop: Any, data_dir: Path) -> None:
     def size() -> int:
         return sum(p.stat().st_size for p in (data_dir / "stores" / "shop").glob("store.db*[bl]"))
 
@@ -180,7 +180,7 @@ def test_a_large_file_shrinks_in_steps(
     assert len(shop.read("s").to_list()) == 1000
 
 
-def test_what_holds_events_back_is_named(shop: Any) -> None:
+def test_the_result_names_the_subscriptions_that_hold_events_back(shop: Any) -> None:
     shop.append("a", NewEvent("Test"))
     shop.save_subscription("tried-once", select.event_type("Test", "T"), after=0)
     shop.save_subscription("of-others", select.event_type("Other"), after=0)
@@ -194,7 +194,7 @@ def test_what_holds_events_back_is_named(shop: Any) -> None:
     assert (result.events, result.held_by, is_clean(result)) == (100, (), True)
 
 
-def test_a_subscription_that_has_handled_all_it_selects_owes_nothing(shop: Any) -> None:
+def test_a_subscription_that_has_handled_all_selected_events_holds_none_back(shop: Any) -> None:
     """Also while it is consumed, and others write what it does not select."""
     shop.append("order-1", NewEvent("OrderPlaced"))
     shop.save_subscription("orders", select.event_type("OrderPlaced"), after=0)
@@ -208,7 +208,7 @@ def test_a_subscription_that_has_handled_all_it_selects_owes_nothing(shop: Any) 
         assert (result.events, result.held_by) == (5, ())
 
 
-def test_a_tenant_is_in_no_byte_afterwards(db: Any, data_dir: Path, tmp_path: Path) -> None:
+def test_an_erased_tenant_is_in_no_file(db: Any, data_dir: Path, tmp_path: Path) -> None:
     """Neither is what it was before: removed, restored, in the trash, renamed. The audit stays."""
     words: dict[str, Any] = {"description": f"Of {MARKER}", "tags": [MARKER]}
     for number in range(8):  # pages of the catalog split
@@ -243,7 +243,7 @@ def test_a_tenant_is_in_no_byte_afterwards(db: Any, data_dir: Path, tmp_path: Pa
         assert operations.verify_catalog(again).ok
 
 
-def test_words_that_an_erasure_has_left_go_with_the_next_open(
+def test_text_that_an_erasure_left_behind_is_removed_at_the_next_open(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As after a crash that followed the erasure, or an erasure by an older version."""
@@ -273,7 +273,7 @@ def test_a_late_call_brings_a_name_back_only_until_the_next_scavenge(
     assert found(data_dir) == {}
 
 
-def test_reasons_of_handlers_go_with_their_events(shop: Any, data_dir: Path) -> None:
+def test_nack_reasons_are_erased_with_their_events(shop: Any, data_dir: Path) -> None:
     shop.append("c", [NewEvent("Work")] * 3)
     shop.save_subscription("w", select.event_type("Work"), after=0)
     with shop.consume("w") as consumer:
@@ -286,7 +286,7 @@ def test_reasons_of_handlers_go_with_their_events(shop: Any, data_dir: Path) -> 
     assert found(data_dir) == {}
 
 
-def test_a_refusal_without_its_reason_says_how_to_go_on(shop: Any) -> None:
+def test_a_refusal_whose_reason_was_erased_advises_a_new_command_id(shop: Any) -> None:
     """Repeating the same call always gives the recorded refusal."""
     command_id, event = uuid.uuid4(), NewEvent("E")
     first = uuid.uuid4()

@@ -43,12 +43,12 @@ BUILTIN = {
 
 
 @pytest.mark.parametrize(("parent", "child"), PAIRS)
-def test_the_tree_is_as_drawn(parent: str, child: str) -> None:
+def test_the_error_hierarchy_matches_its_specification(parent: str, child: str) -> None:
     assert issubclass(getattr(pyesdb, child), getattr(pyesdb, parent))
 
 
 @pytest.mark.parametrize("name", BUILTIN)
-def test_builtin_handlers_catch_them(name: str) -> None:
+def test_errors_are_caught_by_the_matching_builtin_exceptions(name: str) -> None:
     assert issubclass(getattr(pyesdb, name), BUILTIN[name])
 
 
@@ -59,7 +59,7 @@ def test_every_class_has_a_code_of_its_own() -> None:
     assert len(set(codes)) == len(names)
 
 
-def test_every_class_says_in_a_sentence_what_happened() -> None:
+def test_every_error_class_has_a_descriptive_sentence() -> None:
     for _, child in PAIRS:
         assert len((getattr(pyesdb, child).__doc__ or "").strip()) >= 20, child
 
@@ -123,14 +123,14 @@ def test_codes_retryable_and_retry_after_are_typed(own_store: Any) -> None:
         assert error.retry_after is None or error.retry_after > 0, name
 
 
-def test_only_what_may_succeed_unchanged_is_retryable(own_store: Any) -> None:
+def test_only_errors_that_may_pass_without_a_change_are_retryable(own_store: Any) -> None:
     errors = provoked(own_store)
     assert errors["DeadlineExceeded"].retryable is True
     for name in ("InvalidStreamName", "LimitExceeded", "CommandMismatch", "StreamTombstoned"):
         assert errors[name].retryable is False, name
 
 
-def test_messages_name_what_they_are_about(own_store: Any) -> None:
+def test_messages_name_the_object_of_the_error(own_store: Any) -> None:
     errors = provoked(own_store)
     for name, words in {
         "WrongExpectedVersion": ["s", "9", "1"],
@@ -146,7 +146,7 @@ def test_messages_name_what_they_are_about(own_store: Any) -> None:
             assert word in str(errors[name]), (name, word)
 
 
-def test_wrong_expected_version_tells_states_as_stream_state(own_store: Any) -> None:
+def test_wrong_expected_version_reports_states_as_stream_state(own_store: Any) -> None:
     with pytest.raises(pyesdb.WrongExpectedVersion) as caught:
         own_store.append("s", one(), expected=StreamState.EXISTS)
     again = pickle.loads(pickle.dumps(caught.value))

@@ -151,7 +151,7 @@ def test_a_class_that_is_not_registered_is_refused(db: Any, own_store: Any, type
             call()
 
 
-def test_what_is_no_event_class_is_refused_at_once(store: Any) -> None:
+def test_an_object_that_is_not_an_event_class_is_refused_at_once(store: Any) -> None:
     for bad in (int, Enrolled | None, Enrolled("art"), (Enrolled, Closed)):
         with pytest.raises(InvalidSelector):
             select.event_type(bad)  # pyright: ignore[reportArgumentType]

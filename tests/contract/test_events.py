@@ -21,7 +21,7 @@ class Placed(msgspec.Struct):
     total: int
 
 
-def test_a_recorded_event_is_what_was_appended_and_where_it_stands(db: Any) -> None:
+def test_a_recorded_event_has_the_appended_fields_and_its_position(db: Any) -> None:
     store, id = db.create_store("acme"), uuid4()
     store.append("other", one())
     new = NewEvent(
@@ -50,14 +50,14 @@ def test_the_same_event_reads_the_same_everywhere(store: Any) -> None:
     assert all(view == views[0] for view in views)
 
 
-def test_created_is_when_it_was_recorded_in_utc(clock: Any, own_store: Any) -> None:
+def test_created_is_the_recording_time_in_utc(clock: Any, own_store: Any) -> None:
     own_store.append("s", one(time=WHEN))
     event = own_store.read("s").first()
     assert event.created == clock.now
     assert event.created.utcoffset() == timedelta(0)
 
 
-def test_time_is_created_unless_given(store: Any) -> None:
+def test_time_defaults_to_created(store: Any) -> None:
     store.append("s", one())
     event = store.read("s").first()
     assert event.time == event.created
@@ -187,7 +187,7 @@ def test_results_pickle(store: Any) -> None:
     assert pickle.loads(pickle.dumps(info)) == info
 
 
-def test_an_event_shows_what_it_is_when_printed(store: Any) -> None:
+def test_the_repr_of_an_event_shows_its_main_fields(store: Any) -> None:
     store.append("order-1", one("OrderPlaced"))
     shown = repr(store.read("order-1").first())
     assert "order-1" in shown

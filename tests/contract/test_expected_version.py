@@ -65,7 +65,9 @@ def bring_to(store: Any, state: str) -> None:
 
 
 @pytest.mark.parametrize("cell", ALLOWED, ids=cell_name)
-def test_allowed_append_gets_the_version_of_the_table(store: Any, cell: tuple[str, Any]) -> None:
+def test_an_allowed_append_gets_the_expected_next_version(
+    store: Any, cell: tuple[str, Any]
+) -> None:
     state, expected = cell
     bring_to(store, state)
     before = head(store)
@@ -118,7 +120,9 @@ def test_a_refused_stream_is_still_missing(store: Any) -> None:
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_version_is_legal_as_expected_except_on_a_tombstoned_stream(store: Any, state: str) -> None:
+def test_the_result_of_version_is_valid_as_expected_unless_tombstoned(
+    store: Any, state: str
+) -> None:
     bring_to(store, state)
     version = store.version("s")
     if state == "tombstoned":

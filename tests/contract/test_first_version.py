@@ -49,7 +49,7 @@ def test_a_copy_of_the_past_keeps_the_first_version(db: Any) -> None:
     assert db.store("copy").verify().ok
 
 
-def test_bad_arguments() -> None:
+def test_a_bad_first_version_is_refused() -> None:
     for stream, events, more in (
         ("s", one(), {"first_version": -1}),
         ("s", one(), {"first_version": True}),

@@ -35,7 +35,7 @@ def once_it_waits(store: Any, action: Callable[[], Any]) -> threading.Thread:
     return later(act)
 
 
-def test_stored_events_come_first_and_then_those_that_are_appended(store: Any) -> None:
+def test_stored_events_come_first_and_then_newly_appended_events(store: Any) -> None:
     store.append("a", new_events(3))
     follower = store.follow()
     assert positions(taken(follower, 3)) == [1, 2, 3]
@@ -57,7 +57,7 @@ def test_iterating_and_getting_give_the_same_events_once(store: Any) -> None:
 
 
 @pytest.mark.parametrize("after", [0, 1, 500, 999, 1000, 1400])
-def test_it_starts_behind_a_position(own_store: Any, after: int) -> None:
+def test_a_follower_starts_after_a_position(own_store: Any, after: int) -> None:
     for _ in range(5):
         own_store.append("a", new_events(200))
     follower = own_store.follow(after=after)
@@ -67,7 +67,7 @@ def test_it_starts_behind_a_position(own_store: Any, after: int) -> None:
     assert follower.position == max(after, 1500)
 
 
-def test_the_end_is_fixed_at_the_call(store: Any) -> None:
+def test_after_end_is_resolved_at_the_call(store: Any) -> None:
     store.append("a", new_events(3))
     follower = store.follow(after="end")
     assert follower.position == 3
@@ -81,7 +81,7 @@ def test_the_end_of_an_empty_store_is_its_beginning(store: Any) -> None:
     assert taken(follower, 1)[0].position == 1
 
 
-def test_a_cursor_says_where_to_resume(store: Any) -> None:
+def test_a_follower_resumes_from_its_cursor(store: Any) -> None:
     store.append("a", new_events(6))
     follower = store.follow()
     taken(follower, 2)
@@ -92,7 +92,7 @@ def test_a_cursor_says_where_to_resume(store: Any) -> None:
     assert again.cursor > follower.cursor
 
 
-def test_the_cursor_of_an_event_resumes_behind_it(store: Any) -> None:
+def test_the_cursor_of_an_event_resumes_after_it(store: Any) -> None:
     store.append("a", new_events(3))
     event = next(store.follow())
     assert positions(taken(store.follow(after=event.cursor), 2)) == [2, 3]
@@ -129,7 +129,7 @@ def mixed(count: int) -> list[tuple[str, NewEvent]]:
 
 
 @pytest.mark.parametrize("name", SELECTORS)
-def test_a_selector_means_what_it_means_to_a_read(own_store: Any, name: str) -> None:
+def test_a_selector_selects_the_same_events_as_in_a_read(own_store: Any, name: str) -> None:
     chosen = SELECTORS[name]
     early, late = own_store.follow(chosen), None
     for number, (stream, event) in enumerate(mixed(60)):
@@ -142,7 +142,7 @@ def test_a_selector_means_what_it_means_to_a_read(own_store: Any, name: str) -> 
     assert early.position == late.position == 60
 
 
-def test_names_that_come_into_being_later_are_found(store: Any) -> None:
+def test_names_that_are_created_later_are_found(store: Any) -> None:
     follower = store.follow(select.event_type("New") & select.tags("new"))
     assert follower.get(0) is None
     store.append("s", one("Old"))
@@ -150,7 +150,7 @@ def test_names_that_come_into_being_later_are_found(store: Any) -> None:
     assert taken(follower, 1)[0].position == 3
 
 
-def test_the_cursor_moves_by_what_was_examined(own_store: Any) -> None:
+def test_the_cursor_advances_past_unselected_events(own_store: Any) -> None:
     own_store.append("a", one("Wanted"))
     follower = own_store.follow(select.event_type("Wanted"))
     taken(follower, 1)
@@ -160,7 +160,7 @@ def test_the_cursor_moves_by_what_was_examined(own_store: Any) -> None:
     assert (follower.position, follower.caught_up, follower.lag) == (601, True, 0)
 
 
-def test_what_is_on_its_page_and_was_not_taken_is_not_passed_over(store: Any) -> None:
+def test_the_cursor_does_not_pass_buffered_events_that_were_not_returned(store: Any) -> None:
     store.append("a", [one("Wanted"), one("Other"), one("Wanted"), one("Other")])
     follower = store.follow(select.event_type("Wanted"))
     taken(follower, 1)
@@ -171,7 +171,7 @@ def test_what_is_on_its_page_and_was_not_taken_is_not_passed_over(store: Any) ->
     assert follower.position == 4
 
 
-def test_caught_up_and_lag(own_store: Any) -> None:
+def test_caught_up_and_lag_reflect_the_position(own_store: Any) -> None:
     own_store.append("a", new_events(10))
     follower = own_store.follow()
     assert not follower.caught_up
@@ -183,7 +183,7 @@ def test_caught_up_and_lag(own_store: Any) -> None:
     assert (follower.caught_up, follower.lag) == (False, 2)
 
 
-def test_a_wait_may_be_limited(store: Any) -> None:
+def test_get_takes_a_timeout(store: Any) -> None:
     follower = store.follow()
     assert follower.get(0) is None
     assert follower.get(0.001) is None
@@ -193,7 +193,7 @@ def test_a_wait_may_be_limited(store: Any) -> None:
     assert follower.get(10**400).position == 2
 
 
-def test_not_to_wait_still_finds_what_is_stored(
+def test_a_nonblocking_get_finds_all_stored_events(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However much lies in between that is not selected: a loop until None is at the end."""
@@ -226,7 +226,7 @@ def test_stopping_loses_nothing(store: Any) -> None:
     assert positions(taken(store.follow(after=follower.cursor), 3)) == [3, 4, 5]
 
 
-def test_leaving_its_block_stops_it(store: Any) -> None:
+def test_leaving_the_block_stops_the_follower(store: Any) -> None:
     store.append("a", new_events(3))
     with store.follow() as follower:
         taken(follower, 1)
@@ -306,7 +306,7 @@ def test_a_frozen_store_is_followed(db: Any, own_store: Any) -> None:
     assert taken(follower, 1)[0].position == 4
 
 
-def test_events_of_no_stream_and_hidden_ones_are_followed(store: Any) -> None:
+def test_events_without_a_stream_and_hidden_events_are_followed(store: Any) -> None:
     follower = store.follow()
     store.append(None, one("Free", tags=["t"]))
     store.append("a", new_events(4))
@@ -315,7 +315,7 @@ def test_events_of_no_stream_and_hidden_ones_are_followed(store: Any) -> None:
     assert [event.stream for event in taken(follower, 5)] == ["$events", *["a"] * 4]
 
 
-def test_what_was_reclaimed_is_a_hole(store: Any) -> None:
+def test_scavenged_events_are_skipped(store: Any) -> None:
     store.append("a", new_events(4))
     store.append("b", one())
     store.delete_stream("a")
@@ -338,7 +338,7 @@ BAD: list[tuple[dict[str, Any], type[Exception]]] = [
 
 
 @pytest.mark.parametrize(("arguments", "error"), BAD, ids=named)
-def test_what_makes_no_sense_is_refused(
+def test_bad_arguments_are_refused(
     store: Any, arguments: dict[str, Any], error: type[Exception]
 ) -> None:
     with pytest.raises(error):
@@ -346,13 +346,13 @@ def test_what_makes_no_sense_is_refused(
 
 
 @pytest.mark.parametrize("timeout", [-1, "1", True, float("nan")])
-def test_a_wait_that_makes_no_sense_is_refused(store: Any, timeout: Any) -> None:
+def test_a_bad_timeout_is_refused(store: Any, timeout: Any) -> None:
     follower = store.follow()
     with pytest.raises(pyesdb.RequestError, match="timeout"):
         follower.get(timeout)
 
 
-def test_a_store_that_is_not_there(db: Any) -> None:
+def test_following_a_missing_store_raises_store_not_found(db: Any) -> None:
     with pytest.raises(pyesdb.StoreNotFound):
         db.store("nobody").follow()
 

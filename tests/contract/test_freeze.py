@@ -71,7 +71,7 @@ def test_every_write_is_refused_and_stores_nothing(db: Any, filled: Any) -> None
             write(filled)
 
 
-def test_what_was_refused_may_be_called_again_with_its_command_id(db: Any, filled: Any) -> None:
+def test_a_refused_call_can_be_repeated_with_its_command_id(db: Any, filled: Any) -> None:
     event, command = one(), uuid4()
     db.freeze_store("a")
     with pytest.raises(pyesdb.StoreFrozen):
@@ -100,13 +100,13 @@ def test_a_repeated_command_gets_its_first_answer(db: Any, filled: Any) -> None:
     assert (again.version, again.duplicate) == (first.version, True)
 
 
-def test_twice_is_harmless_and_written_once(db: Any, filled: Any) -> None:
+def test_freezing_twice_is_recorded_once(db: Any, filled: Any) -> None:
     for call in (db.thaw_store, db.freeze_store, db.freeze_store, db.thaw_store, db.thaw_store):
         assert call("a") is None
     assert life(db)[2:] == ["StoreFrozen", "StoreThawed"]
 
 
-def test_the_status_says_it(open_db: Any, data_dir: Path) -> None:
+def test_the_status_reports_a_frozen_store(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     db.create_store("a").append("s", one())
     db.freeze_store("a")
@@ -138,7 +138,7 @@ def test_the_default_store_can_be_frozen(open_db: Any, data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("call", ["freeze_store", "thaw_store"])
-def test_what_cannot_be_frozen(db: Any, call: str) -> None:
+def test_freezing_an_invalid_target_is_refused(db: Any, call: str) -> None:
     with pytest.raises(pyesdb.RequestError, match="catalog"):
         getattr(db, call)("$system")
     with pytest.raises(pyesdb.StoreNotFound):
@@ -168,7 +168,7 @@ def test_a_frozen_store_can_be_configured_backed_up_and_removed(
     assert db.create_store("a").append("s", one()).version == 0
 
 
-def test_a_store_that_was_made_anew_is_not_frozen(db: Any, filled: Any) -> None:
+def test_a_recreated_store_is_not_frozen(db: Any, filled: Any) -> None:
     db.freeze_store("a")
     db.remove_store("a")
     assert db.create_store("a").append("s", one()).version == 0
@@ -187,7 +187,7 @@ def die(step: str) -> None:
     raise DiedError
 
 
-def test_a_process_that_has_it_open_is_refused_at_once(data_dir: Path) -> None:
+def test_a_process_that_has_the_store_open_is_refused_at_once(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         store = db.create_store("a")
         append = "store.append('s', one()).version"
@@ -204,7 +204,7 @@ def test_a_process_that_has_it_open_is_refused_at_once(data_dir: Path) -> None:
             store.append("s", one())
 
 
-def test_a_process_that_is_behind_undoes_nothing(data_dir: Path) -> None:
+def test_a_process_with_a_stale_catalog_undoes_nothing(data_dir: Path) -> None:
     """It has an older revision, and reads the catalog only when it opens its files."""
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         db.create_store("a").append("s", one())
@@ -225,7 +225,7 @@ def test_a_process_that_is_behind_undoes_nothing(data_dir: Path) -> None:
             db.store("a").append("s", one())
 
 
-def test_a_freeze_whose_process_died_holds_from_the_next_opening(
+def test_a_freeze_whose_process_died_applies_from_the_next_open(
     data_dir: Path, open_db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -242,7 +242,7 @@ def test_a_freeze_whose_process_died_holds_from_the_next_opening(
     assert db.store("a").version("s") == 0
 
 
-def test_a_store_that_was_frozen_while_it_was_being_made(
+def test_freezing_a_half_created_store_completes_its_creation(
     data_dir: Path, open_db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its creator was killed after StoreCreated; freezing the store completes its creation."""
@@ -264,7 +264,7 @@ def test_a_store_that_was_frozen_while_it_was_being_made(
 # -- duties
 
 
-def test_duties_pass_over_what_is_frozen(
+def test_periodic_tasks_skip_frozen_stores(
     clock: Any, db: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = db.create_store("a", max_age=60)

@@ -67,7 +67,7 @@ def test_a_new_stream_starts_from_the_initial_state(own_store: Any) -> None:
     assert (handled.state, handled.result.version) == (Seats([0]), 0)
 
 
-def test_a_deleted_stream_starts_anew_and_a_tombstoned_one_is_refused(own_store: Any) -> None:
+def test_a_deleted_stream_restarts_and_a_tombstoned_one_is_refused(own_store: Any) -> None:
     own_store.append("s", [sold(0), sold(1)])
     own_store.delete_stream("s")
     handled = own_store.handle(SEATS, "s", lambda seats: sold(len(seats.sold)))
@@ -77,7 +77,7 @@ def test_a_deleted_stream_starts_anew_and_a_tombstoned_one_is_refused(own_store:
         own_store.handle(SEATS, "s", lambda seats: sold(9))
 
 
-def test_registered_objects_are_decided_on_and_decided(db: Any, own_store: Any) -> None:
+def test_a_decision_takes_and_returns_registered_objects(db: Any, own_store: Any) -> None:
     typed = db.store(own_store.id, types=seat_types())
     for n in range(3):
         assert typed.handle(SEATS, "s", next_seat).state == Seats(list(range(n + 1)))
@@ -102,7 +102,7 @@ def test_deciding_nothing_stores_nothing(own_store: Any, nothing: Any) -> None:
     assert types(own_store.read_all()) == ["Sold"]
 
 
-def test_a_generator_decides_one_by_one(own_store: Any) -> None:
+def test_decide_may_be_a_generator(own_store: Any) -> None:
     def decide(seats: Seats) -> Iterator[NewEvent]:
         yield sold(0)
         yield sold(1)
@@ -111,7 +111,7 @@ def test_a_generator_decides_one_by_one(own_store: Any) -> None:
 
 
 @pytest.mark.parametrize("error", [SoldOut("none left"), KeyError("x"), pyesdb.RequestError("no")])
-def test_what_decide_raises_passes_through_and_nothing_is_stored(
+def test_an_exception_in_decide_propagates_and_nothing_is_stored(
     own_store: Any, error: Exception
 ) -> None:
     def decide(seats: Seats) -> Any:
@@ -136,7 +136,7 @@ def test_a_conflict_that_decide_itself_raises_is_not_retried(own_store: Any) -> 
     assert calls == [1]
 
 
-def test_what_evolve_raises_passes_through(own_store: Any) -> None:
+def test_an_exception_in_evolve_propagates(own_store: Any) -> None:
     def broken(state: int, event: Any) -> int:
         raise ZeroDivisionError
 
@@ -145,7 +145,7 @@ def test_what_evolve_raises_passes_through(own_store: Any) -> None:
         own_store.handle(Decider(initial=int, evolve=broken), "s", lambda state: None)
 
 
-def test_stop_iteration_of_decide_is_no_end_of_anything(own_store: Any) -> None:
+def test_stop_iteration_in_decide_raises_runtime_error(own_store: Any) -> None:
     def decide(seats: Seats) -> Any:
         return next(iter(seats.sold))
 
@@ -159,7 +159,9 @@ def test_stop_iteration_of_decide_is_no_end_of_anything(own_store: Any) -> None:
     [NewEvent("Sold", {"seat": "first row"}), Sold("first row")],
     ids=["new", "object"],  # type: ignore[arg-type]
 )
-def test_what_could_never_be_read_is_not_stored(db: Any, own_store: Any, misfit: Any) -> None:
+def test_an_event_that_could_not_be_decoded_is_not_stored(
+    db: Any, own_store: Any, misfit: Any
+) -> None:
     typed = db.store(own_store.id, types=seat_types())
     typed.append("s", Sold(0))
     for decided in (misfit, [Sold(1), misfit], Append("s", [misfit])):
@@ -175,7 +177,9 @@ def picky(seats: Seats, event: Any) -> Seats:
     return Seats([*seats.sold, event.json()["seat"]])
 
 
-def test_an_evolve_that_cannot_take_what_was_stored_says_so(own_store: Any) -> None:
+def test_an_error_of_evolve_after_the_append_notes_that_the_events_are_stored(
+    own_store: Any,
+) -> None:
     decider, command = Decider(initial=Seats, evolve=picky), uuid4()
     with pytest.raises(ZeroDivisionError) as caught:
         own_store.handle(decider, "s", lambda seats: [sold(0), sold(1)], command_id=command)
@@ -191,7 +195,7 @@ def test_an_evolve_that_cannot_take_what_was_stored_says_so(own_store: Any) -> N
 # --- concurrent writers
 
 
-def test_a_retry_decides_on_what_is_there_now(own_store: Any, rival: Any) -> None:
+def test_a_retry_decides_on_the_current_state(own_store: Any, rival: Any) -> None:
     decide = meddling(rival, 2)
     handled = own_store.handle(SEATS, "s", decide)
     assert decide.seen == [[], [0], [0, 1]]  # type: ignore[attr-defined]
@@ -199,7 +203,7 @@ def test_a_retry_decides_on_what_is_there_now(own_store: Any, rival: Any) -> Non
     assert [event.json()["seat"] for event in own_store.read("s")] == [0, 1, 2]
 
 
-def test_retries_end_with_the_conflict(own_store: Any, rival: Any) -> None:
+def test_exhausted_retries_raise_the_conflict(own_store: Any, rival: Any) -> None:
     decide = meddling(rival, 9)
     with pytest.raises(pyesdb.WrongExpectedVersion):
         own_store.handle(SEATS, "s", decide, retries=3)
@@ -221,13 +225,13 @@ def test_an_expected_version_is_not_retried(own_store: Any, rival: Any) -> None:
     assert (refused.value.actual, decide.seen) == (0, [[]])  # type: ignore[attr-defined]
 
 
-def test_no_retries_is_one_try(own_store: Any, rival: Any) -> None:
+def test_zero_retries_means_one_attempt(own_store: Any, rival: Any) -> None:
     with pytest.raises(pyesdb.WrongExpectedVersion):
         own_store.handle(SEATS, "s", meddling(rival, 1), retries=0)
 
 
 @pytest.mark.parametrize("during", [False, True])
-def test_a_decision_during_a_recovery_ends_like_one_before_it(
+def test_a_decision_during_a_stream_recovery_acts_as_if_it_came_first(
     own_store: Any, rival: Any, during: bool
 ) -> None:
     counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
@@ -246,7 +250,7 @@ def test_a_decision_during_a_recovery_ends_like_one_before_it(
     assert (own_store.state(counter, "s").state, own_store.list_snapshots()) == (5, [])
 
 
-def test_nothing_is_decided_on_an_old_state_either(own_store: Any, rival: Any) -> None:
+def test_an_empty_decision_on_a_stale_state_is_retried(own_store: Any, rival: Any) -> None:
     seen: list[int] = []
 
     def decide(seats: Seats) -> None:
@@ -273,7 +277,7 @@ def test_a_selector_is_guarded_by_its_condition(own_store: Any, rival: Any) -> N
     assert [event.json()["seat"] for event in own_store.read("$events")] == [2]
 
 
-def test_what_the_selector_does_not_mean_disturbs_nobody(own_store: Any, rival: Any) -> None:
+def test_events_outside_the_selector_cause_no_conflict(own_store: Any, rival: Any) -> None:
     calls: list[int] = []
 
     def decide(seats: Seats) -> NewEvent:
@@ -349,7 +353,7 @@ def test_a_decision_only_about_other_streams_is_guarded_as_well(own_store: Any, 
 
 
 @pytest.mark.parametrize("expected", [StreamState.ANY, StreamState.EXISTS], ids=lambda e: e.name)
-def test_an_append_object_to_the_target_is_guarded_by_what_was_loaded(
+def test_an_append_object_to_the_target_is_guarded_by_the_loaded_version(
     own_store: Any, rival: Any, expected: StreamState
 ) -> None:
     own_store.append("s", sold(0))
@@ -366,7 +370,7 @@ def test_an_append_object_to_the_target_is_guarded_by_what_was_loaded(
     assert [event.json()["seat"] for event in own_store.read("s")] == [0, 1, 2]
 
 
-def test_an_append_object_may_expect_more_than_the_guard(own_store: Any) -> None:
+def test_the_expected_version_of_an_append_object_is_checked_too(own_store: Any) -> None:
     for expected in (StreamState.EXISTS, 7):
         with pytest.raises(pyesdb.WrongExpectedVersion):
             own_store.handle(
@@ -436,7 +440,7 @@ def test_a_command_id_of_an_append_to_a_stream_is_a_mismatch_for_a_selector(own_
     ],
     ids=["of no stream", "of a stream", "nothing"],
 )
-def test_a_decision_over_a_selector_may_be_repeated_whatever_it_stored(
+def test_a_repeated_decision_over_a_selector_is_a_duplicate(
     own_store: Any, decided: list[Any]
 ) -> None:
     command = uuid4()
@@ -509,7 +513,7 @@ def test_an_unknown_outcome_names_the_command_to_repeat(
     assert versions(own_store.read("s")) == [0, 1]
 
 
-def test_a_late_copy_of_a_call_that_was_given_up_stores_nothing(
+def test_a_late_duplicate_of_an_abandoned_call_stores_nothing(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The call was repeated with its id and another decision; then the first call arrives."""
@@ -529,7 +533,7 @@ async def _nothing_known(_: Any) -> None:
 # --- the deadline
 
 
-def test_the_timeout_is_of_the_whole_call(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_timeout_covers_the_whole_call(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     now = [0.0]
     monkeypatch.setattr("pyesdb.api.decisions.time.perf_counter", lambda: now[0])
 
@@ -585,7 +589,7 @@ def test_a_bad_decision_is_refused_and_nothing_stored(own_store: Any, decided: A
 
 
 @pytest.mark.parametrize("bad", [{"initial": 5}, {"evolve": None}])
-def test_a_decider_is_made_of_functions(bad: dict[str, Any]) -> None:
+def test_a_decider_requires_functions(bad: dict[str, Any]) -> None:
     with pytest.raises(pyesdb.RequestError, match="function"):
         Decider(**{"initial": Seats, "evolve": lambda state, event: state, **bad})
 
@@ -612,13 +616,13 @@ class Later:
     ids=["async", "generator", "async generator", "object", "partial", "partial of an object"],
 )  # fmt: skip
 @pytest.mark.parametrize("name", ["initial", "evolve"])
-def test_what_returns_no_state_makes_no_decider(name: str, bad: Any) -> None:
+def test_a_decider_refuses_functions_that_return_no_state(name: str, bad: Any) -> None:
     good: dict[str, Any] = {"initial": Seats, "evolve": lambda state, event: state}
     with pytest.raises(pyesdb.RequestError, match=f"{name} must be an ordinary function"):
         Decider(**{**good, name: bad})
 
 
-def test_a_missing_store_is_said(db: Any) -> None:
+def test_a_missing_store_raises(db: Any) -> None:
     with pytest.raises(pyesdb.StoreNotFound):
         db.store("nowhere").handle(SEATS, "s", lambda seats: None)
 
@@ -631,7 +635,7 @@ def source_of(store: Any) -> str:
     return found
 
 
-def test_a_snapshot_is_kept_every_so_many_events(own_store: Any) -> None:
+def test_a_snapshot_is_recorded_every_n_events(own_store: Any) -> None:
     for _ in range(7):
         own_store.handle(SEATS, "s", lambda seats: sold(len(seats.sold)), snapshot_every=3)
     assert [snapshot.version for snapshot in own_store.list_snapshots()] == [2, 5]
@@ -693,7 +697,7 @@ def test_a_snapshot_is_not_used_after_its_state_or_evolve_changed(
     assert own_store.handle(after, "s", lambda state: None, snapshot_every=9).state == expected
 
 
-def test_a_snapshot_that_does_not_decode_is_passed_over(
+def test_a_snapshot_that_does_not_decode_is_skipped(
     own_store: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     own_store.append("s", [sold(n) for n in range(4)])
@@ -707,7 +711,7 @@ def test_a_snapshot_that_does_not_decode_is_passed_over(
     assert "is ignored" in caplog.text
 
 
-def test_a_state_that_cannot_be_kept_is_said_at_the_first_call(own_store: Any) -> None:
+def test_a_state_that_cannot_be_snapshotted_fails_the_first_call(own_store: Any) -> None:
     for initial in (object, lambda: {(1, 2): 3}, lambda: {1: "a"}, lambda: float("nan")):
         decider: Decider[Any] = Decider(initial=initial, evolve=lambda state, event: state)
         with pytest.raises(pyesdb.RequestError):
@@ -720,7 +724,7 @@ def annotated(state: dict[int, Seats], event: Any) -> dict[int, Seats]:
     return {**state, len(state): Seats([len(state)])}
 
 
-def test_an_annotation_says_what_a_state_holds(own_store: Any) -> None:
+def test_the_annotation_of_evolve_determines_the_snapshot_type(own_store: Any) -> None:
     decider: Decider[dict[int, Seats]] = Decider(initial=dict, evolve=annotated)
     own_store.handle(decider, "s", lambda state: [sold(0), sold(1)], snapshot_every=1)
     assert own_store.list_snapshots()[0].version == 1
@@ -733,7 +737,7 @@ def either(state: Seats | None, event: Any) -> Seats | None:
     return None if state else Seats([1])
 
 
-def test_a_state_of_several_kinds(own_store: Any) -> None:
+def test_a_state_of_a_union_type_can_be_snapshotted(own_store: Any) -> None:
     decider: Decider[Seats | None] = Decider(initial=lambda: None, evolve=either)
     for expected in (Seats([1]), None, Seats([1])):
         own_store.handle(decider, "s", lambda state: sold(0), snapshot_every=1)
@@ -752,7 +756,7 @@ def test_a_snapshot_that_fails_does_not_fail_the_command(
     assert "No snapshot was stored for stream 's' at version 0" in caplog.text
 
 
-def test_a_snapshot_in_the_way_does_not_fail_the_command(
+def test_an_existing_snapshot_does_not_fail_the_command(
     own_store: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     own_store.handle(SEATS, "s", lambda seats: sold(0), snapshot_every=1)
@@ -775,7 +779,7 @@ def test_hidden_events_are_in_the_returned_state(own_store: Any) -> None:
     assert own_store.handle(SEATS, "s", lambda s: None, snapshot_every=9).state == handled.state
 
 
-def test_state_before_a_stream_came_back_is_forgotten(own_store: Any) -> None:
+def test_the_state_from_before_a_stream_was_revived_is_forgotten(own_store: Any) -> None:
     own_store.append("s", sold(0))
     own_store.handle(SEATS, "s", lambda seats: sold(1), snapshot_every=1)
     own_store.delete_stream("s")
@@ -817,7 +821,7 @@ def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) 
 
 
 @pytest.mark.usefixtures("no_quick_queries")
-def test_a_snapshot_of_one_life_is_not_continued_with_events_of_the_next(
+def test_a_snapshot_is_not_continued_with_events_of_a_revived_stream(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
@@ -833,7 +837,7 @@ def test_a_snapshot_of_one_life_is_not_continued_with_events_of_the_next(
 
 
 @pytest.mark.usefixtures("no_quick_queries")
-def test_a_snapshot_is_not_continued_across_a_gap_that_comes_meanwhile(
+def test_a_snapshot_is_not_continued_across_a_gap_that_appears_meanwhile(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
@@ -844,7 +848,7 @@ def test_a_snapshot_is_not_continued_across_a_gap_that_comes_meanwhile(
     assert handled.state == Seats([4, 5])
 
 
-def test_a_load_that_a_scavenge_tears_is_made_anew(own_store: Any, rival: Any) -> None:
+def test_a_load_that_a_scavenge_interrupts_starts_again(own_store: Any, rival: Any) -> None:
     own_store.append("s", [sold(n) for n in range(300)])
     left = [1]
 
@@ -1036,7 +1040,9 @@ def inside(by: int) -> Callable[[int, Any], int]:
         "inside",
     ],
 )
-def test_a_snapshot_is_of_an_evolve_with_what_it_was_given(own_store: Any, made: Any) -> None:
+def test_a_snapshot_depends_on_the_values_that_evolve_closes_over(
+    own_store: Any, made: Any
+) -> None:
     one, ten = (Decider(initial=int, evolve=made(by)) for by in (1, 10))
     own_store.append("s", [sold(0), sold(1)])
     for decider, expected in ((one, 2), (ten, 20), (Decider(initial=int, evolve=made(1)), 2)):

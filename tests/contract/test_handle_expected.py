@@ -30,7 +30,7 @@ def store(own_store: Any) -> Any:
 
 
 @pytest.mark.parametrize(("stream", "expected"), [("s", 1), ("s", EXISTS), ("new", NO_STREAM)])
-def test_the_expected_version_is_decided_on(store: Any, stream: str, expected: Any) -> None:
+def test_a_decision_runs_at_the_expected_version(store: Any, stream: str, expected: Any) -> None:
     assert store.handle(COUNT, stream, lambda _: NewEvent("E"), expected=expected).result.count == 1
 
 
@@ -81,7 +81,7 @@ def test_a_passed_version_is_tried_only_once(store: Any, target: Any, expected: 
     assert (refused.value.expected, refused.value.actual, len(decided)) == (expected, 1, 2)
 
 
-def test_a_decision_that_corrects_its_version_or_is_ahead_is_retried(store: Any) -> None:
+def test_a_decision_that_expects_another_version_is_retried(store: Any) -> None:
     versions = iter([0, 5, 5, 1])
     handled = store.handle(
         COUNT,
@@ -96,7 +96,7 @@ def test_a_decision_that_corrects_its_version_or_is_ahead_is_retried(store: Any)
     ("target", "expected"),
     [("s", "1"), ("s", -1), ("s", ""), ("s", True), (select.stream("s"), 1)],
 )
-def test_bad_arguments(store: Any, target: Any, expected: Any) -> None:
+def test_a_bad_expected_version_is_refused(store: Any, target: Any, expected: Any) -> None:
     with pytest.raises(RequestError, match="expected"):
         store.handle(COUNT, target, lambda _: None, expected=expected)
 

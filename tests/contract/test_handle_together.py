@@ -179,7 +179,7 @@ def test_decide_may_be_a_coroutine_function_or_an_async_generator(data_dir: Path
     asyncio.run(main())
 
 
-def test_the_synchronous_half_refuses_an_asynchronous_decide(data_dir: Path) -> None:
+def test_the_sync_api_refuses_an_async_decide(data_dir: Path) -> None:
     async def decide(seats: Seats) -> None: ...
 
     async def one_by_one(seats: Seats) -> Any:
@@ -192,7 +192,7 @@ def test_the_synchronous_half_refuses_an_asynchronous_decide(data_dir: Path) -> 
 
 
 @pytest.mark.parametrize("steps", range(0, 40, 3))
-def test_cancelled_anywhere_it_has_stored_all_or_nothing(data_dir: Path, steps: int) -> None:
+def test_a_call_cancelled_at_any_point_stores_all_or_nothing(data_dir: Path, steps: int) -> None:
     async def decide(seats: Seats) -> list[NewEvent]:
         await asyncio.sleep(0)
         return [NewEvent("Sold", {"seat": 0}), NewEvent("Sold", {"seat": 1})]
@@ -218,7 +218,7 @@ def test_cancelled_anywhere_it_has_stored_all_or_nothing(data_dir: Path, steps: 
     asyncio.run(main())
 
 
-def test_cancelled_while_it_decides_nothing_is_stored(data_dir: Path) -> None:
+def test_a_call_cancelled_during_decide_stores_nothing(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store, deciding = db.store(), asyncio.Event()
@@ -238,7 +238,7 @@ def test_cancelled_while_it_decides_nothing_is_stored(data_dir: Path) -> None:
     asyncio.run(main())
 
 
-def test_the_loop_goes_on_while_a_long_stream_is_folded(data_dir: Path) -> None:
+def test_the_loop_keeps_running_while_a_long_stream_is_folded(data_dir: Path) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()

@@ -45,7 +45,7 @@ def test_long_runs_of_hidden_events_end_neither_a_read_nor_a_follower(store: Any
 
 
 @pytest.mark.slow
-def test_a_consumer_skips_hidden_events_also_if_they_were_delivered_before(own_store: Any) -> None:
+def test_a_consumer_skips_hidden_events_even_if_they_were_delivered_before(own_store: Any) -> None:
     store = own_store
     store.save_subscription("sub", select.everything)
     store.append("retried", one())

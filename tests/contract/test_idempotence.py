@@ -69,7 +69,7 @@ def test_a_refused_id_may_be_retried_with_a_new_expected_version(store: Any) -> 
     assert (again.version, again.duplicate) == (3, True)
 
 
-def test_a_late_copy_of_the_refused_call_stores_nothing(store: Any) -> None:
+def test_a_late_duplicate_of_a_refused_call_stores_nothing(store: Any) -> None:
     store.append("s", one())
     command, event = uuid4(), one("Mine")
     with pytest.raises(pyesdb.WrongExpectedVersion):
@@ -83,7 +83,7 @@ def test_a_late_copy_of_the_refused_call_stores_nothing(store: Any) -> None:
 
 
 @pytest.mark.parametrize("expected", [NO_STREAM, 1])
-def test_event_ids_are_compared_with_what_stands_at_those_versions_for_ever(
+def test_event_ids_are_always_compared_with_the_events_at_those_versions(
     store: Any, expected: Any
 ) -> None:
     if expected == 1:
@@ -156,14 +156,14 @@ def test_an_event_id_is_never_a_command_id(store: Any) -> None:
     assert (result.version, result.duplicate) == (0, False)
 
 
-def test_outcome_tells_the_result_of_a_success(store: Any) -> None:
+def test_outcome_returns_the_result_of_a_success(store: Any) -> None:
     command = uuid4()
     result = store.append("s", new_events(2), command_id=command)
     store.append("s", one())
     assert facts(store.outcome(command)) == facts(result)
 
 
-def test_outcome_tells_the_results_of_append_many(store: Any) -> None:
+def test_outcome_returns_the_results_of_append_many(store: Any) -> None:
     command = uuid4()
     result = store.append_many(
         [Append("a", new_events(2)), Append("b", new_events(1))], command_id=command
@@ -222,7 +222,7 @@ def test_outcomes_and_duplicates_survive_reopening(open_db: Any, data_dir: Any) 
     assert store.version("s") == 1
 
 
-def test_within_the_window_a_command_is_known_whatever_happens_between(clock: Any, db: Any) -> None:
+def test_a_command_is_always_recognized_within_the_dedup_window(clock: Any, db: Any) -> None:
     store, command, event = db.store(), uuid4(), one()
     store.append("s", event, command_id=command)
     for n in range(14):

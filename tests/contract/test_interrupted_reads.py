@@ -8,7 +8,7 @@ import pyesdb
 from pyesdb.engine.store.reader import Reader
 
 
-def test_a_moment_ends_in_silence_when_its_connection_was_closed(data_dir: Path) -> None:
+def test_a_read_transaction_ends_without_error_if_its_connection_was_closed(data_dir: Path) -> None:
     """After an interrupt before the block begins, it ends when the last reference is dropped."""
     with pyesdb.open(data_dir) as db:
         db.store().append("s", pyesdb.NewEvent("T"))

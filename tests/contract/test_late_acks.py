@@ -28,7 +28,7 @@ def pass_lease(clock: Any, later: Any) -> None:  # noqa: F811
     later.seconds += 31
 
 
-def test_it_settles_an_event_that_was_parked_meanwhile(
+def test_a_late_ack_settles_an_event_that_was_parked_meanwhile(
     reports: Any,
     clock: Any,
     later: Any,  # noqa: F811
@@ -50,7 +50,7 @@ def test_it_settles_an_event_that_was_parked_meanwhile(
         assert other.get(SOON_S).version == 1
 
 
-def test_what_follows_waits_for_the_one_who_handles_it_again(
+def test_after_a_late_ack_later_events_wait_for_the_redelivery(
     reports: Any,
     clock: Any,
     later: Any,  # noqa: F811
@@ -81,7 +81,11 @@ def test_a_late_nack_is_ignored(reports: Any, clock: Any, later: Any) -> None:  
 
 
 @pytest.mark.parametrize("end", ["ack", "nack"])
-def test_threads_of_one_consumer(clock: Any, later: Any, end: str) -> None:  # noqa: F811
+def test_later_events_wait_for_a_redelivery_in_another_thread(
+    clock: Any,
+    later: Any,  # noqa: F811
+    end: str,
+) -> None:
     """What one of them handles again keeps back what follows, until that one has ended."""
     with pyesdb.open(":memory:") as database:
         store = database.store()

@@ -393,7 +393,9 @@ def test_an_object_comes_back_equal(db: Any, own_store: Any, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", SAME_CONTENT)
-def test_what_python_calls_unequal_may_be_the_same(db: Any, own_store: Any, kind: str) -> None:
+def test_an_object_with_the_same_content_is_accepted_although_it_is_unequal(
+    db: Any, own_store: Any, kind: str
+) -> None:
     given = SAME_CONTENT[kind]
     typed = opened(db, own_store, type(given))
     typed.append("s", given)
@@ -412,16 +414,14 @@ def test_a_value_comes_back_in_the_type_of_its_field(db: Any, own_store: Any, ki
         assert (found, type(found)) == (expected, type(expected))
 
 
-def test_values_that_python_cannot_compare_are_compared_by_what_they_have(
-    db: Any, own_store: Any
-) -> None:
+def test_values_without_equality_are_compared_by_their_attributes(db: Any, own_store: Any) -> None:
     typed = opened(db, own_store, OwnFields)
     typed.append("s", OwnFields(session=Session("a")))
     assert typed.read("s").first().body.session.name == "a"
 
 
 @pytest.mark.parametrize("data", [msgspec.Raw(b'{"count":1}'), OrderedDict(count=1), Line("a")])
-def test_other_data_of_a_registered_type_only_has_to_fit(
+def test_plain_data_of_a_registered_type_only_has_to_decode(
     db: Any, own_store: Any, data: Any
 ) -> None:
     types = EventTypes()
@@ -450,7 +450,7 @@ def test_data_of_a_registered_type_must_fit_its_class(db: Any, own_store: Any) -
     assert not own_store.exists("s")
 
 
-def test_a_new_event_keeps_what_its_object_was(db: Any, own_store: Any) -> None:
+def test_a_new_event_is_unaffected_by_later_changes_to_its_object(db: Any, own_store: Any) -> None:
     given = Uncompared(1)
     event = NewEvent("E", given)
     given.count = 2
@@ -459,9 +459,7 @@ def test_a_new_event_keeps_what_its_object_was(db: Any, own_store: Any) -> None:
     assert typed.read("s").first().body.count == 1
 
 
-def test_a_class_that_needs_what_it_does_not_keep_is_refused_at_the_start(
-    db: Any, own_store: Any
-) -> None:
+def test_a_class_with_an_init_var_is_refused_at_registration(db: Any, own_store: Any) -> None:
     @dataclass
     class Scaled:
         total: int
@@ -484,7 +482,7 @@ def test_a_class_that_needs_what_it_does_not_keep_is_refused_at_the_start(
     ],
     ids=lambda data: type(data).__name__,
 )
-def test_nothing_of_an_object_is_lost_without_types_either(own_store: Any, data: Any) -> None:
+def test_no_field_of_an_object_is_lost_without_registered_types(own_store: Any, data: Any) -> None:
     own_store.append("s", NewEvent("E", data))
     assert b'"ada"' in own_store.read("s").first().data
 
@@ -495,15 +493,13 @@ def test_a_model_is_stored_with_the_fields_of_the_annotated_class(own_store: Any
     assert own_store.read("s").first().json()["items"] == [{"sku": "a"}]
 
 
-def test_what_has_no_form_in_json_is_left_out_of_private_attributes(
-    db: Any, own_store: Any
-) -> None:
+def test_private_attributes_without_a_json_form_are_left_out(db: Any, own_store: Any) -> None:
     typed = opened(db, own_store, Logged)
     typed.append("s", Logged(1))
     assert typed.read("s").first().data == b'{"total":1}'
 
 
-def test_data_written_by_aliases_is_read_by_them(db: Any, own_store: Any) -> None:
+def test_data_written_with_aliases_is_read_with_aliases(db: Any, own_store: Any) -> None:
     own_store.append("s", NewEvent("E", {"total": 100, "grandTotal": 108}))
     assert opened(db, own_store, Bill).read("s").first().body == MADE_BILL
 

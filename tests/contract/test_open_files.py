@@ -22,7 +22,9 @@ with open(sys.argv[1], "r+b") as file:       # SQLite's byte for "in use"
 """
 
 
-def test_a_store_s_file_as_a_backup_or_an_import_is_refused(data_dir: Path, tmp_path: Path) -> None:
+def test_the_file_of_an_open_store_is_refused_as_a_backup_or_an_import(
+    data_dir: Path, tmp_path: Path
+) -> None:
     with pyesdb.open(data_dir) as db:
         store = db.store()
         store.append("s", one())

@@ -18,7 +18,7 @@ from pyesdb.client.address import parse
 from tests.support.contract.tools import one, seconds, versions
 
 
-def test_a_directory_is_made_if_missing_with_its_parents(open_db: Any, tmp_path: Path) -> None:
+def test_a_missing_directory_is_created_with_its_parents(open_db: Any, tmp_path: Path) -> None:
     place = tmp_path / "deep" / "er" / "data"
     open_db(place).store().append("s", one())
     assert place.is_dir()
@@ -48,12 +48,12 @@ def test_a_relative_path_is_below_the_working_directory(
     assert (tmp_path / "shop-data").is_dir()
 
 
-def test_an_empty_existing_directory_is_taken(open_db: Any, data_dir: Path) -> None:
+def test_an_empty_existing_directory_is_accepted(open_db: Any, data_dir: Path) -> None:
     data_dir.mkdir()
     assert open_db(data_dir).store().append("s", one()).version == 0
 
 
-def test_what_was_stored_is_there_after_reopening(open_db: Any, data_dir: Path) -> None:
+def test_stored_events_survive_reopening(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     db.store().append("s", one("Kept"))
     db.create_store("a").append("t", one("Kept too"))
@@ -75,14 +75,14 @@ def test_memory_is_private_and_erased_at_close(open_db: Any) -> None:
     assert two.store().append("s", one()).version == 0
 
 
-def test_memory_is_always_durable_by_os(open_db: Any) -> None:
+def test_a_memory_database_reports_durability_os(open_db: Any) -> None:
     db = open_db(":memory:", durability="fsync")
     assert db.get_store_config("default").durability == "os"
     db.create_store("a")
     assert db.get_store_config("a").durability == "os"
 
 
-def test_without_target_the_environment_names_it(
+def test_the_environment_supplies_a_missing_target(
     open_db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYESDB_DATA_DIR", str(data_dir))
@@ -90,7 +90,7 @@ def test_without_target_the_environment_names_it(
     assert data_dir.is_dir()
 
 
-def test_without_target_and_environment_there_is_no_target(open_db: Any) -> None:
+def test_opening_without_any_target_fails(open_db: Any) -> None:
     with pytest.raises(pyesdb.NoTarget) as caught:
         open_db()
     assert "PYESDB_DATA_DIR" in str(caught.value)
@@ -123,7 +123,7 @@ def test_another_scheme_is_an_invalid_target_never_a_directory(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_an_url_from_the_environment_is_judged_too(
+def test_a_url_from_the_environment_is_checked_too(
     open_db: Any, monkeypatch: pytest.MonkeyPatch, data_dir: Path
 ) -> None:
     monkeypatch.setenv("PYESDB_URL", "redis://localhost")
@@ -134,7 +134,7 @@ def test_an_url_from_the_environment_is_judged_too(
 
 
 @pytest.mark.parametrize("target", ["", "a\x00b", 5, b"data", True, ["data"]])
-def test_what_is_no_target_is_an_invalid_target(open_db: Any, target: Any) -> None:
+def test_a_bad_target_raises_invalid_target(open_db: Any, target: Any) -> None:
     with pytest.raises(pyesdb.InvalidTarget) as caught:
         open_db(target)
     assert len(str(caught.value)) > 20
@@ -149,7 +149,7 @@ def test_create_false_needs_a_database(open_db: Any, data_dir: Path) -> None:
     open_db(data_dir, create=False).store().append("s", one())
 
 
-def test_a_directory_of_someone_else_is_left_alone(open_db: Any, data_dir: Path) -> None:
+def test_a_directory_with_foreign_files_is_left_alone(open_db: Any, data_dir: Path) -> None:
     data_dir.mkdir()
     (data_dir / "thesis.txt").write_text("precious")
     with pytest.raises(pyesdb.NotADatabase) as caught:
@@ -201,7 +201,7 @@ def test_close_is_idempotent_and_ends_handles(db: Any) -> None:
             call()
 
 
-def test_with_closes(face: Any, data_dir: Path) -> None:
+def test_a_with_block_closes_the_database(face: Any, data_dir: Path) -> None:
     with face.open(data_dir) as db:
         store = db.store()
         store.append("s", one())
@@ -209,7 +209,7 @@ def test_with_closes(face: Any, data_dir: Path) -> None:
         store.version("s")
 
 
-def test_opens_of_one_directory_share_what_they_do(open_db: Any, data_dir: Path) -> None:
+def test_handles_of_one_directory_see_each_others_changes(open_db: Any, data_dir: Path) -> None:
     first, second = open_db(data_dir), open_db(data_dir)
     first.create_store("a").append("s", one())
     assert second.store("a").version("s") == 0
@@ -262,9 +262,7 @@ def test_a_forgotten_close_is_a_resource_warning_never_damage(
 
 
 @pytest.mark.parametrize("use", ["follow", "consume"])
-def test_what_follows_a_store_keeps_its_database_open(
-    forgetful: Any, data_dir: Path, use: str
-) -> None:
+def test_a_follower_keeps_its_database_open(forgetful: Any, data_dir: Path, use: str) -> None:
     with forgetful.open(data_dir, durability="os") as db:
         db.store().append("s", [one(), one()])
         db.store().save_subscription("sub", pyesdb.select.everything)
@@ -308,7 +306,7 @@ def test_the_default_durability_is_fsync_and_timeout_15_s(open_db: Any, data_dir
 
 
 @pytest.mark.parametrize("durability", ["none", "fast", "FSYNC", None, True, 1])
-def test_there_is_no_other_durability(open_db: Any, data_dir: Path, durability: Any) -> None:
+def test_an_unknown_durability_is_refused(open_db: Any, data_dir: Path, durability: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         open_db(data_dir, durability=durability)
     assert "fsync" in str(caught.value)
@@ -358,12 +356,12 @@ def test_a_bad_default_store_id_is_refused(
     assert "my-shop" in str(caught.value)
 
 
-def test_a_database_shows_where_it_is(db: Any, data_dir: Path) -> None:
+def test_a_database_shows_its_location(db: Any, data_dir: Path) -> None:
     assert str(data_dir) in repr(db)
     assert "default" in repr(db.store())
 
 
-def test_a_database_that_another_process_makes_at_this_moment(
+def test_a_database_that_another_process_is_creating_can_be_opened(
     open_db: Any, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It appears between the check for its marker and the check for other files."""
@@ -381,7 +379,7 @@ def test_a_database_that_another_process_makes_at_this_moment(
     assert "made" in open_db(data_dir).list_stores()
 
 
-def test_an_address_has_a_token_of_any_characters() -> None:
+def test_a_token_in_an_address_may_have_any_characters() -> None:
     found = parse("pyesdb://a/b?c@d:e@localhost:7,[::1]/shop")
     assert found.token == "a/b?c@d:e"
     assert found.hosts == (("localhost", 7), ("::1", 2115))

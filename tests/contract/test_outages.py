@@ -52,14 +52,16 @@ def test_an_outage_parks_nothing(own_store: Any, consumer: Any, error: Exception
     assert sorted(handled) == [("a", 0), ("a", 1), ("b", 0)]
 
 
-def test_an_event_that_fails_for_itself_is_parked(own_store: Any, consumer: Any) -> None:
+def test_an_event_that_fails_on_its_own_is_parked(own_store: Any, consumer: Any) -> None:
     for _ in range(22):
         failed(consumer, ValueError("no number"))
     consumer.flush()
     assert {parked.event.stream for parked in own_store.parked("work")} == {"a", "b"}
 
 
-def test_a_service_that_only_one_event_needs_is_no_outage(own_store: Any, consumer: Any) -> None:
+def test_a_failing_service_that_only_one_event_needs_is_not_an_outage(
+    own_store: Any, consumer: Any
+) -> None:
     for _ in range(12):
         own_store.append("b", NewEvent("T"))
     while not list(own_store.parked("work")):
@@ -100,7 +102,7 @@ def caused(by: Exception) -> Exception:
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_errors_that_say_that_something_is_away(error: Exception, expected: bool) -> None:
+def test_errors_that_indicate_an_outage_are_recognized(error: Exception, expected: bool) -> None:
     assert is_outage(error) is expected
 
 

@@ -23,7 +23,7 @@ def sub(own_store: Any) -> Any:
     return own_store
 
 
-def test_a_get_without_waiting_finds_what_is_stored_whenever_it_is_stopped(
+def test_a_nonblocking_get_finds_stored_events_despite_a_pause_at_any_point(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The clock leaps once, at each of the moments at which the call asks for the time."""
@@ -46,7 +46,7 @@ def test_a_get_without_waiting_finds_what_is_stored_whenever_it_is_stopped(
     assert moment > 2
 
 
-def test_a_command_whose_time_passed_while_the_process_was_stopped_is_tried_again(
+def test_a_command_that_timed_out_during_a_process_pause_is_retried(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with sub.consume("sub") as consumer:

@@ -32,7 +32,7 @@ def poisoned(consumer: Any, position: int) -> list[tuple[int, int]]:
     return handled
 
 
-def test_after_max_retries_an_event_parks_with_its_stream_and_the_rest_flows(store: Any) -> None:
+def test_after_max_retries_an_event_parks_with_its_stream_and_others_continue(store: Any) -> None:
     filled(store, max_retries=2)
     with store.consume("sub") as consumer:
         handled = poisoned(consumer, 1)
@@ -48,7 +48,9 @@ def test_after_max_retries_an_event_parks_with_its_stream_and_the_rest_flows(sto
 
 
 @pytest.mark.parametrize("settings", [{"on_poison": "park_event"}, {"order": "none"}], ids=str)
-def test_or_it_parks_alone(own_store: Any, settings: dict[str, Any]) -> None:
+def test_an_event_can_be_parked_without_its_stream(
+    own_store: Any, settings: dict[str, Any]
+) -> None:
     filled(own_store, max_retries=0, **settings)
     with own_store.consume("sub") as consumer:
         assert {position for position, _ in poisoned(consumer, 1)} == {1, 2, 3, 4, 5, 6}
@@ -67,7 +69,7 @@ def test_replayed_events_come_from_attempt_1_in_order(store: Any) -> None:
     assert store.replay_parked("sub") == 0
 
 
-def test_discarded_events_let_their_stream_go_on(store: Any) -> None:
+def test_discarding_parked_events_unblocks_their_stream(store: Any) -> None:
     filled(store, max_retries=0)
     with store.consume("sub") as consumer:
         poisoned(consumer, 1)
@@ -92,12 +94,12 @@ def test_parked_events_are_listed_in_pages(own_store: Any) -> None:
         assert [position for position, _ in seen(consumer)] == list(range(1, 11))
 
 
-def test_parked_asks_for_a_subscription_that_is_there(own_store: Any) -> None:
+def test_parked_raises_for_a_missing_subscription(own_store: Any) -> None:
     with pytest.raises(pyesdb.SubscriptionNotFound):
         list(own_store.parked("none"))
 
 
-def test_events_of_a_parked_stream_that_come_later_wait_behind_it(own_store: Any) -> None:
+def test_later_events_of_a_parked_stream_wait(own_store: Any) -> None:
     filled(own_store, max_retries=0)
     with own_store.consume("sub") as consumer:
         poisoned(consumer, 1)

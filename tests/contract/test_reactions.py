@@ -17,7 +17,7 @@ def sold(seat: int, **more: Any) -> NewEvent:
     return NewEvent("Sold", {"seat": seat}, **more)
 
 
-def test_state_returns_what_a_guarded_append_needs(store: Any) -> None:
+def test_state_returns_the_version_for_a_guarded_append(store: Any) -> None:
     assert store.state(SEATS, "s") == pyesdb.CurrentState(Seats([]), StreamState.NO_STREAM)
     store.append("s", [sold(0, tags=["state"]), sold(1)])
     assert store.state(SEATS, "s") == pyesdb.CurrentState(Seats([0, 1]), 1)
@@ -110,7 +110,9 @@ def test_other_command_ids_leave_event_ids_alone(own_store: Any) -> None:
             own_store.append("s", sold(0), command_id=command_id)
 
 
-def test_a_constant_does_not_keep_the_id_of_a_failed_reaction(own_store: Any, cause: Any) -> None:
+def test_a_reused_event_object_does_not_keep_the_id_of_a_failed_reaction(
+    own_store: Any, cause: Any
+) -> None:
     constant, command_id = sold(0), cause.effect_id("sell")
     with pytest.raises(pyesdb.WrongExpectedVersion):
         own_store.append("s", constant, expected=7, command_id=command_id)

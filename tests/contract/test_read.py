@@ -45,14 +45,14 @@ def test_ranges_are_inclusive_and_backwards_is_the_same_set_reversed(
     assert versions(ten.read("s", **asked, backwards=True)) == given[::-1]
 
 
-def test_limit_takes_the_first_of_the_direction(ten: Any) -> None:
+def test_limit_counts_from_the_start_of_the_direction(ten: Any) -> None:
     assert versions(ten.read("s", limit=3)) == [0, 1, 2]
     assert versions(ten.read("s", limit=3, backwards=True)) == [9, 8, 7]
     assert versions(ten.read("s", from_version=8, limit=5)) == [8, 9]
     assert versions(ten.read("s", from_version=2, to_version=6, limit=2, backwards=True)) == [6, 5]
 
 
-def test_as_of_a_position_shows_what_stood_then(ten: Any) -> None:
+def test_as_of_a_position_returns_the_events_up_to_it(ten: Any) -> None:
     assert versions(ten.read("s", as_of=1)) == [0]
     assert versions(ten.read("s", as_of=6)) == [0, 1, 2]
     assert versions(ten.read("s", as_of=7)) == [0, 1, 2, 3]
@@ -60,7 +60,7 @@ def test_as_of_a_position_shows_what_stood_then(ten: Any) -> None:
     assert versions(ten.read("s", as_of=10**6)) == list(range(10))
 
 
-def test_as_of_a_time_shows_what_was_recorded_until_then(clock: Any, own_store: Any) -> None:
+def test_as_of_a_time_returns_the_events_recorded_until_then(clock: Any, own_store: Any) -> None:
     times = []
     for n in range(4):
         times.append(clock.now)
@@ -110,7 +110,7 @@ def test_a_long_stream_is_complete_and_in_order_both_ways(own_store: Any) -> Non
     assert versions(own_store.read("s", backwards=True).to_list()) == list(range(8999, -1, -1))
 
 
-def test_version_is_that_of_the_stream_when_the_read_started(store: Any) -> None:
+def test_version_is_the_streams_version_when_the_read_started(store: Any) -> None:
     store.append("s", new_events(3))
     with store.read("s", limit=1) as events:
         store.append("s", one())
@@ -120,7 +120,7 @@ def test_version_is_that_of_the_stream_when_the_read_started(store: Any) -> None
     assert store.read("s", from_version=2, to_version=2).version == 3
 
 
-def test_head_is_the_stores_head_or_the_last_event_of_a_cut_read(store: Any) -> None:
+def test_head_is_the_stores_head_or_the_last_event_of_a_limited_read(store: Any) -> None:
     store.append("s", new_events(3))
     store.append("t", new_events(2))
     with store.read("s") as whole:
@@ -134,7 +134,7 @@ def test_head_is_the_stores_head_or_the_last_event_of_a_cut_read(store: Any) -> 
         assert uncut.head == 5
 
 
-def test_head_of_a_read_of_the_past_is_where_it_ends(clock: Any, own_store: Any) -> None:
+def test_the_head_of_a_read_of_the_past_is_its_end_position(clock: Any, own_store: Any) -> None:
     store = own_store
     for _ in range(3):
         store.append("s", one())
@@ -156,7 +156,9 @@ def test_head_of_a_read_of_the_past_is_where_it_ends(clock: Any, own_store: Any)
 
 
 @pytest.mark.parametrize("past", [{"as_of": 1}, {"to_version": 0}])
-def test_a_decision_on_the_past_meets_what_came_since(store: Any, past: dict[str, int]) -> None:
+def test_a_condition_from_a_read_of_the_past_sees_later_events(
+    store: Any, past: dict[str, int]
+) -> None:
     store.append("s", one())
     store.append("s", one("Taken"))
     with store.read("s", **past) as seen:
@@ -183,7 +185,7 @@ def gone(store: Any) -> Any:
 
 
 @pytest.mark.parametrize("stream", MISSING)
-def test_a_stream_that_is_not_there_raises_at_the_call(gone: Any, stream: str) -> None:
+def test_a_missing_stream_raises_at_the_call(gone: Any, stream: str) -> None:
     with pytest.raises(MISSING[stream]) as caught:
         gone.read(stream)
     assert stream in str(caught.value)
@@ -191,7 +193,9 @@ def test_a_stream_that_is_not_there_raises_at_the_call(gone: Any, stream: str) -
 
 
 @pytest.mark.parametrize("stream", MISSING)
-def test_missing_ok_is_empty_for_all_three(gone: Any, stream: str) -> None:
+def test_missing_ok_reads_missing_deleted_and_tombstoned_streams_as_empty(
+    gone: Any, stream: str
+) -> None:
     with gone.read(stream, missing_ok=True) as events:
         assert events.version is NO_STREAM
         assert events.to_list() == []
@@ -199,7 +203,7 @@ def test_missing_ok_is_empty_for_all_three(gone: Any, stream: str) -> None:
 
 
 @pytest.mark.parametrize("stream", MISSING)
-def test_version_is_no_stream_and_exists_is_false_for_all_three(gone: Any, stream: str) -> None:
+def test_missing_deleted_and_tombstoned_streams_have_no_version(gone: Any, stream: str) -> None:
     assert gone.version(stream) is NO_STREAM
     assert gone.exists(stream) is False
 
@@ -217,7 +221,7 @@ def test_exists_is_true_exactly_when_read_would_not_raise(gone: Any) -> None:
         assert gone.exists(stream) is readable, stream
 
 
-def test_all_truncated_is_empty_not_missing(store: Any) -> None:
+def test_a_fully_truncated_stream_is_empty_not_missing(store: Any) -> None:
     store.append("s", new_events(3))
     store.truncate_stream("s", before_version=3)
     with store.read("s") as events:
@@ -228,13 +232,13 @@ def test_all_truncated_is_empty_not_missing(store: Any) -> None:
     assert store.append("s", one(), expected=2).version == 3
 
 
-def test_first_gives_one_event_or_none(ten: Any) -> None:
+def test_first_returns_one_event_or_none(ten: Any) -> None:
     assert ten.read("s").first().version == 0
     assert ten.read("s", backwards=True).first().version == 9
     assert ten.read("s", from_version=50).first() is None
 
 
-def test_a_closed_read_is_over(ten: Any) -> None:
+def test_a_closed_read_returns_no_more_events(ten: Any) -> None:
     events = ten.read("s")
     next(events)
     events.close()
@@ -242,14 +246,14 @@ def test_a_closed_read_is_over(ten: Any) -> None:
     assert list(events) == []
 
 
-def test_reading_goes_on_where_iteration_stopped(ten: Any) -> None:
+def test_reading_continues_where_iteration_stopped(ten: Any) -> None:
     events = ten.read("s")
     assert [next(events).version, next(events).version] == [0, 1]
     assert versions(events.to_list()) == list(range(2, 10))
     assert events.to_list() == []
 
 
-def test_linearizable_and_local_are_the_same_embedded(ten: Any) -> None:
+def test_linearizable_and_local_reads_are_equal_in_an_embedded_database(ten: Any) -> None:
     for consistency in ("local", "linearizable"):
         assert len(ten.read("s", consistency=consistency).to_list()) == 10
         assert len(ten.read_all(consistency=consistency).to_list()) == 20

@@ -51,7 +51,7 @@ def test_positions_lie_between_after_and_before_both_excluded(
     assert positions(twelve.read_all(**asked, backwards=True)) == list(given)[::-1]
 
 
-def test_limit_takes_the_first_of_the_direction(twelve: Any) -> None:
+def test_limit_counts_from_the_start_of_the_direction(twelve: Any) -> None:
     assert positions(twelve.read_all(limit=2)) == [1, 2]
     assert positions(twelve.read_all(limit=2, backwards=True)) == [12, 11]
     assert positions(twelve.read_all(after=4, limit=3)) == [5, 6, 7]
@@ -65,7 +65,7 @@ def test_limit_counts_selected_events(twelve: Any) -> None:
     assert positions(twelve.read_all(select=chosen, after=1, before=10)) == [4, 7]
 
 
-def test_head_is_the_end_of_the_store_or_where_limit_cut(store: Any) -> None:
+def test_head_is_the_end_of_the_store_or_of_a_limited_read(store: Any) -> None:
     twelve = fill(store)
     with twelve.read_all() as events:
         twelve.append("later", one())
@@ -135,7 +135,7 @@ def test_big_events_are_complete_too(own_store: Any) -> None:
     ],
 )
 @pytest.mark.slow
-def test_large_events_behind_small_ones_make_no_large_page(
+def test_large_events_after_small_ones_do_not_make_a_large_page(
     own_store: Any, monkeypatch: pytest.MonkeyPatch, ask: Any
 ) -> None:
     for module in (pages, reads):
@@ -163,7 +163,7 @@ def test_large_events_behind_small_ones_make_no_large_page(
 
 
 @pytest.mark.usefixtures("unrecorded")
-def test_a_page_that_its_bytes_ended_holds_nothing_open(
+def test_a_page_that_ends_at_its_byte_limit_leaves_no_transaction_open(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (pages, reads):

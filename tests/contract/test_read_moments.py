@@ -80,7 +80,7 @@ def test_the_names_of_types_that_others_added_are_learned(own_store: Any) -> Non
 
 
 @pytest.mark.parametrize("count", [63, 64, 65, 200])
-def test_a_page_that_is_just_full(own_store: Any, count: int) -> None:
+def test_a_read_that_exactly_fills_a_page_is_complete(own_store: Any, count: int) -> None:
     own_store.append("s", new_events(count))
     own_store.append("t", one())
     with own_store.read("s") as whole:
@@ -91,7 +91,7 @@ def test_a_page_that_is_just_full(own_store: Any, count: int) -> None:
         assert versions(newest) == list(range(count - 1, max(-1, count - 65), -1))
 
 
-def test_what_comes_behind_the_first_page_belongs_to_the_read(
+def test_events_appended_during_the_first_page_belong_to_the_read(
     own_store: Any, behind: Meanwhile
 ) -> None:
     own_store.append("s", new_events(64))
@@ -102,23 +102,19 @@ def test_what_comes_behind_the_first_page_belongs_to_the_read(
     assert versions(read.to_list()) == list(range(164))
 
 
-def test_a_stream_that_is_truncated_behind_the_first_page(
-    own_store: Any, behind: Meanwhile
-) -> None:
+def test_a_read_sees_a_truncation_within_its_first_page(own_store: Any, behind: Meanwhile) -> None:
     own_store.append("s", new_events(100))
     behind("stream_from", lambda: own_store.truncate_stream("s", before_version=40))
     assert versions(own_store.read("s").to_list()) == list(range(40, 100))
 
 
-def test_a_stream_that_is_truncated_beyond_the_first_page(
-    own_store: Any, behind: Meanwhile
-) -> None:
+def test_a_read_sees_a_truncation_beyond_its_first_page(own_store: Any, behind: Meanwhile) -> None:
     own_store.append("s", new_events(100))
     behind("stream_from", lambda: own_store.truncate_stream("s", before_version=90))
     assert versions(own_store.read("s").to_list()) == list(range(90, 100))
 
 
-def test_a_stream_that_is_deleted_behind_the_first_page(own_store: Any, behind: Meanwhile) -> None:
+def test_a_read_sees_a_deletion_during_its_first_page(own_store: Any, behind: Meanwhile) -> None:
     own_store.append("s", new_events(100))
     behind("stream_from", lambda: own_store.delete_stream("s"))
     with pytest.raises(pyesdb.StreamDeleted):
@@ -128,13 +124,15 @@ def test_a_stream_that_is_deleted_behind_the_first_page(own_store: Any, behind: 
     assert own_store.read("t", missing_ok=True).to_list() == []
 
 
-def test_a_stream_that_comes_while_it_is_looked_for(own_store: Any, behind: Meanwhile) -> None:
+def test_a_read_finds_a_stream_that_is_created_during_the_lookup(
+    own_store: Any, behind: Meanwhile
+) -> None:
     behind("stream_from", lambda: own_store.append("s", new_events(2)))
     with own_store.read("s") as read:
         assert (versions(read), read.version, read.head) == ([0, 1], 1, 2)
 
 
-def test_what_comes_behind_one_page_is_not_hidden_from_a_condition(
+def test_a_condition_sees_events_appended_after_a_single_page_read(
     own_store: Any, behind: Meanwhile
 ) -> None:
     own_store.append("s", new_events(3))

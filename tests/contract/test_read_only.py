@@ -85,7 +85,7 @@ def test_read_only_creates_no_database(open_db: Any, data_dir: Path) -> None:
     assert not data_dir.exists()
 
 
-def test_a_read_only_open_does_not_bind_others(open_db: Any, filled: Path) -> None:
+def test_a_read_only_handle_does_not_restrict_other_handles(open_db: Any, filled: Path) -> None:
     reader, writer = open_db(filled, read_only=True), open_db(filled)
     assert writer.store().append("s", one()).version == 3
     assert reader.store().version("s") == 3
@@ -93,7 +93,7 @@ def test_a_read_only_open_does_not_bind_others(open_db: Any, filled: Path) -> No
         reader.store().append("s", one())
 
 
-def test_what_is_written_beside_a_reader_of_this_process(open_db: Any, filled: Path) -> None:
+def test_a_read_only_handle_sees_later_writes_of_its_process(open_db: Any, filled: Path) -> None:
     """A handle that reads first does not prevent a later handle from writing."""
     reader = open_db(filled, read_only=True)
     assert reader.store("a").version("s") == 2
@@ -109,7 +109,7 @@ def test_what_is_written_beside_a_reader_of_this_process(open_db: Any, filled: P
     assert content(filled) == before
 
 
-def test_a_store_that_nobody_has_written_to_yet(data_dir: Path) -> None:
+def test_a_reader_of_an_unused_store_sees_the_writes_of_another_process(data_dir: Path) -> None:
     """Its file can only be opened as one that never changes; another process changes it."""
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("a")
@@ -153,7 +153,7 @@ READS: dict[str, tuple[Any, list[int]]] = {
 }
 
 
-def test_a_read_that_is_overtaken_passes_over_nothing(
+def test_a_read_skips_nothing_when_a_writer_opens_the_store(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If a writer opens the store while a page is read, the whole page is read again."""
@@ -178,7 +178,9 @@ def test_a_read_that_is_overtaken_passes_over_nothing(
         assert asked == ["", *READS]
 
 
-def test_a_backup_of_pages_of_several_moments_is_none(data_dir: Path, tmp_path: Path) -> None:
+def test_a_read_only_backup_fails_if_a_writer_opens_the_store_meanwhile(
+    data_dir: Path, tmp_path: Path
+) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("a")
     file = data_dir / "stores" / "a" / "store.db"
@@ -190,7 +192,7 @@ def test_a_backup_of_pages_of_several_moments_is_none(data_dir: Path, tmp_path: 
         assert not (tmp_path / "a").exists()
 
 
-def test_a_log_that_a_crash_left_empty_says_what_to_do(
+def test_the_error_for_a_log_that_a_crash_left_empty_has_a_remedy(
     open_db: Any, filled: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The process was killed after it wrote the log's header; the log's index still exists."""

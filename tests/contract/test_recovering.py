@@ -68,7 +68,7 @@ def test_only_the_last_change_is_undone(shop: Any) -> None:
     assert reason_of_refusal(shop) == "unrecorded"
 
 
-def test_an_earlier_life_of_the_stream_stays_hidden(shop: Any) -> None:
+def test_events_from_before_an_earlier_deletion_stay_hidden(shop: Any) -> None:
     shop.delete_stream("s")
     shop.append("s", NewEvent("Booked"))
     assert reason_of_refusal(shop) == "written"
@@ -84,7 +84,7 @@ def test_retention_applies_again(shop: Any) -> None:
     assert versions(shop) == [1, 2, 3]
 
 
-def test_what_was_erased_stays_erased(shop: Any) -> None:
+def test_erased_events_stay_erased(shop: Any) -> None:
     shop.append("s", NewEvent("Moved", {"name": MARKER}))
     shop.delete_stream("s")
     shop.redact(select.stream("s"), data={"name": None}, reason="a request")
@@ -118,7 +118,7 @@ def test_a_state_without_the_truncated_events_is_not_loaded_again(
     assert shop.state(counter, "s").state == 5
 
 
-def test_the_refusal_says_where_the_events_are_that_retention_has_hidden(shop: Any) -> None:
+def test_the_refusal_explains_that_retention_has_hidden_the_events(shop: Any) -> None:
     shop.set_stream_metadata("s", max_count=1)
     shop.set_stream_metadata("s", max_count=None)
     with pytest.raises(pyesdb.StreamNotRecoverable, match=r"max_count.*Until a scavenge"):
@@ -142,7 +142,7 @@ def test_the_audit_has_each_recovery_without_the_name(db: Any, shop: Any) -> Non
     assert entry.metadata["actor"]
 
 
-def test_refusals(db: Any, shop: Any) -> None:
+def test_impossible_recoveries_are_refused(db: Any, shop: Any) -> None:
     for name in "", "$system", 7, None:
         with pytest.raises(pyesdb.InvalidStreamName):
             shop.recover_stream(name)

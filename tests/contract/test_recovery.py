@@ -55,7 +55,7 @@ def test_erasing_from_the_trash_spares_the_live_store(db: Any) -> None:
 # -- what is recovered
 
 
-def test_a_recovered_store_is_as_it_was(db: Any) -> None:
+def test_a_recovered_store_is_unchanged(db: Any) -> None:
     store = db.create_store("a", description="Acme")
     store.append("s", new_events(3, tags=["t"]))
     store.record_snapshot("A", "s", 1, {"n": 1})
@@ -73,7 +73,7 @@ def test_a_recovered_store_is_as_it_was(db: Any) -> None:
     assert db.trash() == []
 
 
-def test_handles_tokens_and_reads_of_before_go_on(db: Any) -> None:
+def test_earlier_handles_and_tokens_work_after_a_recovery(db: Any) -> None:
     store = db.create_store("a")
     token = store.append("s", new_events(2)).token
     unbound = db.store("a")
@@ -89,7 +89,7 @@ def test_handles_tokens_and_reads_of_before_go_on(db: Any) -> None:
     assert store.append("s", one(), expected=1).token.incarnation == token.incarnation
 
 
-def test_another_id(db: Any) -> None:
+def test_a_store_can_be_recovered_under_another_id(db: Any) -> None:
     store = db.create_store("a", tags=["eu"], description="Acme")
     store.append("s", one())
     created, incarnation = store.info().created, store.info().incarnation
@@ -114,7 +114,7 @@ def test_another_id(db: Any) -> None:
     assert db.recover_store("b").version("s") == 1
 
 
-def test_it_is_the_same_after_reopening(open_db: Any, data_dir: Path) -> None:
+def test_a_recovery_survives_reopening(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     for name in ("a", "b", "c"):
         made(db, name)
@@ -156,7 +156,7 @@ def test_settings_template_and_frozen_are_kept(db: Any) -> None:
     assert store.append("s", one()).version == 2
 
 
-def test_a_template_that_changed_meanwhile_holds(db: Any) -> None:
+def test_a_recovered_store_follows_a_template_that_changed_meanwhile(db: Any) -> None:
     db.save_template("t", max_events=1)
     made(db, template="t")
     db.save_template("t", max_events=2)
@@ -169,7 +169,7 @@ def test_a_template_that_changed_meanwhile_holds(db: Any) -> None:
 # -- several of one id
 
 
-def test_the_one_removed_last_comes_first(clock: Any, db: Any) -> None:
+def test_the_store_removed_last_is_recovered_first(clock: Any, db: Any) -> None:
     first, second, third = (made(db, type=name) for name in ("First", "Second", "Third"))
     assert trashed(db) == [("a", first), ("a", second), ("a", third)]
     assert types(db.recover_store("a").read_all()) == ["Third"]
@@ -183,7 +183,7 @@ def test_the_one_removed_last_comes_first(clock: Any, db: Any) -> None:
     assert db.trash() == []
 
 
-def test_last_is_by_removal_not_by_creation(clock: Any, db: Any) -> None:
+def test_the_trash_is_ordered_by_removal_not_by_creation(clock: Any, db: Any) -> None:
     first, second = made(db, type="First"), made(db, type="Second")
     db.recover_store("a", as_="b")
     assert types(db.recover_store("a").read_all()) == ["First"]
@@ -198,7 +198,9 @@ def test_last_is_by_removal_not_by_creation(clock: Any, db: Any) -> None:
     assert types(db.recover_store("a").read_all()) == ["Second"]
 
 
-def test_a_store_made_anew_and_the_old_one_live_on(open_db: Any, data_dir: Path) -> None:
+def test_a_recreated_store_and_its_recovered_predecessor_coexist(
+    open_db: Any, data_dir: Path
+) -> None:
     db = open_db(data_dir, durability="os")
     old = db.create_store("a")
     old.append("s", one("Old"))
@@ -215,7 +217,7 @@ def test_a_store_made_anew_and_the_old_one_live_on(open_db: Any, data_dir: Path)
     assert db.store("b").append("s", one()).version == 1
 
 
-def test_an_older_one_with_its_own_id(db: Any) -> None:
+def test_an_older_store_is_recovered_under_its_own_id(db: Any) -> None:
     made(db, type="First")
     made(db, type="Second")
     db.recover_store("a", as_="b")
@@ -227,7 +229,7 @@ def test_an_older_one_with_its_own_id(db: Any) -> None:
     assert types(db.recover_store("b", as_="a").read_all()) == ["Second"]
 
 
-def test_an_id_that_was_recovered_over_another_ones_trash(db: Any) -> None:
+def test_recovering_under_an_id_keeps_the_trash_of_that_id(db: Any) -> None:
     kept = made(db, "b", "Kept")
     made(db, "a", "Moved")
     assert types(db.recover_store("a", as_="b").read_all()) == ["Moved"]
@@ -238,7 +240,7 @@ def test_an_id_that_was_recovered_over_another_ones_trash(db: Any) -> None:
 # -- refusals
 
 
-def test_nothing_to_recover(db: Any) -> None:
+def test_recovery_fails_if_the_trash_has_no_such_store(db: Any) -> None:
     with pytest.raises(pyesdb.StoreNotFound, match="There is no store 'a'"):
         db.recover_store("a")
     db.create_store("a")
@@ -251,7 +253,7 @@ def test_nothing_to_recover(db: Any) -> None:
     assert [kind for kind in life(db) if kind == "StoreRecovered"] == []
 
 
-def test_a_target_that_exists(db: Any) -> None:
+def test_recovery_onto_an_existing_store_is_refused(db: Any) -> None:
     made(db)
     db.store().append("s", one())
     for target in ("default", "b"):
@@ -264,7 +266,7 @@ def test_a_target_that_exists(db: Any) -> None:
 
 
 @pytest.mark.parametrize("bad", ["$system", "A", "", "../a", 5, b"a"])
-def test_an_id_that_is_none(db: Any, bad: Any) -> None:
+def test_an_invalid_id_is_refused(db: Any, bad: Any) -> None:
     made(db)
     with pytest.raises(pyesdb.InvalidStoreId):
         db.recover_store(bad)
@@ -273,7 +275,7 @@ def test_an_id_that_is_none(db: Any, bad: Any) -> None:
     assert len(db.trash()) == 1
 
 
-def test_max_stores_counts_the_recovered(open_db: Any, data_dir: Path) -> None:
+def test_max_stores_counts_recovered_stores(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os", config={"max_stores": 2})
     made(db)
     db.create_store("b")
@@ -288,7 +290,7 @@ def test_max_stores_counts_the_recovered(open_db: Any, data_dir: Path) -> None:
         db.create_store("b")
 
 
-def test_read_only_changes_nothing(open_db: Any, data_dir: Path) -> None:
+def test_a_read_only_handle_cannot_recover(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     made(db)
     db.close()
@@ -301,7 +303,7 @@ def test_read_only_changes_nothing(open_db: Any, data_dir: Path) -> None:
 # -- the trash
 
 
-def test_what_the_trash_says(clock: Any, db: Any, data_dir: Path) -> None:
+def test_the_trash_lists_size_removal_time_and_expiry(clock: Any, db: Any, data_dir: Path) -> None:
     db.create_store("b", trash_keep=timedelta(hours=1)).append("s", one())
     incarnation = db.store("b").info().incarnation
     clock.move(minutes=1)
@@ -343,7 +345,7 @@ def test_a_trash_keep_of_0_erases_at_once(db: Any, data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["open", "duty"])
-def test_it_is_erased_when_its_time_is_over_and_not_before(
+def test_a_removed_store_is_erased_exactly_when_it_expires(
     clock: Any, open_db: Any, data_dir: Path, how: str
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -386,7 +388,7 @@ def test_a_recovered_store_is_not_erased_at_its_old_time(clock: Any, db: Any) ->
     assert len(db.trash()) == 1
 
 
-def test_the_time_is_looked_at_again_when_somebody_was_faster(
+def test_expiry_is_checked_again_after_a_concurrent_recovery(
     clock: Any, db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was recovered and removed again while the duty was about to erase it."""
@@ -406,7 +408,7 @@ def test_the_time_is_looked_at_again_when_somebody_was_faster(
     assert db.recover_store("a").version("s") == 0
 
 
-def test_purge_of_what_is_only_in_the_trash(db: Any, data_dir: Path) -> None:
+def test_purge_erases_a_store_that_is_only_in_the_trash(db: Any, data_dir: Path) -> None:
     made(db)
     made(db)
     kept = made(db, "b")
@@ -420,7 +422,7 @@ def test_purge_of_what_is_only_in_the_trash(db: Any, data_dir: Path) -> None:
         db.remove_store("b")
 
 
-def test_purge_of_the_store_that_is_there_erases_its_earlier_lives(db: Any, data_dir: Path) -> None:
+def test_purging_a_live_store_erases_its_predecessors(db: Any, data_dir: Path) -> None:
     """A tenant that is to be erased may lie in the trash since it was restored."""
     made(db)
     kept = made(db, "b")
@@ -469,7 +471,7 @@ def test_recovery_and_erasure_have_one_winner(data_dir: Path) -> None:
 
 
 @pytest.mark.slow
-def test_two_processes_one_winner(data_dir: Path) -> None:
+def test_only_one_of_two_processes_recovers_a_store(data_dir: Path) -> None:
     """This process erases what the other one recovers, many times, at the same moment."""
     with (
         pyesdb.open(data_dir, durability="os") as db,
@@ -493,7 +495,7 @@ def test_two_processes_one_winner(data_dir: Path) -> None:
 # -- another process that had it open
 
 
-def test_a_process_that_had_it_open_all_the_time_goes_on(data_dir: Path) -> None:
+def test_a_process_that_kept_the_store_open_continues_after_the_recovery(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         db.create_store("a")
         assert say("store.append('s', one()).version") == "0"
@@ -509,7 +511,7 @@ def test_a_process_that_had_it_open_all_the_time_goes_on(data_dir: Path) -> None
         assert db.store("a").version("s") == 2
 
 
-def test_a_process_that_writes_while_it_comes_back_may_try_again(
+def test_another_process_finishes_an_interrupted_recovery(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A recovery was cut short before the move: a process that has the store open finishes it."""
@@ -543,26 +545,26 @@ def half_removed(db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> An
 
 
 @pytest.mark.parametrize("target", [None, "b"])
-def test_recovery_of_a_store_whose_removal_was_cut_short(half_removed: Any, target: Any) -> None:
+def test_a_half_removed_store_can_be_recovered(half_removed: Any, target: Any) -> None:
     store = half_removed.recover_store("a", as_=target)
     assert types(store.read_all()) == ["First"]
     assert store.append("s", one()).version == 1
 
 
-def test_recovery_over_a_store_whose_removal_was_cut_short(half_removed: Any) -> None:
+def test_a_store_can_be_recovered_under_the_id_of_a_half_removed_store(half_removed: Any) -> None:
     made(half_removed, "b", "Second")
     assert types(half_removed.recover_store("b", as_="a").read_all()) == ["Second"]
     assert types(half_removed.recover_store("a", as_="b").read_all()) == ["First"]
 
 
-def test_erasure_of_a_store_whose_removal_was_cut_short(half_removed: Any, data_dir: Path) -> None:
+def test_a_half_removed_store_can_be_erased(half_removed: Any, data_dir: Path) -> None:
     half_removed.remove_store("a", purge=True)
     assert not (data_dir / "stores" / "a").exists()
     assert list((data_dir / "trash").iterdir()) == []
     assert half_removed.create_store("a").read_all().to_list() == []
 
 
-def test_expiry_of_a_store_whose_removal_was_cut_short(
+def test_a_half_removed_store_expires(
     clock: Any, half_removed: Any, open_db: Any, data_dir: Path
 ) -> None:
     half_removed.close()
@@ -577,7 +579,7 @@ def test_expiry_of_a_store_whose_removal_was_cut_short(
 
 
 @pytest.mark.parametrize("damage", ["garbage", "missing file", "missing folder"])
-def test_damage_is_removed_and_recovered_as_it_is(
+def test_a_damaged_store_is_removed_and_recovered_unchanged(
     open_db: Any, data_dir: Path, damage: str
 ) -> None:
     db = open_db(data_dir, durability="os")

@@ -108,13 +108,13 @@ def test_wrong_arguments_change_nothing(db: Any, shop: Any) -> None:
     assert not any(event.type == "RedactionStarted" for event in db.audit())
 
 
-def test_a_store_must_allow_it(store: Any) -> None:
+def test_redaction_must_be_enabled_for_the_store(store: Any) -> None:
     store.append("a", invoice())
     with pytest.raises(pyesdb.InvalidConfig, match="allow_redaction"):
         store.redact(ADA, **MASK)
 
 
-def test_the_whole_data_of_one_event(shop: Any) -> None:
+def test_the_whole_data_of_one_event_can_be_replaced(shop: Any) -> None:
     shop.append("a", NewEvent("Scanned", b"\xff secret", content_type="image/png"))
     assert shop.redact(1, **MASK).events == 0
     assert shop.redact(1, whole_data=b"", reason="r").events == 1

@@ -50,7 +50,7 @@ def stores(db: Any, data_dir: Path) -> list[str]:
     return [store_id for store_id in found if store_id[0] != "$"]
 
 
-def test_a_restored_store_is_what_was_backed_up(db: Any, target: Path, data_dir: Path) -> None:
+def test_a_restored_store_equals_the_backed_up_store(db: Any, target: Path, data_dir: Path) -> None:
     made = db.create_store("tenant", description="Acme", tags=["gold"], max_append_events=7)
     made.append("s", new_events(5, tags=["t"]))
     made.append("other", new_events(2))
@@ -85,7 +85,7 @@ def test_nothing_is_overwritten(db: Any, target: Path, data_dir: Path) -> None:
     assert stores(db, data_dir) == ["default", "other"]
 
 
-def test_a_restored_store_is_a_history_of_its_own(db: Any, target: Path) -> None:
+def test_a_restored_store_has_its_own_history(db: Any, target: Path) -> None:
     old = db.create_store("tenant")
     token = old.append("s", new_events(2)).token
     db.backup_store("tenant", target)
@@ -100,7 +100,7 @@ def test_a_restored_store_is_a_history_of_its_own(db: Any, target: Path) -> None
     assert db.recover_store("tenant", as_="former").version("s") == 1
 
 
-def test_the_clock_and_command_ids_go_on(db: Any, target: Path) -> None:
+def test_times_and_duplicate_detection_continue_after_a_restore(db: Any, target: Path) -> None:
     store = db.store()
     first = NewEvent("Once")
     store.append("s", first)
@@ -113,7 +113,7 @@ def test_the_clock_and_command_ids_go_on(db: Any, target: Path) -> None:
     assert created == sorted(created)
 
 
-def test_frozen_stays_frozen_and_a_template_comes_along(
+def test_a_restored_store_keeps_its_frozen_state_and_its_template(
     db: Any, target: Path, tmp_path: Path
 ) -> None:
     db.save_template("small", max_append_events=3, description="of the template")
@@ -154,7 +154,9 @@ def test_progress_reaches_the_total(db: Any, target: Path) -> None:
     assert seen[-1][0] == seen[-1][1] > size
 
 
-def test_what_progress_raises_ends_the_restore(db: Any, target: Path, data_dir: Path) -> None:
+def test_an_exception_in_on_progress_aborts_the_restore(
+    db: Any, target: Path, data_dir: Path
+) -> None:
     db.backup_store("default", target)
 
     def enough(done: int, total: int) -> None:
@@ -184,7 +186,7 @@ def test_a_flipped_byte_is_found_wherever_it_is(db: Any, target: Path, data_dir:
 
 
 @pytest.mark.parametrize("share", [0.0, 0.3, 0.9, 0.999])
-def test_a_backup_that_was_cut_off(db: Any, target: Path, share: float) -> None:
+def test_a_truncated_backup_is_refused(db: Any, target: Path, share: float) -> None:
     db.backup_store("default", target)
     content = target.read_bytes()
     target.write_bytes(content[: int(len(content) * share)])
@@ -192,7 +194,9 @@ def test_a_backup_that_was_cut_off(db: Any, target: Path, share: float) -> None:
         db.restore_backup(target, as_="other")
 
 
-def test_files_that_are_no_backup(db: Any, data_dir: Path, target: Path, tmp_path: Path) -> None:
+def test_files_that_are_not_backups_are_refused(
+    db: Any, data_dir: Path, target: Path, tmp_path: Path
+) -> None:
     target.write_text("dear diary" * 100)
     for path in (target, tmp_path, tmp_path / "nowhere", "", 7):
         with pytest.raises(RequestError):
@@ -221,7 +225,7 @@ def test_files_that_are_no_backup(db: Any, data_dir: Path, target: Path, tmp_pat
         ({"settings": {"of_the_future": 1}}, pyesdb.InvalidConfig),
     ],
 )
-def test_a_manifest_that_does_not_fit(
+def test_a_mismatching_manifest_is_refused(
     db: Any, data_dir: Path, target: Path, changes: dict[str, Any], error: type[Exception]
 ) -> None:
     db.store().append("s", new_events(3))
@@ -232,7 +236,9 @@ def test_a_manifest_that_does_not_fit(
     assert stores(db, data_dir) == ["default"]
 
 
-def test_a_backup_under_full_write_load(db: Any, target: Path, data_dir: Path) -> None:
+def test_a_backup_taken_under_full_write_load_restores(
+    db: Any, target: Path, data_dir: Path
+) -> None:
     """Four threads append at full speed; the backup is a prefix of what they wrote."""
     store, halt = db.create_store("busy"), threading.Event()
 
@@ -257,7 +263,9 @@ def test_a_backup_under_full_write_load(db: Any, target: Path, data_dir: Path) -
     assert len(kept) <= heads[0] < heads[-1]
 
 
-def test_many_restore_one_id_at_once(db: Any, target: Path, data_dir: Path) -> None:
+def test_concurrent_restores_of_one_id_have_one_winner(
+    db: Any, target: Path, data_dir: Path
+) -> None:
     db.store().append("s", new_events(3))
     db.backup_store("default", target)
     outcomes: list[Any] = []
@@ -278,14 +286,16 @@ def test_many_restore_one_id_at_once(db: Any, target: Path, data_dir: Path) -> N
     assert not staging._own_locks
 
 
-def test_memory_stays_durable_by_os(db: Any, open_db: Any, target: Path) -> None:
+def test_a_store_restored_into_memory_has_durability_os(
+    db: Any, open_db: Any, target: Path
+) -> None:
     db.create_store("a", durability="fsync")
     db.backup_store("a", target)
     config = open_db(":memory:").restore_backup(target).info().config
     assert config.durability == "os"
 
 
-def test_max_stores_and_read_only(data_dir: Path, target: Path) -> None:
+def test_max_stores_and_read_only_handles_refuse_a_restore(data_dir: Path, target: Path) -> None:
     with pyesdb.open(data_dir, durability="os", config={"max_stores": 1}) as db:
         db.backup_store("default", target)
         with pytest.raises(pyesdb.LimitExceeded):
@@ -297,7 +307,7 @@ def test_max_stores_and_read_only(data_dir: Path, target: Path) -> None:
         db.restore_backup(target, as_="other")
 
 
-def test_cancelling_ends_the_work(data_dir: Path, target: Path) -> None:
+def test_cancelling_stops_the_restore(data_dir: Path, target: Path) -> None:
     """Its thread stops at the next step, and its files are deleted."""
 
     def gone() -> None:

@@ -11,7 +11,7 @@ import pyesdb
 from tests.support.contract.tools import everything, named, new_events, one, positions, versions
 
 
-def test_omitted_is_unchanged_and_none_is_cleared(store: Any) -> None:
+def test_an_omitted_setting_is_unchanged_and_none_clears_it(store: Any) -> None:
     store.append("s", one())
     store.set_stream_metadata("s", max_count=5, max_age=60, custom={"owner": "ann"})
     store.set_stream_metadata("s", max_count=7)
@@ -41,7 +41,7 @@ def test_metadata_survives_reopening(open_db: Any, data_dir: Any) -> None:
     assert versions(store.read("s")) == [4, 5, 6]
 
 
-def test_max_count_is_kept_inside_append(store: Any) -> None:
+def test_append_enforces_max_count(store: Any) -> None:
     store.append("s", one())
     store.set_stream_metadata("s", max_count=3)
     for n in range(1, 8):
@@ -53,7 +53,7 @@ def test_max_count_is_kept_inside_append(store: Any) -> None:
     assert positions(store.read_all()) == list(range(1, 9))
 
 
-def test_one_big_append_keeps_only_the_last(store: Any) -> None:
+def test_one_big_append_keeps_only_the_last_events(store: Any) -> None:
     store.append("s", one())
     store.set_stream_metadata("s", max_count=2)
     assert store.append("s", new_events(10)).version == 10
@@ -70,7 +70,7 @@ def test_raising_max_count_does_not_bring_anything_back(store: Any) -> None:
     assert versions(store.read("s")) == [4, 5, 6]
 
 
-def test_scavenge_reclaims_what_max_count_hid(store: Any) -> None:
+def test_scavenge_reclaims_the_events_that_max_count_hid(store: Any) -> None:
     store.append("s", one())
     store.set_stream_metadata("s", max_count=2)
     store.append("s", new_events(5))
@@ -93,7 +93,7 @@ def test_max_age_expires_by_created(clock: Any, own_store: Any) -> None:
     assert versions(store.read("forever")) == [0]
 
 
-def test_all_expired_is_empty_not_missing(clock: Any, own_store: Any) -> None:
+def test_a_fully_expired_stream_is_empty_not_missing(clock: Any, own_store: Any) -> None:
     own_store.append("s", new_events(2))
     own_store.set_stream_metadata("s", max_age=60)
     clock.move(hours=1)

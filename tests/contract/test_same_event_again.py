@@ -57,7 +57,7 @@ def test_another_event_under_a_known_id_is_stored_or_refused(own_store: Any, wha
     assert ids(own_store) == [ORDER] * 5
 
 
-def test_one_other_event_among_equal_ones_makes_a_batch_another(own_store: Any) -> None:
+def test_a_batch_with_one_changed_event_is_not_a_duplicate(own_store: Any) -> None:
     batch = [NewEvent("Placed", {"n": n}, id=UUID(int=n)) for n in range(3)]
     own_store.append("s", batch)
     assert own_store.append("s", batch).duplicate is True
@@ -67,7 +67,7 @@ def test_one_other_event_among_equal_ones_makes_a_batch_another(own_store: Any) 
 
 
 @pytest.mark.parametrize("expected", [ANY, EXISTS])
-def test_a_constant_is_another_event_each_time(own_store: Any, expected: Any) -> None:
+def test_a_reused_event_object_is_a_new_event_each_time(own_store: Any, expected: Any) -> None:
     tick = one("Tick")
     own_store.append("s", one("Base"))
     for n in range(1, 4):
@@ -78,7 +78,7 @@ def test_a_constant_is_another_event_each_time(own_store: Any, expected: Any) ->
     assert len(set(found)) == 4
 
 
-def test_in_another_stream_an_event_has_its_own_id(own_store: Any) -> None:
+def test_a_reused_event_object_keeps_its_id_in_another_stream(own_store: Any) -> None:
     tick = one("Tick")
     for stream in ("a", None, "b", "a", None):
         assert own_store.append(stream, tick).duplicate is False
@@ -87,7 +87,7 @@ def test_in_another_stream_an_event_has_its_own_id(own_store: Any) -> None:
     assert len(set(found)) == 3
 
 
-def test_a_constant_in_more_streams_than_are_remembered(
+def test_an_event_object_can_be_reused_in_more_streams_than_are_remembered(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.model.event_ids._PLACES_MAX", 3)
@@ -98,7 +98,7 @@ def test_a_constant_in_more_streams_than_are_remembered(
             assert (result.version, result.duplicate) == (version, False)
 
 
-def test_a_constant_several_times_in_one_append(own_store: Any) -> None:
+def test_an_event_object_can_occur_several_times_in_one_append(own_store: Any) -> None:
     tick = one("Tick")
     for _ in range(3):
         assert own_store.append("s", [tick, tick]).duplicate is False
@@ -107,7 +107,7 @@ def test_a_constant_several_times_in_one_append(own_store: Any) -> None:
 
 
 @pytest.mark.parametrize("reuse", ["events", "appends"])
-def test_append_many_of_constants(own_store: Any, reuse: str) -> None:
+def test_append_many_accepts_reused_event_objects(own_store: Any, reuse: str) -> None:
     tick = one("Tick")
     appends = [Append("a", tick), Append("b", [tick, tick])]
     for _ in range(3):
@@ -120,7 +120,7 @@ def test_append_many_of_constants(own_store: Any, reuse: str) -> None:
 @pytest.mark.parametrize(
     "guard", [{"command_id": uuid4()}, {"tracking": ("file", 3)}, {"expected": NO_STREAM}]
 )
-def test_a_call_that_says_what_a_repetition_is_keeps_the_ids(own_store: Any, guard: Any) -> None:
+def test_a_guarded_append_keeps_the_ids_of_reused_events(own_store: Any, guard: Any) -> None:
     event = one()
     for duplicate in (False, True, True):
         result = own_store.append("s", event, **guard)
@@ -136,7 +136,7 @@ def test_one_guarded_part_keeps_the_ids_of_an_append_many(own_store: Any) -> Non
         assert own_store.append_many(appends).duplicate is duplicate
 
 
-def test_events_with_ids_given_are_repetitions(own_store: Any) -> None:
+def test_events_with_explicit_ids_are_recognized_as_duplicates(own_store: Any) -> None:
     event = one(id=uuid4())
     assert [own_store.append("s", event).duplicate for _ in range(3)] == [False, True, True]
 
@@ -169,7 +169,7 @@ def test_copies_of_a_new_event_are_the_same_event(own_store: Any, made: Any) -> 
 
 
 @pytest.mark.parametrize("made", [copied, pickled])
-def test_a_copy_of_an_event_that_was_appended_is_one_more(own_store: Any, made: Any) -> None:
+def test_a_copy_of_an_appended_event_is_a_new_event(own_store: Any, made: Any) -> None:
     event = one()
     own_store.append("s", event)
     again = made(event)
@@ -179,7 +179,7 @@ def test_a_copy_of_an_event_that_was_appended_is_one_more(own_store: Any, made: 
     assert own_store.version("s") == 1
 
 
-def test_threads_append_one_object(own_store: Any) -> None:
+def test_threads_can_append_the_same_event_object(own_store: Any) -> None:
     tick = one("Tick")
     with ThreadPoolExecutor(8) as pool:
         results = list(pool.map(lambda _: own_store.append("s", tick), range(80)))
@@ -241,7 +241,7 @@ COUNT: Decider[int] = Decider(initial=lambda: 0, evolve=lambda state, _: state +
 
 @pytest.mark.parametrize("target", ["s", select.event_type("Tick")], ids=["stream", "selector"])
 @pytest.mark.parametrize("named", [False, True])
-def test_a_decision_that_returns_a_constant_is_stored_each_time(
+def test_a_decision_that_returns_a_reused_event_is_stored_each_time(
     own_store: Any, target: Any, named: bool
 ) -> None:
     tick = one("Tick")
@@ -253,7 +253,7 @@ def test_a_decision_that_returns_a_constant_is_stored_each_time(
     assert len(list(own_store.read_all())) == 8
 
 
-def test_new_events_made_alike_are_others(own_store: Any) -> None:
+def test_equal_new_events_are_not_duplicates(own_store: Any) -> None:
     for _ in range(2):
         assert own_store.append("s", new_events(2)).duplicate is False
     assert own_store.version("s") == 3

@@ -91,7 +91,7 @@ def filled(kept_store: Any) -> Any:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_read_all_returns_exactly_what_is_selected(filled: Any, name: str) -> None:
+def test_read_all_returns_exactly_the_selected_events(filled: Any, name: str) -> None:
     selector, expected = CASES[name]
     assert positions(filled.read_all(select=selector)) == expected
     assert positions(filled.read_all(select=selector, backwards=True)) == expected[::-1]
@@ -104,7 +104,7 @@ PAYLOAD_CASES = [name for name in CASES if "payload" in name]
 
 
 @pytest.mark.parametrize("name", PAYLOAD_CASES)
-def test_indexed_payload_selects_the_same(db: Any, name: str) -> None:
+def test_indexed_payload_paths_select_the_same_events(db: Any, name: str) -> None:
     paths = ["customer", "ship.city", "flag", "total", "ship"]
     store = fill(db.create_store("indexed", indexed_payload=paths))
     selector, expected = CASES[name]
@@ -128,7 +128,7 @@ def test_payload_compares_values_of_every_json_kind(db: Any, indexed: list[str])
         assert positions(store.read_all(select=S.payload({"deep.er.path": value}))) == [n], value
 
 
-def test_payload_skips_what_is_not_json(store: Any) -> None:
+def test_payload_skips_events_that_are_not_json(store: Any) -> None:
     store.append("s", [one(data=b"\x00\xff{"), one(data=[1, 2]), one(data={"n": 1})])
     assert positions(store.read_all(select=S.payload({"n": 1}))) == [3]
 
@@ -172,7 +172,7 @@ BAD: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_cannot_be_a_selector_is_an_invalid_selector(name: str) -> None:
+def test_bad_arguments_raise_invalid_selector(name: str) -> None:
     with pytest.raises(pyesdb.InvalidSelector) as caught:
         BAD[name]()
     assert len(str(caught.value)) > 15
@@ -185,7 +185,7 @@ def test_select_takes_a_selector(kept_own: Any, bad: Any) -> None:
     assert "select" in str(caught.value).lower()
 
 
-def test_and_with_something_else_is_an_error() -> None:
+def test_combining_a_selector_with_another_type_is_an_error() -> None:
     with pytest.raises((TypeError, pyesdb.InvalidSelector)):
         _ = S.tags("a") & "b"
     with pytest.raises((TypeError, pyesdb.InvalidSelector)):

@@ -38,7 +38,7 @@ def test_acknowledgements_are_stored_while_a_handler_runs(sub: Any) -> None:
         until(lambda: sub.subscription_info("sub").parked == 1)
 
 
-def test_the_timer_has_no_thread_when_nothing_is_to_be_said(
+def test_the_timer_has_no_thread_when_no_acks_are_pending(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(background, "TIMER_MAX_S", 0.05)
@@ -49,7 +49,7 @@ def test_the_timer_has_no_thread_when_nothing_is_to_be_said(
         until(lambda: not timer().is_running)
 
 
-def test_what_could_not_be_stored_is_said_again(
+def test_an_ack_that_could_not_be_stored_is_resent(
     db: Any, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(background, "RETRY_S", 0.01)
@@ -67,7 +67,7 @@ def test_what_could_not_be_stored_is_said_again(
         until(lambda: store.subscription_info("sub").in_flight == 0)
 
 
-def test_what_a_slow_handler_has_not_seen_goes_to_others_and_is_not_counted(
+def test_events_that_a_slow_handler_never_saw_move_to_others_without_an_attempt(
     sub: Any,
     later: Any,  # noqa: F811
 ) -> None:
@@ -88,7 +88,7 @@ def test_what_a_slow_handler_has_not_seen_goes_to_others_and_is_not_counted(
     assert list(sub.parked("sub")) == []
 
 
-def test_what_waited_long_is_claimed_anew_before_it_is_handed_out(
+def test_an_event_that_was_buffered_for_long_is_claimed_again_before_delivery(
     clock: Any,
     sub: Any,
     later: Any,  # noqa: F811
@@ -102,7 +102,7 @@ def test_what_waited_long_is_claimed_anew_before_it_is_handed_out(
         assert sub.subscription_info("sub").oldest_unacked == clock.now
 
 
-def test_a_page_shrinks_to_what_is_handled_in_a_short_time(sub: Any, later: Any) -> None:  # noqa: F811
+def test_claims_shrink_when_the_handler_is_slow(sub: Any, later: Any) -> None:  # noqa: F811
     with sub.consume("sub") as consumer:
         for _ in range(6):
             consumer.ack(consumer.get(0))
@@ -111,7 +111,11 @@ def test_a_page_shrinks_to_what_is_handled_in_a_short_time(sub: Any, later: Any)
         assert sub.subscription_info("sub").in_flight <= 2
 
 
-def test_what_is_late_is_in_nobodys_hands(sub: Any, later: Any, clock: Any) -> None:  # noqa: F811
+def test_an_event_whose_lease_expired_no_longer_fills_the_window(
+    sub: Any,
+    later: Any,  # noqa: F811
+    clock: Any,
+) -> None:
     with sub.consume("sub", window=1) as consumer:
         first = consumer.get(0)
         with pytest.raises(pyesdb.WindowFull):

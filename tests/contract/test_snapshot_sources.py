@@ -77,7 +77,7 @@ def decided(store: Any, decider: Any, stream: str = "a", **more: Any) -> Any:
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_snapshot_of_another_program_is_no_state_of_today(
+def test_a_snapshot_made_by_different_code_is_not_used(
     db: Any, own_store: Any, change: str
 ) -> None:
     before, now, old, new = CHANGES[change]
@@ -195,7 +195,7 @@ def kept(db: Any, own_store: Any) -> Any:
     return store
 
 
-def test_a_type_that_the_stream_has_not_changes_nothing_for_events_that_are_gone(
+def test_registering_an_unused_type_keeps_the_snapshot_of_removed_events(
     db: Any, kept: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     @dataclass
@@ -208,7 +208,7 @@ def test_a_type_that_the_stream_has_not_changes_nothing_for_events_that_are_gone
     assert "gone" not in caplog.text
 
 
-def test_a_state_whose_first_events_are_gone_says_so(
+def test_a_state_whose_first_events_are_gone_logs_a_warning(
     db: Any, kept: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     gone(kept)
@@ -219,7 +219,9 @@ def test_a_state_whose_first_events_are_gone_says_so(
     assert "Decider(version=...)" in caplog.text
 
 
-def test_with_a_version_code_may_change(db: Any, own_store: Any) -> None:
+def test_an_explicit_version_keeps_snapshots_valid_when_code_changes(
+    db: Any, own_store: Any
+) -> None:
     def made(body: Callable[[int, Any], int], version: int) -> Decider[int]:
         def evolve(balance: int, event: Any) -> int:
             return balance + event.json()["amount"]
@@ -250,12 +252,12 @@ def former(kept: Any) -> str:
     return source
 
 
-def test_a_former_snapshot_is_not_used_while_there_are_events(kept: Any, former: str) -> None:
+def test_an_old_format_snapshot_is_not_used_while_its_events_exist(kept: Any, former: str) -> None:
     assert decided(kept, ACCOUNT, snapshot_every=1) == 270
     assert len(kept.list_snapshots(stream="a")) == 2
 
 
-def test_a_former_snapshot_stands_for_events_that_are_gone(
+def test_an_old_format_snapshot_replaces_events_that_are_gone(
     kept: Any, former: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     gone(kept)
@@ -268,6 +270,6 @@ def test_a_former_snapshot_stands_for_events_that_are_gone(
     assert caplog.text == "", "a new one was kept"
 
 
-def test_a_former_snapshot_of_another_evolve_is_never_used(kept: Any, former: str) -> None:
+def test_an_old_format_snapshot_of_another_evolve_is_never_used(kept: Any, former: str) -> None:
     gone(kept)
     assert decided(kept, Decider(initial=int, evolve=tenfold), snapshot_every=4) == 10

@@ -55,7 +55,7 @@ def test_sources_do_not_see_each_other(five: Any) -> None:
 
 
 @pytest.mark.parametrize("key", [("Order", "s", 3), ("Other", "s", None), ("Order", "t", None)])
-def test_a_snapshot_that_is_not_there(five: Any, key: tuple[Any, ...]) -> None:
+def test_reading_a_missing_snapshot_is_reported(five: Any, key: tuple[Any, ...]) -> None:
     five.append("t", one())
     five.record_snapshot("Order", "s", 2, {})
     with pytest.raises(pyesdb.SnapshotNotFound):
@@ -91,13 +91,13 @@ def test_a_snapshot_of_a_missing_stream_is_refused(store: Any) -> None:
     assert not store.exists("never")
 
 
-def test_a_snapshot_is_no_event(five: Any) -> None:
+def test_a_snapshot_does_not_add_an_event(five: Any) -> None:
     five.record_snapshot("Order", "s", 2, {})
     assert head(five) == 5
     assert five.version("s") == 4
 
 
-def test_listing_by_source_and_stream(five: Any) -> None:
+def test_snapshots_are_listed_by_source_and_stream(five: Any) -> None:
     five.append("t", new_events(3))
     for source, stream, version in (("A", "s", 1), ("A", "s", 3), ("A", "t", 2), ("B", "s", 1)):
         five.record_snapshot(source, stream, version, {})
@@ -112,7 +112,7 @@ def test_listing_by_source_and_stream(five: Any) -> None:
     assert keys(source="C") == set()
 
 
-def test_deleting_one_version_or_all(five: Any) -> None:
+def test_one_version_or_all_versions_can_be_deleted(five: Any) -> None:
     for version in (1, 2, 3):
         five.record_snapshot("A", "s", version, {})
     five.record_snapshot("B", "s", 1, {})
@@ -126,7 +126,7 @@ def test_deleting_one_version_or_all(five: Any) -> None:
         five.delete_snapshot("A", "s", 1)
 
 
-def test_a_deleted_snapshot_may_be_recorded_anew(five: Any) -> None:
+def test_a_deleted_snapshot_may_be_recorded_again(five: Any) -> None:
     five.record_snapshot("A", "s", 1, {"x": 1})
     five.delete_snapshot("A", "s", 1)
     assert five.record_snapshot("A", "s", 1, {"x": 2}).json() == {"x": 2}
@@ -141,7 +141,7 @@ def test_snapshots_survive_reopening(open_db: Any, data_dir: Any) -> None:
     assert (read.version, read.data, read.created) == (1, made.data, made.created)
 
 
-def test_load_gives_the_snapshot_and_what_came_after(five: Any) -> None:
+def test_load_returns_the_snapshot_and_later_events(five: Any) -> None:
     five.record_snapshot("A", "s", 2, {"x": 1})
     loaded = five.load("s", source="A")
     assert loaded.snapshot.version == 2
@@ -149,7 +149,7 @@ def test_load_gives_the_snapshot_and_what_came_after(five: Any) -> None:
     assert versions(loaded.events) == [3, 4]
 
 
-def test_load_without_source_is_complete_whatever_snapshots_there_are(five: Any) -> None:
+def test_load_without_a_source_returns_all_events(five: Any) -> None:
     five.record_snapshot("A", "s", 2, {})
     five.record_snapshot("B", "s", 1, {})
     loaded = five.load("s")
@@ -201,7 +201,7 @@ def test_load_of_a_missing_stream_is_a_new_aggregate(store: Any) -> None:
     assert store.append("new", one(), expected=store.load("new").version).version == 0
 
 
-def test_load_decide_append_at_that_version(five: Any) -> None:
+def test_the_version_of_a_load_guards_the_next_append(five: Any) -> None:
     five.record_snapshot("A", "s", 2, {})
     loaded = five.load("s", source="A")
     five.append("s", one("Rival"))

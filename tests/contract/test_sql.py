@@ -27,7 +27,7 @@ def test_a_statement_reads_the_visible_events(store: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_refusal_is_typed_and_the_store_goes_on(store: Any) -> None:
+def test_a_refusal_is_typed_and_the_store_stays_usable(store: Any) -> None:
     with pytest.raises(pyesdb.InvalidSql, match="no such table: command"):
         store.sql("SELECT * FROM command")
     with pytest.raises(pyesdb.InvalidSql, match="must be a list"):

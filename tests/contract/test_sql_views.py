@@ -62,7 +62,7 @@ def test_the_events_view_shows_what_a_read_shows(file: str) -> None:
     ]
 
 
-def test_people_can_read_every_column(file: str) -> None:
+def test_every_column_is_human_readable(file: str) -> None:
     [row] = sql(
         file,
         "SELECT id, created, time, content_type, CAST(data AS TEXT), metadata, tags"
@@ -89,14 +89,14 @@ def test_the_streams_view_lists_streams(file: str) -> None:
     assert rows["s"] == 0
 
 
-def test_the_views_are_views(file: str) -> None:
+def test_the_views_are_declared_as_sql_views(file: str) -> None:
     kinds = dict(
         sql(file, "SELECT name, type FROM sqlite_master WHERE name IN ('events','streams')")
     )
     assert kinds == {"events": "view", "streams": "view"}
 
 
-def test_a_store_may_be_looked_into_while_it_is_used(db: Any) -> None:
+def test_the_views_can_be_queried_while_the_store_is_in_use(db: Any) -> None:
     store = db.create_store("live")
     store.append("s", new_events(3))
     path = store_file(db, "live")

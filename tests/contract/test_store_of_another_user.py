@@ -72,7 +72,9 @@ def reached() -> Iterator[Path]:
 
 @pytest.mark.parametrize("foreign", ["of-root", "of-root/store.db"])
 @pytest.mark.slow
-def test_the_others_go_on(reached: Path, foreign: str) -> None:
+def test_a_store_of_another_user_does_not_affect_the_other_stores(
+    reached: Path, foreign: str
+) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", SCRIPT, str(reached), foreign],
         capture_output=True, text=True, check=False,

@@ -19,7 +19,7 @@ for path in pathlib.Path(sys.argv[1]).rglob("*"):
 """
 
 
-def test_a_removed_store_is_not_found_and_said_to_be_in_the_trash(db: Any) -> None:
+def test_the_error_for_a_removed_store_says_that_it_is_in_the_trash(db: Any) -> None:
     db.create_store("a").append("s", one())
     assert db.remove_store("a") is None
     for call in (db.get_store_status, db.get_store_config, db.remove_store):
@@ -32,7 +32,7 @@ def test_a_removed_store_is_not_found_and_said_to_be_in_the_trash(db: Any) -> No
     assert "a" not in db.list_stores()
 
 
-def test_missing_ok(db: Any) -> None:
+def test_missing_ok_accepts_a_missing_or_removed_store(db: Any) -> None:
     db.remove_store("never", missing_ok=True)
     db.create_store("a")
     db.remove_store("a")
@@ -155,7 +155,7 @@ def test_other_stores_do_not_notice_a_removal(db: Any) -> None:
     assert b.append("s", one()).version == 1
 
 
-def test_create_remove_create_many_times(db: Any) -> None:
+def test_a_store_can_be_created_and_removed_many_times(db: Any) -> None:
     seen = set()
     for n in range(12):
         store = db.create_store("cycle")
@@ -165,7 +165,7 @@ def test_create_remove_create_many_times(db: Any) -> None:
     assert len(seen) == 12
 
 
-def test_one_stores_damage_is_its_own(open_db: Any, data_dir: Path) -> None:
+def test_damage_to_one_store_affects_no_other(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     for name in ("good", "bad"):
         db.create_store(name).append("s", new_events(5))

@@ -28,7 +28,7 @@ def test_create_store_returns_a_running_empty_durable_store(open_db: Any, data_d
     assert open_db(data_dir).store("tenant-acme").version("s") == 0
 
 
-def test_one_that_is_being_made_is_waited_for_as_long_as_the_call_says(
+def test_a_call_waits_for_a_store_being_created_until_its_timeout(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = getattr(db, "_backend", None) or db._raw._backend
@@ -64,7 +64,7 @@ def test_one_that_is_being_made_is_waited_for_as_long_as_the_call_says(
     assert store.append("s", one()).position == 1
 
 
-def test_a_created_store_survives_a_crash_the_moment_after(data_dir: Path) -> None:
+def test_a_created_store_survives_an_immediate_crash(data_dir: Path) -> None:
     code = """
 import os, sys, pyesdb
 db = pyesdb.open(sys.argv[1])
@@ -101,14 +101,14 @@ def test_an_existing_store_is_not_created_again(db: Any) -> None:
     assert db.store("a").version("s") == 0
 
 
-def test_exist_ok_returns_it_as_it_is(db: Any) -> None:
+def test_exist_ok_returns_the_store_unchanged(db: Any) -> None:
     db.create_store("a", description="first").append("s", one())
     for settings in ({}, {"description": "first"}):
         assert db.create_store("a", exist_ok=True, **settings).version("s") == 0
     assert db.create_store("new", exist_ok=True).append("s", one()).version == 0
 
 
-def test_exist_ok_with_other_settings_names_update_store(db: Any) -> None:
+def test_exist_ok_with_other_settings_suggests_update_store(db: Any) -> None:
     db.create_store("a", description="first")
     with pytest.raises(pyesdb.InvalidConfig) as caught:
         db.create_store("a", exist_ok=True, description="second")
@@ -118,7 +118,7 @@ def test_exist_ok_with_other_settings_names_update_store(db: Any) -> None:
 
 
 @pytest.mark.parametrize("id", ["a", "a1", "a-b_c", "tenant-acme", "x" * 63, "com", "con1", "a--"])
-def test_legal_store_ids(db: Any, id: str) -> None:
+def test_legal_store_ids_are_accepted(db: Any, id: str) -> None:
     assert db.create_store(id).append("s", one()).version == 0
     assert id in db.list_stores()
 
@@ -211,7 +211,9 @@ def test_an_illegal_id_is_never_a_path(db: Any, call: Any, id: str) -> None:
         ("index_payload", "indexed_payload"),
     ],
 )
-def test_an_unknown_setting_names_the_nearest(db: Any, setting: str, nearest: str) -> None:
+def test_the_error_for_an_unknown_setting_suggests_the_nearest(
+    db: Any, setting: str, nearest: str
+) -> None:
     with pytest.raises(pyesdb.InvalidConfig) as caught:
         db.create_store("a", **{setting: 1})
     assert setting in str(caught.value)
@@ -236,7 +238,7 @@ def test_a_bad_value_of_a_setting_is_refused_by_name(db: Any, settings: dict[str
     assert "a" not in db.list_stores()
 
 
-def test_settings_are_kept_and_say_where_they_come_from(open_db: Any, data_dir: Path) -> None:
+def test_settings_are_kept_with_their_origin(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, durability="os")
     db.create_store("a", timeout=timedelta(seconds=5), description="Acme", tags=["eu", "paid"])
     for _ in range(2):
@@ -263,14 +265,14 @@ def test_origin_of_an_unknown_setting_is_refused(db: Any) -> None:
     assert "timeout" in str(caught.value)
 
 
-def test_data_dir_tells_where_the_store_lives(db: Any, data_dir: Path) -> None:
+def test_data_dir_is_the_directory_of_the_store(db: Any, data_dir: Path) -> None:
     db.create_store("a")
     place = Path(db.get_store_config("a").data_dir)
     assert place == (data_dir / "stores" / "a").resolve()
     assert place.is_dir()
 
 
-def test_listing_by_prefix_and_tags(db: Any) -> None:
+def test_stores_are_listed_by_prefix_and_tags(db: Any) -> None:
     db.create_store("tenant-b", tags=["eu"])
     db.create_store("tenant-a", tags=["eu", "paid"])
     db.create_store("other", tags=["paid"])
@@ -283,7 +285,7 @@ def test_listing_by_prefix_and_tags(db: Any) -> None:
         db.list_stores(tags="eu")
 
 
-def test_listing_tells_about_each_store(clock: Any, db: Any) -> None:
+def test_the_listing_describes_each_store(clock: Any, db: Any) -> None:
     db.create_store("a", description="Acme")
     info = db.list_stores()["a"]
     assert (info.store_id, info.status, info.template) == ("a", StoreStatus.RUNNING, None)
@@ -321,7 +323,7 @@ def test_list_status_and_config_are_the_same_after_restart(open_db: Any, data_di
 
 
 @pytest.mark.parametrize("call", ["get_store_status", "get_store_config", "remove_store"])
-def test_a_store_that_is_not_there(db: Any, call: str) -> None:
+def test_a_missing_store_is_reported(db: Any, call: str) -> None:
     with pytest.raises(pyesdb.StoreNotFound) as caught:
         getattr(db, call)("nowhere")
     assert "nowhere" in str(caught.value)
@@ -341,7 +343,7 @@ def test_handle_of_a_missing_store_raises_at_its_first_operation(db: Any) -> Non
     assert handle.append("s", one()).version == 0
 
 
-def test_a_new_store_is_one_whole_file_that_uses_a_log_from_then_on(db: Any) -> None:
+def test_a_new_store_is_a_single_file_in_wal_mode(db: Any) -> None:
     store = db.create_store("fresh")
     folder = Path(db.get_store_config("fresh").data_dir)
     assert [path.name for path in folder.iterdir()] == ["store.db"]

@@ -23,14 +23,14 @@ def test_streams_are_listed_in_the_order_of_their_names(named: Any) -> None:
     assert list(named.streams()) == NAMES
 
 
-def test_streams_by_prefix(named: Any) -> None:
+def test_streams_are_listed_by_prefix(named: Any) -> None:
     assert list(named.streams(prefix="order-1")) == ["order-1", "order-10"]
     assert list(named.streams(prefix="日")) == ["日本"]
     assert list(named.streams(prefix="")) == NAMES
     assert list(named.streams(prefix="none")) == []
 
 
-def test_streams_after_a_name_with_limit(named: Any) -> None:
+def test_streams_are_listed_after_a_name_and_up_to_a_limit(named: Any) -> None:
     assert list(named.streams(after="order-1", limit=2)) == ["order-10", "order-2"]
     assert list(named.streams(after="b", limit=1)) == ["order-1"]
     assert list(named.streams(after="日本")) == []
@@ -66,19 +66,19 @@ def test_system_streams_are_listed_only_when_asked_for(db: Any) -> None:
 
 
 @pytest.mark.parametrize("limit", [-1, True, "5", 1.5])
-def test_limit_of_streams_is_a_number(named: Any, limit: Any) -> None:
+def test_the_limit_of_streams_must_be_a_number(named: Any, limit: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         list(named.streams(limit=limit))
     assert "limit" in str(caught.value)
 
 
 @pytest.mark.parametrize("prefix", [5, b"a", True])
-def test_prefix_of_streams_is_text(named: Any, prefix: Any) -> None:
+def test_the_prefix_of_streams_must_be_text(named: Any, prefix: Any) -> None:
     with pytest.raises(pyesdb.RequestError):
         list(named.streams(prefix=prefix))
 
 
-def test_stream_info_of_an_active_stream(store: Any) -> None:
+def test_stream_info_describes_an_active_stream(store: Any) -> None:
     store.append("s", new_events(3))
     events = store.read("s").to_list()
     info = store.stream_info("s")
@@ -88,12 +88,12 @@ def test_stream_info_of_an_active_stream(store: Any) -> None:
     assert (info.max_age, info.max_count, dict(info.custom)) == (None, None, {})
 
 
-def test_stream_info_of_a_missing_stream(store: Any) -> None:
+def test_stream_info_describes_a_missing_stream(store: Any) -> None:
     with pytest.raises(pyesdb.StreamNotFound):
         store.stream_info("never")
 
 
-def test_stream_info_tells_deleted_and_tombstoned(store: Any) -> None:
+def test_stream_info_distinguishes_deleted_and_tombstoned(store: Any) -> None:
     for name in ("d", "t"):
         store.append(name, new_events(2))
     assert store.delete_stream("d").state == "deleted"
@@ -104,7 +104,7 @@ def test_stream_info_tells_deleted_and_tombstoned(store: Any) -> None:
     assert store.stream_info("d").count == store.stream_info("t").count == 0
 
 
-def test_stream_info_after_truncation(store: Any) -> None:
+def test_stream_info_reflects_a_truncation(store: Any) -> None:
     store.append("s", new_events(5))
     info = store.truncate_stream("s", before_version=3)
     assert (info.first_version, info.version, info.count) == (3, 4, 2)

@@ -23,7 +23,7 @@ def left(store: Any) -> int:
     return info.lag + info.in_flight
 
 
-def test_what_a_consumer_leaves_behind(ten: Any) -> None:
+def test_the_figures_count_unacknowledged_events(ten: Any) -> None:
     assert left(ten) == 10
     with ten.consume("sub") as consumer:
         consumer.ack(consumer.get(0))
@@ -36,7 +36,7 @@ def test_what_a_consumer_leaves_behind(ten: Any) -> None:
     assert left(ten) == 0
 
 
-def test_what_is_to_be_tried_again_later(ten: Any) -> None:
+def test_the_figures_count_events_that_wait_for_a_retry(ten: Any) -> None:
     with ten.consume("sub") as consumer:
         consumer.nack(consumer.get(0), delay=3600)
         consumer.flush()
@@ -49,7 +49,7 @@ def _same(store: Any) -> bool:
     return store.version("s") == 9
 
 
-def test_what_a_parked_event_keeps_back_is_not_in_flight(ten: Any) -> None:
+def test_events_blocked_by_a_parked_event_are_not_in_flight(ten: Any) -> None:
     with ten.consume("sub") as consumer:
         consumer.nack(consumer.get(0), "park")
         consumer.flush()

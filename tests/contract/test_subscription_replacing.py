@@ -22,7 +22,9 @@ def conflict(store: Any, name: str, **options: Any) -> str | None:
     return caught.value.replaced_by
 
 
-def test_it_keeps_the_position_and_all_unacknowledged_events(db: Any, tmp_path: Path) -> None:
+def test_replacing_keeps_the_position_and_all_unacknowledged_events(
+    db: Any, tmp_path: Path
+) -> None:
     store = db.create_store("shop")
     for number, event_type in enumerate("BAAA"):
         store.append(f"s-{number}", NewEvent(event_type))

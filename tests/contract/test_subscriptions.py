@@ -14,7 +14,7 @@ from tests.support.contract.tools import named, new_events, positions
 SELECT = select.event_type("A") | select.tags("x")
 
 
-def test_a_subscription_is_what_was_saved(store: Any) -> None:
+def test_a_subscription_has_the_saved_settings(store: Any) -> None:
     store.append("s", new_events(5))
     saved = store.save_subscription(
         "billing", SELECT, after=2, max_retries=3, ack_timeout=timedelta(seconds=5), window=7
@@ -41,7 +41,7 @@ def test_a_subscription_is_what_was_saved(store: Any) -> None:
     assert store.stats().subscriptions == 1
 
 
-def test_without_settings_the_defaults_hold(own_store: Any) -> None:
+def test_omitted_settings_have_their_defaults(own_store: Any) -> None:
     assert own_store.save_subscription("s", select.everything).settings == {
         "max_retries": 10,
         "ack_timeout": 30.0,
@@ -53,7 +53,7 @@ def test_without_settings_the_defaults_hold(own_store: Any) -> None:
     assert free.settings["on_poison"] == "park_event"
 
 
-def test_saving_the_same_again_is_nothing_and_anything_else_is_refused(store: Any) -> None:
+def test_saving_again_is_accepted_only_with_the_same_settings(store: Any) -> None:
     saved = store.save_subscription("sub", SELECT, window=5)
     store.append("s", new_events(3))
     swapped = select.tags("x") | select.event_type("A")
@@ -65,7 +65,7 @@ def test_saving_the_same_again_is_nothing_and_anything_else_is_refused(store: An
         assert (found.select, found.settings) == (saved.select, saved.settings)
 
 
-def test_it_starts_at_the_end_of_that_moment(own_store: Any) -> None:
+def test_after_end_starts_at_the_current_head(own_store: Any) -> None:
     own_store.append("s", new_events(4))
     assert own_store.save_subscription("sub", select.everything, after="end").position == 4
     own_store.append("s", new_events(2))
@@ -74,7 +74,7 @@ def test_it_starts_at_the_end_of_that_moment(own_store: Any) -> None:
         assert consumer.get(0) is None
 
 
-def test_settings_change_and_the_rest_stays(store: Any) -> None:
+def test_an_update_changes_only_the_given_settings(store: Any) -> None:
     store.save_subscription("sub", SELECT, after=0, window=5)
     changed = store.update_subscription("sub", max_retries=0, ack_timeout=1.5)
     assert changed.settings == {
@@ -89,7 +89,7 @@ def test_settings_change_and_the_rest_stays(store: Any) -> None:
         store.update_subscription("other", window=5)
 
 
-def test_removed_it_is_gone_and_can_be_made_anew(store: Any) -> None:
+def test_a_removed_subscription_can_be_created_again(store: Any) -> None:
     store.append("s", new_events(3))
     store.save_subscription("sub", select.everything, after=2)
     store.remove_subscription("sub")
@@ -101,7 +101,9 @@ def test_removed_it_is_gone_and_can_be_made_anew(store: Any) -> None:
     assert store.save_subscription("sub", select.everything).position == 0
 
 
-def test_they_are_listed_by_name_and_stay_across_a_restart(open_db: Any, data_dir: Any) -> None:
+def test_subscriptions_are_listed_by_name_and_survive_a_restart(
+    open_db: Any, data_dir: Any
+) -> None:
     names = ["b", "a", "Zürich 1"]
     with open_db(data_dir) as db:
         for name in names:
@@ -110,7 +112,7 @@ def test_they_are_listed_by_name_and_stay_across_a_restart(open_db: Any, data_di
         assert [info.name for info in db.store().subscriptions()] == sorted(names)
 
 
-def test_it_starts_again_where_it_is_told(store: Any) -> None:
+def test_a_reset_restarts_at_the_given_position(store: Any) -> None:
     store.append("s", new_events(5))
     store.save_subscription("sub", select.everything, order="none")
     with store.consume("sub", window=2) as consumer:
@@ -159,7 +161,7 @@ def test_bad_settings_are_refused(kept_own: Any, settings: dict[str, Any]) -> No
     assert kept_own.subscriptions() == before
 
 
-def test_a_misspelt_setting_is_told_the_right_one(kept_own: Any) -> None:
+def test_the_error_for_a_misspelt_setting_suggests_the_right_one(kept_own: Any) -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="max_retries"):
         kept_own.save_subscription("new", select.everything, max_retry=3)
 
@@ -216,7 +218,7 @@ def test_a_frozen_store_keeps_its_subscriptions_as_they_are(db: Any) -> None:
     assert store.subscriptions() == [saved]
 
 
-def test_what_is_owed_outlives_a_scavenge(own_store: Any) -> None:
+def test_undelivered_events_survive_a_scavenge(own_store: Any) -> None:
     own_store.append("s", new_events(6))
     own_store.append("t", new_events(1))
     own_store.save_subscription("sub", select.everything)
@@ -258,7 +260,9 @@ def test_a_copy_and_a_backup_have_the_subscriptions(db: Any, tmp_path: Any) -> N
         assert other.verify().ok
 
 
-def test_a_read_only_handle_shows_them_and_consumes_nothing(open_db: Any, data_dir: Any) -> None:
+def test_a_read_only_handle_lists_subscriptions_and_consumes_nothing(
+    open_db: Any, data_dir: Any
+) -> None:
     with open_db(data_dir) as db:
         db.store().save_subscription("sub", select.everything)
     with open_db(data_dir, read_only=True) as db:
@@ -278,7 +282,7 @@ def test_a_subscription_starts_after_a_time(store: Any) -> None:
     assert store.reset_subscription("mails", after=moment).position == past
 
 
-def test_a_start_time_needs_a_zone_and_must_have_come(store: Any) -> None:
+def test_a_start_time_needs_a_zone_and_must_be_in_the_past(store: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="time zone"):
         store.save_subscription("mails", SELECT, after=datetime(2000, 1, 1))  # noqa: DTZ001
     with pytest.raises(pyesdb.RequestError, match="in the future"):

@@ -47,7 +47,7 @@ def test_every_layer_wins_over_those_below(open_db: Any, data_dir: Path) -> None
     assert db.list_stores()["default"].template is None
 
 
-def test_every_setting_can_be_a_templates(db: Any) -> None:
+def test_a_template_can_have_every_setting(db: Any) -> None:
     settings = {name: stored(name) for name in ANYWHERE}
     settings["durability"] = "fsync"  # a cluster has no other
     db.save_template("t", **settings)
@@ -58,7 +58,7 @@ def test_every_setting_can_be_a_templates(db: Any) -> None:
         assert found.origin(name) == "template", name
 
 
-def test_saving_replaces_the_whole(db: Any) -> None:
+def test_saving_replaces_the_whole_template(db: Any) -> None:
     db.save_template("t", max_events=5, description="one")
     db.create_store("a", template="t")
     db.save_template("t", description="two")
@@ -96,7 +96,7 @@ def test_a_change_reaches_open_stores_at_once(db: Any) -> None:
         assert full(store)
 
 
-def test_no_file_is_opened_by_it_and_closed_stores_have_it_before_their_next_command(
+def test_a_change_opens_no_file_and_reaches_closed_stores_before_their_next_command(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db.save_template("t", max_events=1, indexed_payload=[])
@@ -142,7 +142,7 @@ def test_a_change_reaches_stores_after_reopening(open_db: Any, data_dir: Path) -
     assert full(db.store("a"))
 
 
-def test_a_change_reaches_other_processes_when_they_look(data_dir: Path) -> None:
+def test_a_change_reaches_other_processes_when_they_poll(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         db.save_template("t", max_events=1)
         db.create_store("a", template="t")
@@ -161,7 +161,7 @@ def test_a_change_reaches_other_processes_when_they_look(data_dir: Path) -> None
         assert db.store("a").append("s", one()).version == 2
 
 
-def test_the_trouble_of_one_store_is_its_own(
+def test_a_failing_store_does_not_keep_a_change_from_the_others(
     open_db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -183,7 +183,7 @@ def test_the_trouble_of_one_store_is_its_own(
 # -- removal
 
 
-def test_after_removal_stores_keep_it_and_new_ones_cannot_have_it(
+def test_a_removed_template_stays_on_its_stores_and_is_refused_for_new_ones(
     open_db: Any, data_dir: Path
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -205,7 +205,7 @@ def test_after_removal_stores_keep_it_and_new_ones_cannot_have_it(
     assert full(db.create_store("b", template="t", max_events=1)) is False
 
 
-def test_removing_what_is_not_there(db: Any) -> None:
+def test_removing_a_missing_template_is_refused(db: Any) -> None:
     db.save_template("known")
     for name in ("none", "gone"):
         if name == "gone":
@@ -244,7 +244,7 @@ def test_a_template_and_a_store_may_share_a_name(db: Any) -> None:
     [*BAD_SETTINGS, {"time_out": 5}, {"data_dir": "/x"}, {"timeout": None}, {"max_events": None}],
     ids=named,
 )
-def test_what_is_wrong_saves_nothing(db: Any, bad: dict[str, Any]) -> None:
+def test_an_invalid_template_is_not_saved(db: Any, bad: dict[str, Any]) -> None:
     db.save_template("t", max_events=1)
     with pytest.raises(pyesdb.RequestError) as caught:
         db.save_template("t", **bad)
@@ -252,7 +252,7 @@ def test_what_is_wrong_saves_nothing(db: Any, bad: dict[str, Any]) -> None:
     assert db.templates() == {"t": {"max_events": 1}}
 
 
-def test_what_is_returned_is_a_copy(db: Any) -> None:
+def test_returned_settings_are_a_copy(db: Any) -> None:
     tags = ["eu"]
     db.save_template("t", tags=tags, timeout=timedelta(seconds=5))
     db.save_template("b")
@@ -277,7 +277,7 @@ def test_saving_the_same_again_is_not_written(db: Any) -> None:
     assert template_events(db) == ["TemplateSaved", "TemplateRemoved", "TemplateSaved"]
 
 
-def test_exist_ok_with_another_template(db: Any) -> None:
+def test_exist_ok_with_another_template_is_refused(db: Any) -> None:
     db.save_template("t", max_events=1)
     db.save_template("other")
     db.create_store("a", template="t")
@@ -293,7 +293,7 @@ def test_exist_ok_with_another_template(db: Any) -> None:
     assert db.list_stores()["plain"].template is None
 
 
-def test_many_save_and_remove_one_template(data_dir: Path) -> None:
+def test_concurrent_saves_and_removals_of_one_template_stay_consistent(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, ThreadPoolExecutor(8) as pool:
         db.save_template("t", max_events=1)
 

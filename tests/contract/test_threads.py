@@ -42,7 +42,7 @@ def test_32_threads_creating_one_store_have_one_winner(db: Any) -> None:
     assert db.store("contested").version("s") == 0
 
 
-def test_exist_ok_lets_everybody_win(db: Any) -> None:
+def test_exist_ok_succeeds_in_all_threads(db: Any) -> None:
     def work(n: int) -> int:
         return db.create_store("shared", exist_ok=True).append(f"s{n}", one()).position
 
@@ -60,7 +60,7 @@ def test_positions_are_visible_in_order_without_gaps(own_store: Any) -> None:
     assert [e.position for e in own_store.read_all()] == list(range(1, 121))
 
 
-def test_a_condition_is_judged_inside_the_commit(own_store: Any) -> None:
+def test_a_condition_is_checked_inside_the_commit(own_store: Any) -> None:
     unique = pyesdb.AppendCondition(pyesdb.select.tags("name-ann"))
 
     def work(n: int) -> bool:
@@ -84,7 +84,7 @@ def test_tracking_lets_one_of_many_through(own_store: Any) -> None:
     assert sum(together(24, work)) == 1
 
 
-def test_a_refusal_disturbs_nobody_of_its_group(own_store: Any) -> None:
+def test_a_refusal_does_not_affect_other_calls_of_its_batch(own_store: Any) -> None:
     def work(n: int) -> Any:
         try:
             return own_store.append(f"s{n}", one(), expected=5 if n % 2 else pyesdb.StreamState.ANY)

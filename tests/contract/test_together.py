@@ -28,7 +28,7 @@ def test_a_read_only_open_beside_an_exclusive_one_does_not_unlock_it(data_dir: P
         assert subprocess.check_output(look, text=True).strip() == "locked"
 
 
-def test_a_store_may_be_used_longer_than_the_name_of_its_database(data_dir: Path) -> None:
+def test_a_store_stays_usable_without_a_reference_to_its_database(data_dir: Path) -> None:
     def opened() -> pyesdb.Store:
         return pyesdb.open(data_dir).store()
 
@@ -54,7 +54,7 @@ def test_a_cancelled_step_skips_nothing(data_dir: Path) -> None:
     assert asyncio.run(main()) == list(range(500))
 
 
-def test_waiting_readers_do_not_keep_the_append_they_wait_for(data_dir: Path) -> None:
+def test_waiting_readers_do_not_block_the_append_that_they_wait_for(data_dir: Path) -> None:
     async def main() -> list[int]:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()
@@ -126,7 +126,7 @@ def test_names_with_the_last_code_point_are_found_by_prefix(data_dir: Path) -> N
         assert len(store.read_all(select=select.pattern(stream="z*")).to_list()) == 1
 
 
-def test_an_old_snapshot_that_is_trimmed_at_once_is_still_answered(data_dir: Path) -> None:
+def test_recording_a_snapshot_that_is_trimmed_at_once_still_returns_it(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("kept", snapshots_keep=1)
         store.append("s", [NewEvent("E") for _ in range(3)])

@@ -83,7 +83,7 @@ def test_a_rotation_keeps_the_expiry_unless_it_sets_another(tokens: Tokens) -> N
     assert tokens.expires() == LATER
 
 
-def test_a_name_that_is_added_again_has_no_former_expiry(tokens: Tokens) -> None:
+def test_a_name_that_is_added_again_has_no_previous_expiry(tokens: Tokens) -> None:
     tokens.add(LATER)
     tokens.call("remove_token", "shop")
     tokens.add(None)

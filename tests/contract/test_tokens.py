@@ -12,14 +12,14 @@ from pyesdb import Append, Cursor, Token
 from tests.support.contract.tools import one
 
 
-def test_a_token_survives_its_text(store: Any) -> None:
+def test_a_token_round_trips_through_text(store: Any) -> None:
     token = store.append("s", one()).token
     assert Token.parse(str(token)) == token
     assert isinstance(str(token), str)
     assert " " not in str(token)
 
 
-def test_a_cursor_survives_its_text(store: Any) -> None:
+def test_a_cursor_round_trips_through_text(store: Any) -> None:
     store.append("s", one())
     cursor = store.read("s").first().cursor
     assert cursor.position == 1
@@ -55,7 +55,7 @@ def test_at_least_takes_a_token_or_a_position(store: Any) -> None:
         assert len(store.read_all(at_least=mark).to_list()) == 1
 
 
-def test_a_position_that_is_not_there_yet_is_waited_for_until_the_deadline(store: Any) -> None:
+def test_a_read_waits_for_a_future_position_until_the_deadline(store: Any) -> None:
     store.append("s", one())
     with pytest.raises(pyesdb.DeadlineExceeded):
         store.read("s", at_least=50, timeout=0.05)
@@ -82,20 +82,20 @@ def test_a_re_created_store_refuses_the_tokens_of_the_removed_one(db: Any) -> No
 
 @pytest.mark.parametrize("bad", ["", "x", "1", "1-", "-1", "999999999999999999999999:x", "\x00"])
 @pytest.mark.parametrize("kind", [Token, Cursor])
-def test_text_that_is_no_token_is_a_named_error(kind: Any, bad: str) -> None:
+def test_an_invalid_token_string_raises_a_typed_error(kind: Any, bad: str) -> None:
     with pytest.raises(pyesdb.RequestError):
         kind.parse(bad)
 
 
 @pytest.mark.parametrize("kind", [Token, Cursor])
 @pytest.mark.parametrize("bad", [None, 5, b"1-1"])
-def test_what_is_no_text_is_a_named_error(kind: Any, bad: Any) -> None:
+def test_a_token_that_is_not_a_string_raises_a_typed_error(kind: Any, bad: Any) -> None:
     with pytest.raises(pyesdb.RequestError):
         kind.parse(bad)
 
 
 @pytest.mark.parametrize("bad", ["1-1", True, -1, 1.5])
-def test_at_least_refuses_other_things(store: Any, bad: Any) -> None:
+def test_at_least_refuses_other_types(store: Any, bad: Any) -> None:
     store.append("s", one())
     with pytest.raises(pyesdb.RequestError) as caught:
         store.read("s", at_least=bad)

@@ -60,7 +60,7 @@ def test_append_many_tracks_once_for_all(store: Any) -> None:
     assert not store.exists("c")
 
 
-def test_an_empty_append_may_record_that_nothing_was_to_do(store: Any) -> None:
+def test_an_empty_append_can_advance_tracking(store: Any) -> None:
     assert store.append("s", [], tracking=("orders", 5)).count == 0
     assert store.tracked("orders") == 5
 

@@ -55,13 +55,13 @@ def test_an_object_comes_back_equal(shop: Any, kind: str) -> None:
     assert event.body is not event.body, "nobody can change what another reads"
 
 
-def test_objects_on_every_kind_of_store(db: Any, store: Any) -> None:
+def test_objects_work_on_every_kind_of_store(db: Any, store: Any) -> None:
     typed = of_types(db, store, shop_types())
     typed.append("order-1", list(OBJECTS.values()))
     assert [event.body for event in typed.read("order-1")] == list(OBJECTS.values())
 
 
-def test_what_is_stored_is_what_json_and_data_show(shop: Any) -> None:
+def test_json_and_data_show_the_stored_form(shop: Any) -> None:
     shop.append("order-1", OrderPaid("card"))
     event = shop.read("order-1").first()
     assert event.json() == {"paidBy": "card"}
@@ -80,7 +80,7 @@ def test_a_model_that_is_iterable_is_one_event(shop: Any) -> None:
     assert shop.append("order-1", OrderRated(stars=1)).count == 1
 
 
-def test_every_read_gives_bodies(shop: Any) -> None:
+def test_every_read_returns_bodies(shop: Any) -> None:
     shop.append("order-1", [PLACED, OrderPaid("card")])
     paid = select.event_type("OrderPaid")
     for events in (
@@ -118,7 +118,7 @@ def test_append_many_takes_objects(shop: Any) -> None:
     assert [event.body for event in shop.read_all()] == [PLACED, OrderPaid("card"), None]
 
 
-def test_a_new_event_made_of_an_object_is_versioned_and_keeps_what_it_says(paid: Any) -> None:
+def test_a_new_event_made_of_an_object_gets_its_version_and_keeps_its_metadata(paid: Any) -> None:
     paid.append(
         "s", NewEvent("Paid", Renamed(5, "EUR"), tags=["a"], metadata={"correlation_id": "c"})
     )
@@ -128,7 +128,7 @@ def test_a_new_event_made_of_an_object_is_versioned_and_keeps_what_it_says(paid:
     assert dict(event.metadata) == {"correlation_id": "c", "schema_version": 3}
 
 
-def test_what_caused_a_typed_event_is_kept_with_its_version(paid: Any) -> None:
+def test_the_cause_of_a_typed_event_is_stored_with_its_version(paid: Any) -> None:
     paid.append("s", NewEvent("Cause"))
     cause = paid.read("s").first()
     paid.append("s", NewEvent("Paid", Renamed(5, "EUR")).caused_by(cause))
@@ -170,9 +170,7 @@ def test_a_class_with_two_names_reads_both_and_writes_the_first(db: Any, own_sto
     assert [event.body for event in events] == [OrderPaid("cash"), OrderPaid("card")]
 
 
-def test_an_event_that_does_not_fit_says_where_it_is_and_is_never_passed_over(
-    own_store: Any, shop: Any
-) -> None:
+def test_an_event_that_does_not_decode_raises_with_its_position(own_store: Any, shop: Any) -> None:
     own_store.append("other", NewEvent("Note"))
     own_store.append("order-1", [NewEvent("Note"), NewEvent("OrderPaid", {"paidBy": 5})])
     good, bad = shop.read("order-1")
@@ -192,7 +190,7 @@ def test_an_event_that_does_not_fit_says_where_it_is_and_is_never_passed_over(
     ("data", "said"),
     [({}, "KeyError"), ([1], "JSON object"), (b"\xff", "JSON"), ({"amount": "x"}, "TypeError")],
 )
-def test_what_an_upcaster_raises_is_told_with_the_event(
+def test_the_error_of_an_upcaster_names_the_event(
     own_store: Any, paid: Any, data: Any, said: str
 ) -> None:
     own_store.append("s", NewEvent("Paid", data))
@@ -223,13 +221,13 @@ def test_an_event_of_newer_code_is_refused_not_guessed(own_store: Any, paid: Any
 
 
 @pytest.mark.parametrize("version", ["2", 0, -1, 1.5, None, [1]])
-def test_a_version_that_is_none_is_an_error(own_store: Any, paid: Any, version: Any) -> None:
+def test_an_invalid_schema_version_is_an_error(own_store: Any, paid: Any, version: Any) -> None:
     own_store.append("s", NewEvent("Paid", {"amount": 1}, metadata={"schema_version": version}))
     with pytest.raises(pyesdb.InvalidEvent, match="schema_version"):
         _ = paid.read("s").first().body
 
 
-def test_without_types_a_body_is_an_error_that_says_what_to_do(own_store: Any) -> None:
+def test_without_types_the_error_for_body_has_a_remedy(own_store: Any) -> None:
     own_store.append("s", NewEvent("OrderPaid", {"paidBy": "card"}))
     with pytest.raises(pyesdb.RequestError, match=r"store\(types=...\)"):
         _ = own_store.read("s").first().body
@@ -267,7 +265,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_is_no_registered_object_is_refused_and_nothing_stored(shop: Any, case: str) -> None:
+def test_an_unregistered_object_is_refused_and_nothing_is_stored(shop: Any, case: str) -> None:
     value, said = REFUSED[case]
     if value is None:
         shop.append("other", OrderPaid("card"))
@@ -299,7 +297,7 @@ def test_a_new_event_of_unclear_version_is_refused(paid: Any, case: str) -> None
     assert everything(paid) == []
 
 
-def test_a_version_is_said_at_the_top_of_the_metadata_only(own_store: Any, paid: Any) -> None:
+def test_only_a_top_level_schema_version_counts(own_store: Any, paid: Any) -> None:
     inside = NewEvent("Paid", {"amount": 2}, metadata={"copied": {"schema_version": 3}})
     with pytest.raises(pyesdb.InvalidEvent, match="has no schema_version"):
         paid.append("s", inside)
@@ -307,14 +305,14 @@ def test_a_version_is_said_at_the_top_of_the_metadata_only(own_store: Any, paid:
     assert paid.read("s").first().body == Renamed(200, "CHF")
 
 
-def test_an_error_about_no_stored_event_names_none(shop: Any) -> None:
+def test_an_error_about_an_unstored_event_names_no_position(shop: Any) -> None:
     with pytest.raises(pyesdb.InvalidEvent) as caught:
         shop.append("s", Stranger(1))
     error = caught.value
     assert (error.stream, error.position, error.type, error.schema_version) == (None,) * 4
 
 
-def test_a_new_event_may_say_an_old_version(paid: Any) -> None:
+def test_a_new_event_may_declare_an_old_version(paid: Any) -> None:
     paid.append("s", NewEvent("Paid", {"amount": 2}, metadata={"schema_version": 1}))
     assert paid.read("s").first().body == Renamed(200, "CHF")
 
@@ -353,7 +351,7 @@ def test_the_same_objects_under_the_same_command_id_are_stored_once(shop: Any) -
     assert len({event[3] for event in events}) == 4, "each has an id of its own"
 
 
-def test_other_objects_under_a_command_id_are_other_content(shop: Any) -> None:
+def test_other_objects_under_the_same_command_id_are_a_mismatch(shop: Any) -> None:
     command = uuid4()
     shop.append("s", OrderPaid("card"), command_id=command)
     with pytest.raises(pyesdb.CommandMismatch):
@@ -398,7 +396,9 @@ def test_an_event_whose_types_cannot_be_pickled_is_pickled_without(db: Any, own_
         _ = twin.body
 
 
-def test_an_event_reaches_a_process_that_has_not_its_classes(paid: Any, own_store: Any) -> None:
+def test_an_event_can_be_sent_to_a_process_that_lacks_its_classes(
+    paid: Any, own_store: Any
+) -> None:
     own_store.append("s", NewEvent("Paid", {"amount": 7}))
     event = pickle.dumps(paid.read("s").first()).hex()
     code = (
@@ -414,14 +414,14 @@ def test_an_event_reaches_a_process_that_has_not_its_classes(paid: Any, own_stor
     assert output_of(code, event).split("\n") == ["s {'amount': 7}", "RequestError True"]
 
 
-def test_bodies_in_another_process(paid: Any, own_store: Any) -> None:
+def test_bodies_can_be_read_in_another_process(paid: Any, own_store: Any) -> None:
     own_store.append("s", NewEvent("Paid", {"amount": 7}))
     event = pickle.dumps(paid.read("s").first()).hex()
     code = "import pickle, sys; print(pickle.loads(bytes.fromhex(sys.argv[1])).body)"
     assert output_of(code, event) == "Renamed(cents=700, currency='CHF')"
 
 
-def test_types_are_those_of_the_handle_not_of_the_store(db: Any, own_store: Any, shop: Any) -> None:
+def test_types_belong_to_the_handle_not_to_the_store(db: Any, own_store: Any, shop: Any) -> None:
     late = shop_types()
     handle = of_types(db, own_store, late)
     late.add(Stranger)
@@ -439,7 +439,7 @@ def test_pydantic_reads_names_and_aliases(own_store: Any, shop: Any) -> None:
     assert [event.body.stars for event in shop.read("s")] == [2, 3]
 
 
-def test_pydantic_bytes_stay_what_they_are(own_store: Any) -> None:
+def test_pydantic_bytes_are_preserved(own_store: Any) -> None:
     class Blob(pydantic.BaseModel):
         raw: bytes
 

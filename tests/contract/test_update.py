@@ -24,7 +24,7 @@ from tests.support.contract.tools import named, new_events, one, positions, vers
 # -- arguments
 
 
-def test_every_setting_can_be_changed_and_taken_back(open_db: Any, data_dir: Path) -> None:
+def test_every_setting_can_be_changed_and_reset(open_db: Any, data_dir: Path) -> None:
     db = open_db(data_dir, timeout=20, config={"durability": "os", "max_events": 1000})
     db.create_store("a")
     before = db.get_store_config("a")
@@ -45,14 +45,14 @@ def test_every_setting_can_be_changed_and_taken_back(open_db: Any, data_dir: Pat
     assert (back.snapshots_keep, back.origin("snapshots_keep")) == (0, "default")
 
 
-def test_none_goes_back_to_the_template_if_it_says_something(db: Any) -> None:
+def test_none_resets_a_setting_to_the_value_of_the_template(db: Any) -> None:
     db.save_template("t", timeout=3)
     db.create_store("a", template="t", timeout=5)
     config = db.update_store("a", timeout=None)
     assert (config.timeout, config.origin("timeout")) == (3.0, "template")
 
 
-def test_several_at_once_and_the_others_stay(db: Any) -> None:
+def test_several_settings_change_at_once_and_the_others_stay(db: Any) -> None:
     db.create_store("a", description="Acme", tags=["eu"])
     config = db.update_store("a", timeout=timedelta(seconds=5), tags=["us", "paid"])
     assert (config.timeout, config.description) == (5.0, "Acme")
@@ -61,7 +61,7 @@ def test_several_at_once_and_the_others_stay(db: Any) -> None:
     assert "a" not in db.list_stores(tags=["eu"])
 
 
-def test_it_is_audited_with_what_changed(db: Any) -> None:
+def test_an_update_is_audited_with_its_changes(db: Any) -> None:
     db.create_store("a", description="Acme")
     db.update_store("a", description="Acme", timeout=5, max_events=None)
     db.update_store("a", timeout=None)
@@ -83,7 +83,7 @@ def test_an_update_that_changes_nothing_is_not_written(db: Any) -> None:
 @pytest.mark.parametrize(
     "bad", [*BAD_SETTINGS, {"time_out": 5}, {"data_dir": "/x"}, {"max_stores": 5}], ids=named
 )
-def test_what_is_wrong_changes_nothing(db: Any, bad: dict[str, Any]) -> None:
+def test_an_invalid_update_changes_nothing(db: Any, bad: dict[str, Any]) -> None:
     before = db.get_store_config("default")
     with pytest.raises(pyesdb.RequestError) as caught:
         db.update_store("default", **{"description": "new", **bad})
@@ -92,7 +92,7 @@ def test_what_is_wrong_changes_nothing(db: Any, bad: dict[str, Any]) -> None:
     assert life(db, "default") == ["StoreCreated", "StoreReady"]
 
 
-def test_which_stores_can_be_updated(db: Any) -> None:
+def test_only_existing_user_stores_can_be_updated(db: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="catalog"):
         db.update_store("$system", timeout=5)
     with pytest.raises(pyesdb.StoreNotFound, match="nowhere"):
@@ -107,7 +107,7 @@ def test_which_stores_can_be_updated(db: Any) -> None:
     assert db.update_store("default", timeout=5).timeout == 5.0
 
 
-def test_read_only_is_read_only(open_db: Any, data_dir: Path) -> None:
+def test_a_read_only_handle_cannot_update(open_db: Any, data_dir: Path) -> None:
     open_db(data_dir, durability="os").close()
     db = open_db(data_dir, read_only=True)
     for call in (
@@ -136,7 +136,7 @@ LIMITS: dict[str, tuple[dict[str, Any], Callable[[Any], Any]]] = {
 
 
 @pytest.mark.parametrize("name", LIMITS)
-def test_a_limit_holds_when_it_returns_and_no_longer(db: Any, name: str) -> None:
+def test_a_limit_applies_as_soon_as_it_is_set_and_until_it_is_reset(db: Any, name: str) -> None:
     settings, over = LIMITS[name]
     store = db.create_store("a")
     store.append("s", new_events(3))
@@ -151,7 +151,7 @@ def test_a_limit_holds_when_it_returns_and_no_longer(db: Any, name: str) -> None
     over(store)
 
 
-def test_limits_hold_in_a_process_that_has_the_store_open(data_dir: Path) -> None:
+def test_limits_apply_in_a_process_that_has_the_store_open(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         store = db.create_store("a")
         assert say("store.append('s', one()).version") == "0"
@@ -169,7 +169,7 @@ def test_limits_hold_in_a_process_that_has_the_store_open(data_dir: Path) -> Non
             store.append("s", one())
 
 
-def test_retention_and_snapshots_follow(clock: Any, db: Any) -> None:
+def test_retention_and_snapshot_settings_take_effect(clock: Any, db: Any) -> None:
     store = db.create_store("a")
     store.append("s", new_events(5))
     for version in range(3):
@@ -190,7 +190,7 @@ def test_retention_and_snapshots_follow(clock: Any, db: Any) -> None:
     assert store.read("s").to_list() == []
 
 
-def test_the_dedup_window_follows(clock: Any, db: Any) -> None:
+def test_a_new_dedup_window_takes_effect(clock: Any, db: Any) -> None:
     from uuid import UUID
 
     store = db.create_store("a")
@@ -201,7 +201,7 @@ def test_the_dedup_window_follows(clock: Any, db: Any) -> None:
     assert store.outcome(UUID(int=1)) is not None
 
 
-def test_durability_holds_from_the_next_commit(data_dir: Path) -> None:
+def test_durability_applies_from_the_next_commit(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("a")
         for n, (durability, pragma) in enumerate((("os", 1), ("fsync", 2), ("os", 1))):
@@ -237,7 +237,7 @@ def test_the_timeout_is_the_deadline_of_the_next_call(data_dir: Path) -> None:
         assert store.version("s") == 1
 
 
-def test_a_frozen_store_takes_settings(db: Any) -> None:
+def test_a_frozen_store_accepts_new_settings(db: Any) -> None:
     store = db.create_store("a")
     store.append("s", one())
     db.freeze_store("a")
@@ -259,7 +259,7 @@ def filled(db: Any, count: int, **settings: Any) -> Any:
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-def test_an_index_is_added_to_and_taken_from_what_is_stored(db: Any, backwards: bool) -> None:
+def test_an_index_can_be_added_and_dropped_over_stored_events(db: Any, backwards: bool) -> None:
     store = filled(db, 30)
     wanted = [n + 1 for n in range(30) if n % 3 == 1]
     wanted = wanted[::-1] if backwards else wanted
@@ -280,7 +280,7 @@ def test_an_index_is_added_to_and_taken_from_what_is_stored(db: Any, backwards: 
 @pytest.mark.parametrize(
     "steps", [([], ["n"]), (["n"], []), (["n"], [], ["n"]), (["n"], ["m"]), (["m"], ["n"], [])]
 )
-def test_a_read_under_way_misses_nothing(
+def test_a_read_misses_nothing_while_the_index_changes(
     db: Any, steps: tuple[list[str], ...], backwards: bool
 ) -> None:
     """The first page has 64 events; the others are read after the index has changed."""
@@ -296,7 +296,7 @@ def test_a_read_under_way_misses_nothing(
     assert found == (wanted[::-1] if backwards else wanted)
 
 
-def test_an_index_that_goes_between_the_plan_and_the_page(
+def test_a_read_is_planned_again_if_its_index_is_dropped(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The index is dropped after the plan was made and before it runs, so it is planned again."""
@@ -315,7 +315,7 @@ def test_an_index_that_goes_between_the_plan_and_the_page(
         assert steps == []
 
 
-def test_an_index_in_a_process_that_has_the_store_open(data_dir: Path) -> None:
+def test_an_index_change_reaches_a_process_that_has_the_store_open(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         filled(db, 9)
         count = "len(store.read_all(select=select.payload({'n': 1})).to_list())"
@@ -351,7 +351,7 @@ def test_two_processes_change_different_settings(data_dir: Path) -> None:
         assert say("store.append('s', one())") == "LimitExceeded"
 
 
-def test_threads_change_freeze_and_thaw_and_the_last_word_holds(data_dir: Path) -> None:
+def test_the_last_of_concurrent_updates_freezes_and_thaws_wins(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, ThreadPoolExecutor(6) as pool:
         store = db.create_store("a")
         store.append("s", one())

@@ -10,7 +10,7 @@ import pyesdb
 from tests.support.contract.tools import new_events, one
 
 
-def test_stats_are_what_is_stored(store: Any) -> None:
+def test_stats_count_the_stored_events(store: Any) -> None:
     assert store.stats() == pyesdb.StoreStats(
         events=0, streams=0, bytes=0, position=0, snapshots=0, subscriptions=0
     )
@@ -35,7 +35,7 @@ def test_stats_count_hidden_events_until_they_are_reclaimed(own_store: Any) -> N
     assert after.bytes < before.bytes
 
 
-def test_store_stats_are_those_of_the_store(db: Any) -> None:
+def test_store_stats_equal_the_stats_of_the_store_handle(db: Any) -> None:
     db.create_store("x").append("s", one())
     assert db.store_stats("x") == db.store("x").stats()
     with pytest.raises(pyesdb.StoreNotFound):
@@ -47,7 +47,7 @@ def test_verify_adds_no_entry(store: Any) -> None:
     assert store.verify() == first
 
 
-def test_verify_of_a_store_in_use(store: Any) -> None:
+def test_a_store_in_use_can_be_verified(store: Any) -> None:
     empty = store.verify()
     assert empty == pyesdb.VerifyResult(
         ok=True, events=0, streams=0, entries=empty.entries, problems=()
@@ -61,7 +61,7 @@ def test_verify_of_a_store_in_use(store: Any) -> None:
     assert found.entries >= 4
 
 
-def test_verify_tells_its_progress(own_store: Any) -> None:
+def test_verify_reports_its_progress(own_store: Any) -> None:
     own_store.append("a", new_events(10))
     told: list[tuple[int, int]] = []
     own_store.verify(on_progress=lambda done, total: told.append((done, total)))
@@ -76,7 +76,7 @@ def test_verify_refuses_a_progress_that_cannot_be_called(own_store: Any) -> None
         own_store.verify(on_progress=3)
 
 
-def test_what_on_progress_raises_ends_it(own_store: Any) -> None:
+def test_an_exception_in_on_progress_aborts_verify(own_store: Any) -> None:
     class Enough(Exception):
         pass
 
@@ -88,7 +88,7 @@ def test_what_on_progress_raises_ends_it(own_store: Any) -> None:
     assert own_store.verify().ok
 
 
-def test_verify_of_a_removed_store(db: Any) -> None:
+def test_verify_fails_for_a_removed_store(db: Any) -> None:
     store = db.create_store("x")
     store.append("s", one())
     db.remove_store("x")
@@ -96,7 +96,7 @@ def test_verify_of_a_removed_store(db: Any) -> None:
         store.verify()
 
 
-def test_verify_reads_only(db: Any, open_db: Any, data_dir: Any) -> None:
+def test_verify_changes_no_file(db: Any, open_db: Any, data_dir: Any) -> None:
     db.store().append("a", new_events(3))
     db.close()
     found = open_db(data_dir, read_only=True).store().verify()

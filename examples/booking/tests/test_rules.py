@@ -52,7 +52,7 @@ def test_a_late_payment_is_rejected_once() -> None:
     given(courses, *late, rejected).when(pay("ada", "payment-1")).then_nothing()
 
 
-def test_an_unpaid_place_goes_to_the_first_who_waits() -> None:
+def test_an_unpaid_place_goes_to_the_first_on_the_waiting_list() -> None:
     full = given(courses, SCHEDULED, ADA_RESERVED, BOB_WAITS, EVE_WAITS)
     full.when(release("ada")).then(ADA_RELEASED, PlaceReserved("lead", "bob"))
 

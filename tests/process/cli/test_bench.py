@@ -38,7 +38,7 @@ def places(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, float]]:
     return seen
 
 
-def test_a_table_and_what_limits(places: list[tuple[str, float]]) -> None:
+def test_bench_prints_a_table_and_names_the_bottleneck(places: list[tuple[str, float]]) -> None:
     answer = run_here("bench")
     assert answer.code == 0
     assert [" ".join(line.split()) for line in answer.lines[:3]] == [
@@ -50,7 +50,7 @@ def test_a_table_and_what_limits(places: list[tuple[str, float]]) -> None:
     assert answer.lines[-1] == "One caller is limited by this disk."
 
 
-def test_where_is_measured(
+def test_bench_measures_in_the_chosen_directory(
     places: list[tuple[str, float]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run_here("bench")
@@ -60,7 +60,7 @@ def test_where_is_measured(
     assert places == [(os.curdir, 1.5), ("of-the-variable", 3.0), ("given", 1.5)]
 
 
-def test_a_bad_place_is_a_bad_call(tmp_path: Path) -> None:
+def test_a_bad_directory_or_duration_exits_2(tmp_path: Path) -> None:
     answer = run_here("bench", "--data", str(tmp_path / "none"), "--json")
     assert (answer.code, answer.error["code"], answer.out) == (2, "invalid_target", "")
     assert not (tmp_path / "none").exists()
@@ -83,7 +83,7 @@ main(["bench", "--data", sys.argv[1], "--seconds", "0.005"])
 
 
 @pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGHUP])
-def test_who_is_ended_leaves_nothing_behind(tmp_path: Path, ending: signal.Signals) -> None:
+def test_an_interrupted_bench_leaves_no_files(tmp_path: Path, ending: signal.Signals) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", _ENDLESS, str(tmp_path)],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -101,7 +101,7 @@ def test_who_is_ended_leaves_nothing_behind(tmp_path: Path, ending: signal.Signa
     assert os.listdir(tmp_path) == []
 
 
-def test_signals_mean_afterwards_what_they_meant(places: list[tuple[str, float]]) -> None:
+def test_signal_handlers_are_restored_afterwards(places: list[tuple[str, float]]) -> None:
     before = [signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGHUP)]
     assert run_here("bench").code == 0
     assert [signal.getsignal(each) for each in (signal.SIGTERM, signal.SIGHUP)] == before

@@ -72,7 +72,7 @@ def ran(sample: Path, tmp_path_factory: pytest.TempPathFactory) -> Ran:
     )
 
 
-def test_every_step_agrees(ran: Ran) -> None:
+def test_every_step_of_the_demo_passes_its_check(ran: Ran) -> None:
     first, events = ran.first, ran.expected.events
     assert [step["step"] for step in first] == list(range(1, len(story.STEPS) + 2))
     assert all(step["ok"] and step["wrong"] == "" for step in first)
@@ -94,7 +94,7 @@ def test_every_step_agrees(ran: Ran) -> None:
     ("missing", "is_skipped"),
     [(("obstore", "cryptography"), False), (("backports.zstd", "compression.zstd"), True)],
 )
-def test_the_backup_step_without_the_extra(
+def test_the_backup_step_is_skipped_without_the_extra(
     ran: Ran, monkeypatch: pytest.MonkeyPatch, missing: tuple[str, ...], is_skipped: bool
 ) -> None:
     load_zstd.cache_clear()
@@ -104,7 +104,7 @@ def test_the_backup_step_without_the_extra(
     assert steps(ran.data, ran.sample)[1]["skipped"] == is_skipped
 
 
-def test_a_second_run_loads_only_what_is_missing(ran: Ran) -> None:
+def test_a_second_run_loads_only_the_missing_events(ran: Ran) -> None:
     gone = sum(ran.expected.types["US"].values())
     assert all(step["ok"] for step in ran.second)
     assert ran.second[0]["created"] == 1
@@ -120,7 +120,7 @@ def test_every_store_verifies(ran: Ran) -> None:
     assert found == dict.fromkeys(ran.listed, ())
 
 
-def test_what_it_leaves_in_the_directory(ran: Ran) -> None:
+def test_the_demo_leaves_complete_and_ordered_stores(ran: Ran) -> None:
     assert len(ran.listed) == 15 + 2
     assert "airline-us" not in ran.listed
     shell = Shell(ran.data)
@@ -151,7 +151,7 @@ def altered_legs(expected: independent_count.ExpectedCounts) -> None:
 @pytest.mark.parametrize(
     ("alter", "wrong"), [(altered_types, [1]), (altered_legs, [3]), (altered_delays, [2, 4])]
 )
-def test_a_mismatch_is_told_and_exits_1(
+def test_a_mismatch_is_reported_and_exits_1(
     ran: Ran, monkeypatch: pytest.MonkeyPatch, alter: Any, wrong: list[int]
 ) -> None:
     count = independent_count.count_file
@@ -220,7 +220,7 @@ def test_a_day_is_found_by_bisection(ran: Ran) -> None:
 
 
 @pytest.mark.slow
-def test_without_a_directory_nothing_stays(
+def test_without_a_directory_no_files_remain(
     sample: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And for people it names the call of every step."""
@@ -250,12 +250,14 @@ def test_keep_keeps_the_directory(
     assert run_here("store", "status", "airline-ua", "--data", kept).code == 0
 
 
-def test_it_ends_by_naming_the_live_demo(sample: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_demo_ends_by_naming_the_live_demo(
+    sample: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(story, "STEPS", ())
     assert run_here("demo", "--source", str(sample)).lines[-1].endswith(": pyesdb demo --live")
 
 
-def test_a_directory_that_is_not_the_demos_is_left_alone(shell: Shell, sample: Path) -> None:
+def test_a_directory_with_foreign_files_is_left_alone(shell: Shell, sample: Path) -> None:
     shell("append", "order-1", "OrderPlaced")
     refused = shell("demo", "--source", str(sample), code=2)
     assert "new directory" in refused.err
@@ -271,7 +273,7 @@ def test_the_demo_of_another_source_is_left_alone(ran: Ran, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("content", ["", "year,month\n2013,1\n", "no flights at all"])
-def test_a_source_that_is_no_flights(shell: Shell, tmp_path: Path, content: str) -> None:
+def test_a_source_without_flights_is_refused(shell: Shell, tmp_path: Path, content: str) -> None:
     path = tmp_path / "letter.csv"
     path.write_text(content)
     told = shell("demo", "--source", str(path), code=2).err
@@ -280,17 +282,17 @@ def test_a_source_that_is_no_flights(shell: Shell, tmp_path: Path, content: str)
 
 
 @pytest.mark.parametrize("target", [":memory:", "pyesdb://localhost"])
-def test_it_needs_a_directory(sample: Path, target: str) -> None:
+def test_the_demo_needs_a_directory(sample: Path, target: str) -> None:
     answer = run_here("demo", "--source", str(sample), "--data", target)
     assert answer.code == 2
     assert "needs a directory" in answer.err
 
 
-def test_a_missing_source(shell: Shell) -> None:
+def test_a_missing_source_is_refused(shell: Shell) -> None:
     assert "does not exist" in shell("demo", "--source", "nowhere.csv", code=2).err
 
 
-def test_the_year_without_its_package_says_how_to_get_it(
+def test_the_year_without_its_package_shows_the_install_command(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(source, "PACKAGE", "no-such-package-of-flights")
@@ -299,7 +301,7 @@ def test_the_year_without_its_package_says_how_to_get_it(
 
 
 @pytest.mark.slow
-def test_with_colours(sample: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_demo_prints_colours_if_forced(sample: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("rich")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm-256color")

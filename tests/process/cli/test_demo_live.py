@@ -110,6 +110,6 @@ def test_expired_events_are_removed_even_if_they_are_parked(
     assert store.stats().events < before
 
 
-def test_options_that_do_not_go_together() -> None:
+def test_conflicting_options_are_refused() -> None:
     assert "not both" in run_here("demo", "--live", "--cluster").err
     assert "needs --live" in run_here("demo", "--port", "1").err

@@ -43,7 +43,9 @@ def short() -> Iterator[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
-def test_the_blocks_of_a_page_print_what_it_says(tmp_path: Path, short: str, page: str) -> None:
+def test_the_blocks_of_a_page_print_the_documented_output(
+    tmp_path: Path, short: str, page: str
+) -> None:
     text = (SESSION if page == "session" else HOWTO / f"{page}.md").read_text("utf-8")
     pairs = PAIR.findall(text)
     assert len(BLOCK.findall(text)) == 2 * len(pairs), "a block without its output"

@@ -13,7 +13,7 @@ import pyesdb
 from tests.support.cli.fixtures import Shell, run_there
 
 
-def test_environment_stdin_and_unicode(tmp_path: Path) -> None:
+def test_the_command_handles_environment_stdin_and_unicode(tmp_path: Path) -> None:
     shell = Shell(tmp_path / "data")
     lines = "".join(
         json.dumps({"type": "Grüße", "data": {"n": n, "☃": "ü"}}) + "\n" for n in (1, 2)
@@ -33,7 +33,7 @@ def test_an_error_is_one_line_without_a_traceback(tmp_path: Path) -> None:
     assert answer.err.startswith("DatabaseNotFound: ")
 
 
-def test_a_reader_that_leaves_is_no_failure(tmp_path: Path) -> None:
+def test_a_closed_output_pipe_is_not_a_failure(tmp_path: Path) -> None:
     shell = Shell(tmp_path / "data")
     shell("append", "s", "T", "-", stdin=(json.dumps({"text": "x" * 200}) + "\n") * 2_000)
     command = [sys.executable, "-m", "pyesdb.cli", "read", "s", "--json", "--data", str(shell.data)]

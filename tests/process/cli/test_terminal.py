@@ -47,7 +47,7 @@ def test_a_person_is_asked_before_a_store_is_erased(shell: Shell) -> None:
     assert (code, "acme is erased" in text) == (0, True)
 
 
-def test_nobody_is_asked_without_a_terminal_or_with_yes(
+def test_there_is_no_prompt_without_a_terminal_or_with_yes(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with click.Context(click.Command("x"), obj=Settings()):
@@ -60,7 +60,7 @@ def test_nobody_is_asked_without_a_terminal_or_with_yes(
 
 
 @pytest.mark.parametrize("colour", [True, False])
-def test_an_error_at_a_terminal_fits_it(
+def test_an_error_fits_the_width_of_the_terminal(
     colour: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
@@ -76,7 +76,7 @@ def test_an_error_at_a_terminal_fits_it(
     assert set(" ".join(plain[:-1]).split()[1:]) == {"wordy"}
 
 
-def test_a_table_at_a_terminal(
+def test_a_terminal_gets_a_formatted_table(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pytest.importorskip("rich")
@@ -98,7 +98,7 @@ def test_a_table_at_a_terminal(
     assert re.sub(r"\x1b\[[\d;]*m", "", capsys.readouterr().out) == "none\n"
 
 
-def test_a_narrow_table_breaks_what_is_long(
+def test_a_narrow_table_wraps_long_values(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pytest.importorskip("rich")
@@ -112,7 +112,7 @@ def test_a_narrow_table_breaks_what_is_long(
     assert text.count("\n") > 2
 
 
-def test_a_word_has_its_colour(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_words_are_coloured(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
     assert formats.colourise("problem", 8) == "\x1b[31m\x1b[1mproblem \x1b[0m"
     assert formats.colourise("else", 6) == "else  "
@@ -120,7 +120,7 @@ def test_a_word_has_its_colour(monkeypatch: pytest.MonkeyPatch) -> None:
     assert formats.colourise("ok", 3) == "ok "
 
 
-def test_a_table_for_a_pipe(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_pipe_gets_a_plain_table(capsys: pytest.CaptureFixture[str]) -> None:
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
     show.print_table(("store", "events", "when"), [("a", 1234, moment), ("b", None, moment)])
     show.print_table(("store", "events"), [])
@@ -139,7 +139,7 @@ def test_settings_are_spelled_as_they_are_given() -> None:
     assert formats.setting("tags", ["eu"]) == '["eu"]'
 
 
-def test_no_terminal_obeys_an_event(shell: Shell) -> None:
+def test_control_characters_in_events_are_escaped(shell: Shell) -> None:
     """U+009B starts an escape sequence; U+202E turns the line around."""
     shell("append", "s\u202e", "T", '"\u009b31m\u202e"')
     for words in (("read", "s\u202e"), ("read", "--all", "--json"), ("read", "x\u202e")):
@@ -148,7 +148,7 @@ def test_no_terminal_obeys_an_event(shell: Shell) -> None:
     assert shell("read", "--all", "--json").documents[0]["data"] == "\u009b31m\u202e"
 
 
-def test_what_the_system_refuses_is_one_line(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_system_error_is_one_line(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object, **__: object) -> None:
         raise PermissionError(13, "Permission denied", "/srv/shop")
 
@@ -158,7 +158,7 @@ def test_what_the_system_refuses_is_one_line(shell: Shell, monkeypatch: pytest.M
     assert shell("store", "list", "--json", code=1).error["code"] == "system"
 
 
-def test_help_is_at_hand_without_what_it_does_not_need() -> None:
+def test_help_loads_no_unneeded_modules() -> None:
     """Every command, and every TAB of a shell, waits for what is imported here."""
     program = (
         "import sys, pyesdb; print('click' in sys.modules); import pyesdb.cli; print(*sys.modules)"
@@ -182,7 +182,7 @@ def test_the_version_needs_no_database() -> None:
     assert run_here("--version").out == f"pyesdb {pyesdb.__version__}\n"
 
 
-def test_no_command_shows_the_help() -> None:
+def test_running_without_a_command_shows_the_help() -> None:
     answer = run_here()
     assert answer.code == 2
     assert "Commands:" in answer.err
@@ -201,7 +201,7 @@ def test_json_never_has_colours(shell: Shell, monkeypatch: pytest.MonkeyPatch) -
     assert "[bold]not markup[/bold]" in shell("read", "[red]").out
 
 
-def test_it_works_without_rich(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_command_line_works_without_rich(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "rich.console", None)
     monkeypatch.setenv("FORCE_COLOR", "1")
     shell("store", "create", "acme")

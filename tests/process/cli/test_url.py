@@ -166,7 +166,7 @@ def same(answer: Answer) -> tuple[int, str, str]:
 
 
 @pytest.mark.usefixtures("clock")
-def test_answers_are_those_of_a_directory(
+def test_answers_from_a_server_equal_answers_from_a_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: Serving
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -193,7 +193,7 @@ def test_every_command_is_listed_here() -> None:
 
 
 @pytest.mark.parametrize("line", ELSEWHERE)
-def test_others_say_where_to_run_them(
+def test_local_commands_explain_where_to_run_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, line: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -213,7 +213,7 @@ def test_commands_for_files_refuse_the_server_of_the_environment(
     assert (answer.code, "PYESDB_URL names a server" in answer.err) == (2, True)
 
 
-def test_targets_have_an_order(
+def test_targets_have_an_order_of_precedence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: Serving
 ) -> None:
     for name in ("one", "two"):
@@ -249,7 +249,7 @@ def test_a_wrong_target_is_refused(words: tuple[str, ...], says: str) -> None:
     assert (answer.code, says in answer.err) == (2, True), answer
 
 
-def test_no_server_means_try_again_later() -> None:
+def test_an_unreachable_server_is_a_retryable_error() -> None:
     with socket.socket() as unused:  # bound, but not listening: connections are refused
         unused.bind(("127.0.0.1", 0))
         address = f"pyesdb://127.0.0.1:{unused.getsockname()[1]}"

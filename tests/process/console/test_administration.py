@@ -59,7 +59,9 @@ def test_a_token_is_added_rotated_and_removed(
         ({"name": "admin"}, 409),
     ],
 )
-def test_a_wrong_token(admin: Browser, wrong: dict[str, str], status: int) -> None:
+def test_an_invalid_token_is_not_created(
+    admin: Browser, wrong: dict[str, str], status: int
+) -> None:
     page = admin.act("/access/new-token", **{"name": "wrong", "stores": "a", **wrong})
     assert (page.status, page.all("#secret")) == (status, [])
 
@@ -143,7 +145,7 @@ def test_the_api_understands_each_curl_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_shows_its_replicas_and_is_drained_and_upgraded(served: Served) -> None:
+def test_a_cluster_shows_its_replicas_and_can_be_drained_and_upgraded(served: Served) -> None:
     with pyesdb.open(served.url(0)) as db, browser(served.servers[0].port, SECRET) as admin:
         having, _ = shop(served)
         assert len(admin.get("/stores/shop/settings").one("tbody").all("tr")) == 3

@@ -158,21 +158,21 @@ def remove_and_recover(user: Tab, db: pyesdb.Database, store_id: str, check: Che
     assert db.store(store_id).stats().events == 2
 
 
-def test_a_visit_by_keyboard_alone(
+def test_the_console_works_by_keyboard_alone(
     browser: Browser, server: HttpServer, root: str, db: pyesdb.Database
 ) -> None:
     with tab(browser, root, by_keyboard=True, color_scheme="light") as user:
         visit(user, server.token, db, "keyboard", axe=True)
 
 
-def test_a_visit_without_javascript(
+def test_the_console_works_without_javascript(
     browser: Browser, server: HttpServer, root: str, db: pyesdb.Database
 ) -> None:
     with tab(browser, root, java_script_enabled=False) as user:
         visit(user, server.token, db, "no-scripts", axe=False)  # axe-core is a script, too
 
 
-def test_a_visit_on_a_dark_phone_under_a_prefix(
+def test_the_console_works_on_a_dark_phone_under_a_prefix(
     browser: Browser, server: HttpServer, db: pyesdb.Database
 ) -> None:
     class Proxy(BaseHTTPRequestHandler):
@@ -200,7 +200,7 @@ def test_a_visit_on_a_dark_phone_under_a_prefix(
 # -- scripts
 
 
-def test_the_keys(user: Tab, store: pyesdb.Store) -> None:
+def test_keyboard_shortcuts_navigate_the_events(user: Tab, store: pyesdb.Store) -> None:
     store.append("order-1", [NewEvent("Placed"), NewEvent("Paid"), NewEvent("Shipped")])
     keys = user.page.keyboard
     user.open("/trash")

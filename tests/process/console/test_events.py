@@ -30,9 +30,7 @@ def flights(store: pyesdb.Store) -> None:
     store.append("-a/b #1?*", NewEvent("Odd type", {"a b": {"c": True}}))
 
 
-def test_a_store_is_created_and_listed_with_its_figures(
-    admin: Browser, db: pyesdb.Database
-) -> None:
+def test_a_created_store_is_listed_with_its_statistics(admin: Browser, db: pyesdb.Database) -> None:
     refused = admin.act("/new-store", id="Shop A", description="First")
     assert (refused.status, "shop-a" in refused.errors[0]) == (400, True)
     page = admin.submit(refused, id="shop-a", tags="shop, eu")
@@ -179,7 +177,7 @@ def test_the_filter_line_selects_events(admin: Browser, store: pyesdb.Store) -> 
         assert (positions(page), page.errors) == (expected, []), line
 
 
-def test_an_error_takes_the_place_of_its_part(admin: Browser, store: pyesdb.Store) -> None:
+def test_an_error_replaces_only_its_part_of_the_page(admin: Browser, store: pyesdb.Store) -> None:
     flights(store)
     for wrong in ({"q": "type:"}, {"q": 'type:"open'}, {"as_of": "noon"}, {"before": "-1"}):
         page = admin.get(f"/stores/{store.id}", **wrong)
@@ -254,7 +252,9 @@ def test_a_stream_shows_days_gaps_causes_and_parked_events(
     assert f"report in {store.id} has parked 1 event." in start_page.one(".attention").text
 
 
-def test_the_actions_on_a_stream(admin: Browser, store: pyesdb.Store) -> None:
+def test_the_actions_on_a_stream_ask_before_they_change_it(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     store.append("a/b", [NewEvent("T") for _ in range(5)])
     page = admin.get(f"/stores/{store.id}/stream", name="a/b")
     assert "has no unit" in admin.act(page.link("Retention"), max_age="30").errors[0]
@@ -282,7 +282,9 @@ def test_a_tombstone_needs_the_typed_name(admin: Browser, store: pyesdb.Store) -
     assert store.stream_info("a/b").state == "tombstoned"
 
 
-def test_a_stream_with_only_metadata(admin: Browser, store: pyesdb.Store) -> None:
+def test_a_stream_with_only_metadata_is_shown_and_can_be_tombstoned(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     store.set_stream_metadata("s", max_count=1, missing_ok=True)
     assert "No events yet" in admin.get(f"/stores/{store.id}/streams", show="all").text
     page = admin.get(f"/stores/{store.id}/stream", name="s")

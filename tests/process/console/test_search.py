@@ -56,7 +56,7 @@ def test_the_filter_finds_pasted_text(admin: Browser, base: str, line: str, posi
         ("data.order:4711", "Search all text"), ("type:orderfailed", "Search all text"),
     ],
 )  # fmt: skip
-def test_the_filter_offers_what_a_text_names(
+def test_the_filter_suggests_the_objects_that_a_text_names(
     admin: Browser, base: str, line: str, offer: str
 ) -> None:
     page = admin.get(base, q=line)
@@ -64,7 +64,9 @@ def test_the_filter_offers_what_a_text_names(
     until(lambda: rows(admin.get(address)) == ["event-1"])
 
 
-def test_the_other_searches(admin: Browser, store: pyesdb.Store, base: str) -> None:
+def test_the_other_search_fields_find_pasted_text(
+    admin: Browser, store: pyesdb.Store, base: str
+) -> None:
     for text in ("order-4711 ", "ORDER", "4711"):
         assert [cell.text for cell in admin.get(f"{base}/streams", q=text).all(".name")] == [
             "order-4711"

@@ -26,7 +26,7 @@ def park_first(store: pyesdb.Store, name: str) -> None:
 
 
 @pytest.mark.parametrize("age", ["6m", "6 M", "1d 6m", "6 months", "1y"])
-def test_months_are_not_taken_for_minutes(admin: Browser, base: str, age: str) -> None:
+def test_months_are_not_mistaken_for_minutes(admin: Browser, base: str, age: str) -> None:
     for form in (
         f"{base}/settings/edit?name=max_age",
         f"{base}/stream/retention?name=ada-1",
@@ -49,7 +49,7 @@ def test_a_limit_is_saved_only_as_confirmed(admin: Browser, store: pyesdb.Store,
     assert store.info().config.max_age == 3600
 
 
-def test_an_inherited_limit_asks_too(
+def test_an_inherited_limit_needs_confirmation_too(
     admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     def warning(address: str, **values: str) -> str:

@@ -14,7 +14,7 @@ def refused(admin: Browser, question: Page, **values: str) -> Page:
     return answer
 
 
-def test_a_store_that_was_created_again(
+def test_a_form_is_refused_after_its_store_was_recreated(
     admin: Browser, db: pyesdb.Database, store: pyesdb.Store
 ) -> None:
     def fill(store: pyesdb.Store) -> None:
@@ -47,7 +47,7 @@ def test_a_store_that_was_created_again(
 
 
 @pytest.mark.parametrize("action", ["edit", "reset", "remove", "discard", "replay"])
-def test_a_subscription_that_was_created_again(
+def test_a_form_is_refused_after_its_subscription_was_recreated(
     admin: Browser, store: pyesdb.Store, action: str
 ) -> None:
     park(store, "a")
@@ -60,7 +60,7 @@ def test_a_subscription_that_was_created_again(
     assert parked(store) == [1]
 
 
-def test_an_earlier_event_that_was_parked_after_the_question(
+def test_a_discard_is_refused_after_another_event_was_parked(
     admin: Browser, store: pyesdb.Store
 ) -> None:
     park(store, "a", "a")
@@ -73,7 +73,9 @@ def test_an_earlier_event_that_was_parked_after_the_question(
 
 
 @pytest.mark.parametrize("action", ["rotate", "remove"])
-def test_a_token_that_was_added_again(admin: Browser, db: pyesdb.Database, action: str) -> None:
+def test_a_form_is_refused_after_its_token_was_added_again(
+    admin: Browser, db: pyesdb.Database, action: str
+) -> None:
     name = f"again-{action}"
     operations.add_token(db, name, stores=["*"], may=["read"])
     question = admin.get(f"/access/{action}", name=name)
@@ -84,7 +86,7 @@ def test_a_token_that_was_added_again(admin: Browser, db: pyesdb.Database, actio
 
 
 @pytest.mark.parametrize("action", ["recover", "erase"])
-def test_another_store_in_the_trash(
+def test_a_form_is_refused_after_another_store_entered_the_trash(
     admin: Browser, db: pyesdb.Database, store: pyesdb.Store, action: str
 ) -> None:
     db.remove_store(store.id)
@@ -96,7 +98,7 @@ def test_another_store_in_the_trash(
     db.erase_from_trash(store.id)
 
 
-def test_a_stream_that_was_revived_and_a_snapshot_that_is_newer(
+def test_a_form_is_refused_after_a_stream_was_revived_or_a_snapshot_added(
     admin: Browser, store: pyesdb.Store
 ) -> None:
     store.append("s", NewEvent("First"))

@@ -59,13 +59,15 @@ def test_saving_an_unchanged_form_changes_nothing(
 
 
 @pytest.mark.parametrize(("name", "value"), [("max_age", "30"), ("max_bytes", "much")])
-def test_a_wrong_setting(admin: Browser, store: pyesdb.Store, name: str, value: str) -> None:
+def test_a_wrong_setting_is_refused(
+    admin: Browser, store: pyesdb.Store, name: str, value: str
+) -> None:
     page = admin.act(f"/stores/{store.id}/settings/edit?name={name}", **{name: value})
     assert (page.status, name in page.errors[0]) == (400, True)
     assert store.info().config.origin(name) == "default"
 
 
-def test_freeze_and_thaw(admin: Browser, store: pyesdb.Store, base: str) -> None:
+def test_a_store_can_be_frozen_and_thawed(admin: Browser, store: pyesdb.Store, base: str) -> None:
     page = admin.act(admin.get(f"{base}/settings").link("Freeze"))
     assert store.info().status == "frozen"
     assert "Scavenge" not in page.text
@@ -74,7 +76,9 @@ def test_freeze_and_thaw(admin: Browser, store: pyesdb.Store, base: str) -> None
     assert store.info().status == "running"
 
 
-def test_copy(admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str) -> None:
+def test_a_store_can_be_copied(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
+) -> None:
     question, target = admin.get(f"{base}/copy"), f"{store.id}-copy"
     assert admin.submit(question, id=store.id).status == 409
     for _ in range(2):  # a double click
@@ -90,7 +94,9 @@ def test_a_backup_can_be_restored(admin: Browser, base: str, tmp_path: Path) -> 
         assert other.restore_backup(tmp_path / "backup").stats().events == 3
 
 
-def test_scavenge_and_verify(admin: Browser, store: pyesdb.Store, base: str) -> None:
+def test_a_store_can_be_scavenged_and_verified(
+    admin: Browser, store: pyesdb.Store, base: str
+) -> None:
     store.delete_stream("order-1")
     page = admin.act(f"{base}/scavenge", rewrite="on")
     assert page.one("#message").text.startswith("Removed 2 events")

@@ -34,7 +34,9 @@ def test_a_subscription_starts_after_a_time(admin: Browser, store: pyesdb.Store)
     assert store.subscription_info("mail").position == 1
 
 
-def test_create_edit_and_remove(admin: Browser, store: pyesdb.Store) -> None:
+def test_a_subscription_can_be_created_edited_and_removed(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     store.append("order-1", NewEvent("Placed", {}))
     new = f"/stores/{store.id}/new-subscription?q=type:Placed data.paid:true"
     page = admin.act(new, name="mail", after="end", ack_timeout="1.5s", order="none")
@@ -50,7 +52,9 @@ def test_create_edit_and_remove(admin: Browser, store: pyesdb.Store) -> None:
     assert store.subscriptions() == []
 
 
-def test_the_list_of_all_stores_can_create(admin: Browser, store: pyesdb.Store) -> None:
+def test_a_subscription_can_be_created_from_the_list_of_all_stores(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     new = admin.get("/subscriptions").link("New subscription")
     assert admin.act(new, store="no-such-store", name="mail").status == 404
     assert admin.act(new, store=store.id, name="mail").one("h1").text == "mail"
@@ -84,7 +88,7 @@ def test_parked_events_are_grouped_by_reason(admin: Browser, store: pyesdb.Store
 
 
 @pytest.mark.parametrize(("button", "delivered"), [("Replay", [2, 1, 3, 4]), ("Discard", [])])
-def test_one_event_a_group_or_all(
+def test_an_action_applies_to_one_event_a_group_or_all_parked_events(
     admin: Browser, store: pyesdb.Store, button: str, delivered: list[int]
 ) -> None:
     page = admin.get(park(store, "a", "b", "a", "c"))
@@ -105,7 +109,7 @@ def test_one_event_a_group_or_all(
     assert received == delivered
 
 
-def test_a_discard_spares_events_that_its_question_did_not_count(
+def test_a_discard_spares_events_that_its_confirmation_did_not_count(
     admin: Browser, store: pyesdb.Store
 ) -> None:
     question = admin.get(admin.get(park(store, "a", "a")).link("Discard all"))
@@ -127,7 +131,9 @@ def test_the_list_of_all_says_how_many_it_leaves_out(
     db.remove_store(store.id, purge=True)
 
 
-def test_events_that_are_not_parked(admin: Browser, store: pyesdb.Store) -> None:
+def test_an_action_on_events_that_are_not_parked_is_refused(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     question = admin.get(admin.get(park(store, "a", "b")).one("#event-1").link("Discard"))
     store.replay_parked("mail", [1])
     assert "not parked" in admin.submit(question).errors[0]

@@ -128,7 +128,7 @@ def test_a_failure_shows_everywhere_until_it_ends(
         site.wait_for()
 
 
-def test_a_projection_whose_handler_hangs_is_behind(
+def test_a_projection_whose_handler_hangs_is_shown_as_behind(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reporting, "WAITING_S", 0.2)

@@ -64,7 +64,7 @@ with pyesdb.open(directory, durability="os") as db:
 
 
 @pytest.mark.parametrize("max_retries", [0, 2])
-def test_an_event_that_kills_its_process_is_counted_and_parked_and_the_rest_flows(
+def test_an_event_that_kills_its_process_is_parked_and_the_rest_are_delivered(
     data_dir: Path, max_retries: int
 ) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
@@ -145,7 +145,9 @@ def test_processes_share_the_events_and_keep_the_order_of_streams(
     assert len({pid for *_, pid in said}) == 2
 
 
-def test_who_waits_here_gets_what_another_process_appends_and_returns(data_dir: Path) -> None:
+def test_a_waiting_consumer_gets_events_that_another_process_appends_or_nacks(
+    data_dir: Path,
+) -> None:
     other = """
 import sys, pyesdb
 with pyesdb.open(sys.argv[1], durability="os") as db:

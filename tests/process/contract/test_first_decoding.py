@@ -33,6 +33,6 @@ print(len(names))
 """
 
 
-def test_the_process_survives(tmp_path: Path) -> None:
+def test_concurrent_first_decoding_does_not_crash_the_process(tmp_path: Path) -> None:
     """With msgspec before 0.23, it ends with a segmentation fault."""
     assert output_of(DECODES, str(tmp_path)) == "900"

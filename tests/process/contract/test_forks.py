@@ -171,7 +171,7 @@ db.close()
 """
 
 
-def test_a_child_that_no_hook_has_told_notices_by_itself(data_dir: Path) -> None:
+def test_a_child_detects_the_fork_without_a_fork_hook(data_dir: Path) -> None:
     assert output_of(TOOLS + UNTOLD, str(data_dir)) == "[0, 1]"
 
 
@@ -209,7 +209,7 @@ db.close()
 """
 
 
-def test_a_child_is_refused_whose_parent_was_inside_sqlite_for_too_long(data_dir: Path) -> None:
+def test_a_child_is_refused_if_its_parent_was_inside_sqlite_for_too_long(data_dir: Path) -> None:
     *refused, first, second = output_of(TOOLS + STUCK, str(data_dir)).splitlines()
     assert len(refused) == 3
     for line in refused:
@@ -218,7 +218,9 @@ def test_a_child_is_refused_whose_parent_was_inside_sqlite_for_too_long(data_dir
     assert (first, second) == ("[0]", "[0] 1")
 
 
-def test_a_fork_in_the_middle_of_a_commit_of_the_same_thread(data_dir: Path) -> None:
+def test_a_fork_during_a_commit_of_the_same_thread_leaves_the_write_to_the_parent(
+    data_dir: Path,
+) -> None:
     """A signal handler that forks: the child may not end, or take back, its parent's write."""
     code = """
 from pyesdb.engine.store.writing.applier import Applier
@@ -259,7 +261,7 @@ db.close()
     assert said == ["[0] True", "0 True"]
 
 
-def test_a_fork_comes_between_the_steps_of_a_verification(data_dir: Path) -> None:
+def test_a_fork_happens_between_the_steps_of_a_verification(data_dir: Path) -> None:
     code = """
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.checking.verify import StepReporter
@@ -286,7 +288,7 @@ db.close()
     assert output_of(TOOLS + code, str(data_dir)) == "[0] 1"
 
 
-def test_a_child_that_was_forked_in_a_verification_leaves_it(data_dir: Path) -> None:
+def test_a_child_that_was_forked_during_a_verification_abandons_it(data_dir: Path) -> None:
     code = """
 db = pyesdb.open(base)
 store = db.store()
@@ -310,7 +312,7 @@ db.close()
     assert (done.stdout.splitlines(), done.stderr) == (["True True [0]"] * 8, "")
 
 
-def test_a_thread_is_interrupted_while_it_uses_sqlite_for_the_first_time() -> None:
+def test_an_interrupt_during_a_threads_first_use_of_sqlite_leaves_no_lock() -> None:
     """It leaves no lock that a fork would ask for, and Python has nothing to say."""
     code = """
 import threading
@@ -333,7 +335,7 @@ print(len(forking._locks) - before)
     assert (done.stdout.strip(), done.stderr) == ("0", "")
 
 
-def test_a_fork_while_a_store_is_written_anew(data_dir: Path) -> None:
+def test_a_fork_waits_while_a_store_is_rewritten(data_dir: Path) -> None:
     """No fork happens between two steps of the rewrite: the child could not open the store."""
     code = """
 from pyesdb.engine.sqlite import compacting
@@ -364,7 +366,7 @@ db.close()
     assert output_of(TOOLS + code, str(data_dir)).splitlines() == ["[0]", "0 True"]
 
 
-def test_a_backup_goes_on_while_its_process_forks(data_dir: Path, tmp_path: Path) -> None:
+def test_a_backup_continues_while_its_process_forks(data_dir: Path, tmp_path: Path) -> None:
     code = """
 db = pyesdb.open(base)
 store = db.store()
@@ -390,7 +392,7 @@ db.close()
     assert output_of(TOOLS + code, str(data_dir), str(tmp_path / "copy")) == "{0} True 39 True"
 
 
-def test_children_of_children_and_a_parent_that_ends_first(data_dir: Path) -> None:
+def test_grandchildren_keep_working_after_the_parent_closes(data_dir: Path) -> None:
     code = """
 db = pyesdb.open(base)
 db.store().append("s", NewEvent("T"))
@@ -419,7 +421,7 @@ with pyesdb.open(base) as db:
     assert output_of(TOOLS + code, str(data_dir)).splitlines() == ["[0] 1", "49 True"]
 
 
-def test_the_ids_of_a_child_are_its_own() -> None:
+def test_a_child_generates_its_own_ids() -> None:
     code = """
 import ctypes
 from pyesdb.model.ids import uuid7_bytes
@@ -504,7 +506,7 @@ if __name__ == "__main__":
 """
 
 
-def test_forks_in_a_loop_a_handler_and_at_the_end(data_dir: Path) -> None:
+def test_forks_work_in_an_event_loop_a_handler_and_atexit(data_dir: Path) -> None:
     said = output_of(TOOLS + PLACES, str(data_dir)).splitlines()
     assert said == ["0 19", "[0, 0, 0] True 0 2", "[0]"]
     with pyesdb.open(data_dir) as db:
@@ -540,7 +542,7 @@ thread.join()
 """
 
 
-def test_a_fork_while_many_stores_are_committed_together(data_dir: Path) -> None:
+def test_a_fork_is_safe_while_many_stores_are_committed_together(data_dir: Path) -> None:
     assert output_of(TOOLS + SWEEPS, str(data_dir)).splitlines() == [str([0] * 6)]
 
 

@@ -84,7 +84,7 @@ threading.Thread(target=work).start()
 """
 
 
-def test_a_database_that_atexit_closes_says_the_rest(data_dir: Path) -> None:
+def test_a_database_that_atexit_closes_stores_pending_acks(data_dir: Path) -> None:
     assert output_of(BEGIN + AT_EXIT, str(data_dir)) == ""
     with pyesdb.open(data_dir) as db, db.store().consume("sub") as consumer:
         event = consumer.get(0)
@@ -97,13 +97,13 @@ def test_a_database_that_atexit_closes_says_the_rest(data_dir: Path) -> None:
     [(GOING_ON, "4\n1\nclosed"), (GOING_ON_ASYNC, "[4, 5, 6]\n3\nclosed")],
     ids=["sync", "async"],
 )
-def test_other_threads_go_on_when_the_main_thread_has_ended(
+def test_other_threads_continue_when_the_main_thread_has_ended(
     data_dir: Path, script: str, answers: str
 ) -> None:
     assert output_of(BEGIN + script, str(data_dir)) == answers
 
 
-def test_where_no_thread_waits_for_a_held_store_its_callers_do(
+def test_callers_wait_for_a_locked_store_themselves_if_no_thread_can_start(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:

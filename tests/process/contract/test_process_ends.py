@@ -59,7 +59,9 @@ for event in store.follow():
     [("", 0), ("1/0", 1), (FOLLOWER, 0), (ASYNC, 0), (INTERRUPTED, -2)],
     ids=["ends", "fails", "follower", "async", "interrupted"],
 )
-def test_a_process_without_close_ends_at_once(data_dir: Path, code: str, status: int) -> None:
+def test_a_process_that_does_not_call_close_exits_at_once(
+    data_dir: Path, code: str, status: int
+) -> None:
     done = python(START + WATCHED + code, str(data_dir))
     assert (done.returncode, done.stdout) == (status, ""), done.stderr
     assert status or not done.stderr
@@ -84,7 +86,7 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("code", [CONSUMER, ASYNC_CONSUMER], ids=["sync", "async"])
-def test_what_a_consumer_said_before_the_end_is_stored(data_dir: Path, code: str) -> None:
+def test_acks_from_before_the_exit_are_stored(data_dir: Path, code: str) -> None:
     done = python(START + code, str(data_dir))
     assert done.returncode == 0, done.stderr
     with pyesdb.open(data_dir) as db, db.store().consume("work") as consumer:

@@ -82,7 +82,7 @@ def held(directory: Path) -> Iterator[subprocess.Popen[str]]:
         process.wait(30)
 
 
-def test_another_process_sees_and_continues_what_this_one_wrote(db: Any, data_dir: Path) -> None:
+def test_another_process_sees_and_continues_the_writes_of_this_one(db: Any, data_dir: Path) -> None:
     store = db.create_store("a")
     for n in range(3):
         assert store.append("s", one()).version == 3 * n
@@ -92,7 +92,7 @@ def test_another_process_sees_and_continues_what_this_one_wrote(db: Any, data_di
     assert [row[0] for row in everything(store)] == list(range(1, 10))
 
 
-def test_a_store_created_by_another_process_is_there(db: Any, data_dir: Path) -> None:
+def test_a_store_created_by_another_process_is_visible(db: Any, data_dir: Path) -> None:
     code = "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: db.create_store('far')"
     output_of(code, str(data_dir))
     assert "far" in db.list_stores()
@@ -114,7 +114,7 @@ def test_a_store_removed_by_another_process_is_gone(db: Any, data_dir: Path) -> 
     assert "far" not in db.list_stores()
 
 
-def test_exclusive_keeps_others_out_and_says_who_holds_it(open_db: Any, data_dir: Path) -> None:
+def test_exclusive_locks_others_out_and_names_the_holder(open_db: Any, data_dir: Path) -> None:
     with held(data_dir) as process:
         with pytest.raises(pyesdb.DatabaseLocked) as caught:
             open_db(data_dir).store().append("s", one())
@@ -126,7 +126,7 @@ def test_exclusive_keeps_others_out_and_says_who_holds_it(open_db: Any, data_dir
     assert open_db(data_dir).store().append("s", one()).version == 1
 
 
-def test_a_killed_holder_does_not_lock_for_ever(open_db: Any, data_dir: Path) -> None:
+def test_the_lock_of_a_killed_holder_is_released(open_db: Any, data_dir: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-c", HOLD, str(data_dir)],
         stdin=subprocess.PIPE,

@@ -32,20 +32,24 @@ def stored_batches(directory: Path) -> int:
 
 
 @pytest.mark.parametrize(("place", "stored"), [("before", 3), ("behind", 4)])
-def test_killed_around_the_commit(data_dir: Path, place: str, stored: int) -> None:
+def test_a_kill_around_the_commit_stores_a_batch_whole_or_not_at_all(
+    data_dir: Path, place: str, stored: int
+) -> None:
     assert killed("append", data_dir, place) == 3
     assert stored_batches(data_dir) == stored
 
 
 @pytest.mark.parametrize("acknowledged", [1, 5, 12])
-def test_killed_anywhere(data_dir: Path, acknowledged: int) -> None:
+def test_a_kill_at_any_point_loses_no_acknowledged_batch(data_dir: Path, acknowledged: int) -> None:
     found = killed("append", data_dir, "any", acknowledged)
     assert found >= acknowledged
     assert stored_batches(data_dir) in (found, found + 1)
 
 
 @pytest.mark.stress
-def test_killed_again_and_again(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_repeated_kills_tear_and_lose_no_batch(
+    data_dir: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     end, chance, rounds, batches = time.monotonic() + stress_seconds(0.1), random.Random(9), 0, 0
     while time.monotonic() < end:
         directory = data_dir / str(rounds)

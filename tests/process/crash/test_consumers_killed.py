@@ -27,12 +27,12 @@ def look(folder: Path, seconds: float, seed: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(200)
-def test_killed_for_a_short_while(tmp_path: Path) -> None:
+def test_consumers_that_are_killed_lose_no_event(tmp_path: Path) -> None:
     look(tmp_path, 8, random.randrange(1 << 32))
 
 
 @pytest.mark.stress
-def test_killed_for_a_minute(tmp_path: Path) -> None:
+def test_consumers_that_are_killed_for_a_minute_lose_no_event(tmp_path: Path) -> None:
     look(tmp_path, max(60.0, stress_seconds() / 10), random.randrange(1 << 32))
 
 
@@ -49,19 +49,19 @@ def well_handled() -> dict[int, Handled]:
     return done
 
 
-def test_what_was_acknowledged_and_is_not_stored_is_seen() -> None:
+def test_the_check_detects_an_acknowledged_event_that_is_not_stored() -> None:
     assert list(check.lost(EVENTS, [["1", "3"]])) == []
     assert len(list(check.lost(EVENTS, [["1", "1"], ["3", "4"]]))) == 1
 
 
-def test_what_was_never_handled_is_seen() -> None:
+def test_the_check_detects_an_unhandled_event() -> None:
     done = well_handled()
     assert list(check.left_out(EVENTS, done)) == []
     done[2].ended = []
     assert len(list(check.left_out(EVENTS, done))) == 1
 
 
-def test_what_overtook_its_stream_is_seen() -> None:
+def test_the_check_detects_an_event_handled_out_of_order() -> None:
     done = well_handled()
     assert list(check.out_of_order(EVENTS, done)) == []
     done[3] = Handled([14], [16])
@@ -73,7 +73,7 @@ def test_what_overtook_its_stream_is_seen() -> None:
     assert list(check.out_of_order(EVENTS, done)) == []
 
 
-def test_what_came_after_its_acknowledgement_is_seen() -> None:
+def test_the_check_detects_a_delivery_after_its_acknowledgement() -> None:
     done = well_handled()
     assert list(check.again(done)) == []
     done[1].began.append(17)
@@ -89,7 +89,7 @@ def test_what_came_after_its_acknowledgement_is_seen() -> None:
         ([("a", 2, 6, 1), ("b", 1, 7, 0), ("c", 1, 1, 0)], 1),
     ],
 )
-def test_a_wrong_total_is_seen(
+def test_the_check_detects_a_wrong_total(
     tmp_path: Path, rows: list[tuple[str, int, int, int]], wrong: int
 ) -> None:
     with closing(sqlite3.connect(tmp_path / "read.db")) as connection:

@@ -68,7 +68,9 @@ def check(directory: Path, operation: str, *, may_be_undone: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_between_two_steps(data_dir: Path, operation: str) -> None:
+def test_a_kill_between_two_steps_leaves_a_copy_done_or_undone(
+    data_dir: Path, operation: str
+) -> None:
     begin(data_dir)
     with dying(data_dir, operation, STEPS[operation]) as following:
         for step in STEPS[operation]:
@@ -89,7 +91,7 @@ def killed_everywhere(directory: Path, operation: str, stride: int) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_at_any_step(data_dir: Path, operation: str) -> None:
+def test_a_kill_at_any_step_leaves_a_copy_done_or_undone(data_dir: Path, operation: str) -> None:
     assert killed_everywhere(data_dir, operation, STRIDES[operation]) >= 4
 
 
@@ -103,7 +105,9 @@ REPLACING = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", REPLACING)
-def test_killed_while_the_default_store_makes_room(data_dir: Path, operation: str) -> None:
+def test_a_kill_while_the_default_store_is_replaced_leaves_one_of_the_two(
+    data_dir: Path, operation: str
+) -> None:
     """What was brought is there, or the unused store; and what made room is in the trash."""
     begin(data_dir)
     with pyesdb.open(data_dir, durability="os") as db:
@@ -134,7 +138,7 @@ def test_killed_while_the_default_store_makes_room(data_dir: Path, operation: st
 
 @pytest.mark.stress
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_at_every_seventh_step(
+def test_a_kill_at_every_seventh_step_leaves_a_copy_done_or_undone(
     data_dir: Path, operation: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     died = killed_everywhere(data_dir, operation, 7)
@@ -147,7 +151,7 @@ OPEN = "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: db.copy_store('
 
 
 @pytest.mark.parametrize("who", ["this process", "another process"])
-def test_a_draft_whose_owner_lives_is_not_swept(data_dir: Path, who: str) -> None:
+def test_a_draft_whose_owner_is_alive_is_not_swept(data_dir: Path, who: str) -> None:
     begin(data_dir)
     swept: list[list[str]] = []
     with pyesdb.open(data_dir, durability="os") as db:
@@ -167,7 +171,7 @@ def test_a_draft_whose_owner_lives_is_not_swept(data_dir: Path, who: str) -> Non
     check(data_dir, "restore", may_be_undone=False)
 
 
-def test_the_drafts_of_the_dead_are_swept_before_the_next_one(data_dir: Path) -> None:
+def test_drafts_of_dead_processes_are_swept_before_the_next_draft(data_dir: Path) -> None:
     begin(data_dir)
     (data_dir / "drafts" / "of somebody else").mkdir()
     with pyesdb.open(data_dir, durability="os") as db:
@@ -188,7 +192,7 @@ def killed_when_noted(data_dir: Path) -> Path:
     return next(path for path in (data_dir / "drafts").iterdir() if path.is_dir())
 
 
-def test_a_draft_that_is_lost(data_dir: Path) -> None:
+def test_a_lost_draft_fails_the_creation_and_frees_the_id(data_dir: Path) -> None:
     shutil.rmtree(killed_when_noted(data_dir))
     with pyesdb.open(data_dir, durability="os") as db:
         assert sorted(db.list_stores()) == ["default", "kept"]
@@ -222,7 +226,7 @@ def killed_while_made(data_dir: Path) -> Path:
     return next((data_dir / "stores").glob(".x.*.new"))
 
 
-def test_what_nobody_makes_any_more_is_swept(data_dir: Path) -> None:
+def test_abandoned_staging_directories_are_swept(data_dir: Path) -> None:
     begin(data_dir)
     left = [data_dir / "stores" / f".{name}.new" for name in ("a.b.7", "kept.1", "$system.0")]
     for path in left:
@@ -259,7 +263,7 @@ sys.stdin.read()
 """
 
 
-def test_an_empty_store_that_another_process_makes_is_not_swept(data_dir: Path) -> None:
+def test_an_empty_store_that_another_process_is_creating_is_not_swept(data_dir: Path) -> None:
     begin(data_dir)
     made = data_dir / "stores" / ".x.7.new"
     made.mkdir()
@@ -292,7 +296,7 @@ def test_a_race_with_create_store_has_one_winner(
     assert not staging._own_locks
 
 
-def test_a_lock_that_a_sweep_has_taken_away_is_no_lock(
+def test_a_draft_takes_another_name_if_a_sweep_removed_its_lock(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between a draft's lock file and its lock a sweep may come: another name is taken."""

@@ -27,7 +27,7 @@ def client() -> Iterator[Client]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BOOK)
-def test_a_fault(name: str, client: Client, tmp_path: Path) -> None:
+def test_each_fault_has_its_documented_outcome(name: str, client: Client, tmp_path: Path) -> None:
     row = client.row(BOOK[name], tmp_path)
     if "skipped" in row:
         pytest.skip(row["skipped"])

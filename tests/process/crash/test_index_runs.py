@@ -38,7 +38,7 @@ pytestmark = [
         pytest.param(2, "any", marks=pytest.mark.stress),
     ],
 )
-def test_a_cut_at_each_operation(
+def test_a_power_cut_at_any_operation_leaves_the_index_correct(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, release: int, kind: str
 ) -> None:
     monkeypatch.setattr(transaction, "RUN", 1)  # the first append after a cut has an index run

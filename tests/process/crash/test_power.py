@@ -42,7 +42,7 @@ TURNS = [
 """Stores, and what becomes of them: made, written to, backed up, removed, recovered, erased."""
 
 
-def test_nothing_is_lost(tmp_path: Path) -> None:
+def test_a_power_cut_loses_no_acknowledged_event(tmp_path: Path) -> None:
     report = lab.run(tmp_path, "short", cuts=4, images=1, kinds=MIDST, longest=150)
     nothing_lost(report)
     assert report.acknowledged > 0
@@ -50,7 +50,7 @@ def test_nothing_is_lost(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_power_goes_behind_each_step_of_a_stores_life(tmp_path: Path) -> None:
+def test_a_power_cut_after_each_lifecycle_step_loses_nothing(tmp_path: Path) -> None:
     report = lab.run_turns(tmp_path, TURNS)
     nothing_lost(report)
     assert report.images == len(TURNS)
@@ -58,7 +58,7 @@ def test_the_power_goes_behind_each_step_of_a_stores_life(tmp_path: Path) -> Non
 
 @pytest.mark.release
 @pytest.mark.timeout(600)
-def test_nothing_is_lost_in_several_cuts_of_several_lives(
+def test_several_power_cuts_in_several_runs_lose_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     report = lab.run(tmp_path, "medium", cuts=20)
@@ -70,14 +70,16 @@ def test_nothing_is_lost_in_several_cuts_of_several_lives(
 
 
 @pytest.mark.parametrize("lies", ["files", "names"])
-def test_the_laboratory_sees_what_a_lying_disk_loses(tmp_path: Path, lies: str) -> None:
+def test_the_check_detects_the_losses_of_a_disk_that_fakes_syncs(tmp_path: Path, lies: str) -> None:
     """The negative control: a disk that says "synced" and is not."""
     report = lab.run(tmp_path, "lies", cuts=1, images=1, kinds=["log sync"], lies=lies)
     assert any("LOST" in problem or "cannot be used" in problem for problem in report.problems)
 
 
 @pytest.mark.stress
-def test_the_power_is_cut_200_times(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_two_hundred_power_cuts_lose_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     seed = SEED or str(random.SystemRandom().randrange(10**9))
     report = lab.run(tmp_path, seed, cuts=200)
     with capsys.disabled():

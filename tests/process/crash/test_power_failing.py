@@ -60,7 +60,7 @@ def killed(folder: Path) -> list[str]:
     return wanted
 
 
-def test_the_next_process_finds_a_commit_that_never_reached_the_disk(tmp_path: Path) -> None:
+def test_an_unsynced_commit_that_the_next_process_finds_becomes_durable(tmp_path: Path) -> None:
     """It was not acknowledged, but it can be read, and what is acknowledged lies behind it."""
     wanted = killed(tmp_path)
     wanted += acknowledged(tmp_path, "after")
@@ -72,21 +72,23 @@ def test_the_next_process_finds_a_commit_that_never_reached_the_disk(tmp_path: P
     "number",
     [pytest.param(n, marks=[] if n in (4, 8) else [pytest.mark.slow]) for n in range(1, 26)],
 )
-def test_the_power_goes_while_the_next_process_opens(tmp_path: Path, number: int) -> None:
+def test_a_power_cut_while_the_next_process_opens_loses_nothing(
+    tmp_path: Path, number: int
+) -> None:
     """A checkpoint instead would leave pages in the file that older ones in the log hide."""
     wanted = killed(tmp_path)
     wanted += acknowledged(tmp_path, "after", number)
     nothing_is_lost(tmp_path, wanted, {3, *(n + MANY for n in range(3, 7))})
 
 
-def test_the_process_itself_goes_on(tmp_path: Path) -> None:
+def test_a_process_continues_after_a_failed_sync_without_loss(tmp_path: Path) -> None:
     (tmp_path / "disk").mkdir()
     wanted = acknowledged(tmp_path, "goes-on")
     assert wanted[3].endswith("behind it")
     nothing_is_lost(tmp_path, wanted, {4})
 
 
-def test_a_file_of_which_a_sync_failed() -> None:
+def test_the_simulated_file_loses_the_writes_of_a_failed_sync() -> None:
     file = File(b"......")
     file.pending.append(Write(0, b"ab"))
     file.fail_to_sync()

@@ -23,7 +23,9 @@ pytestmark = [
 
 
 @pytest.mark.parametrize("kind", ["log sync", pytest.param("log write", marks=pytest.mark.stress)])
-def test_a_cut_at_each_operation(tmp_path: Path, kind: str) -> None:
+def test_a_power_cut_at_any_operation_of_a_sweep_loses_no_answered_write(
+    tmp_path: Path, kind: str
+) -> None:
     written, base, image = tmp_path / "written", tmp_path / "disk", tmp_path / "image"
     journal, record = tmp_path / "journal", tmp_path / "record"
     job = {"work": "sweeps", "kind": kind, "lies": "", "sessions": 1}

@@ -60,12 +60,12 @@ def killed_at(directory: Path, places: list[str]) -> list[bool]:
     return seen
 
 
-def test_killed_behind_the_file_that_was_written_anew(data_dir: Path) -> None:
+def test_a_store_survives_a_kill_after_its_file_was_rewritten(data_dir: Path) -> None:
     assert len(killed_at(data_dir, ["written anew"])) == 1
 
 
 @pytest.mark.slow
-def test_killed_at_any_step(data_dir: Path) -> None:
+def test_a_store_survives_a_kill_at_any_step_of_a_scavenge(data_dir: Path) -> None:
     seen = killed_at(data_dir, [f"step:{number}" for number in range(60, 100_000, 460)])
     assert seen[0] is False
     assert seen[-1] is True

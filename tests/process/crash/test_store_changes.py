@@ -122,7 +122,9 @@ def check(directory: Path, operation: str) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_between_two_steps(data_dir: Path, operation: str) -> None:
+def test_a_change_is_completed_after_a_kill_between_two_steps(
+    data_dir: Path, operation: str
+) -> None:
     prepare(data_dir, operation)
     with dying(data_dir, operation, STEPS[operation]) as following:
         for _ in STEPS[operation]:
@@ -146,13 +148,13 @@ def killed_everywhere(directory: Path, operation: str, first: int, stride: int) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", STRIDE)
-def test_killed_at_any_step(data_dir: Path, operation: str) -> None:
+def test_a_kill_at_any_step_leaves_a_change_done_or_undone(data_dir: Path, operation: str) -> None:
     assert killed_everywhere(data_dir, operation, 11, STRIDE[operation]) == {True, False}
 
 
 @pytest.mark.stress
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_at_every_third_step(
+def test_a_kill_at_every_third_step_leaves_a_change_done_or_undone(
     data_dir: Path, operation: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert killed_everywhere(data_dir, operation, 1, 3) == {True, False}

@@ -58,7 +58,9 @@ def check(directory: Path, operation: str, *, may_be_undone: bool) -> None:
 
 
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_between_two_steps(data_dir: Path, operation: str) -> None:
+def test_an_operation_is_completed_after_a_kill_between_two_steps(
+    data_dir: Path, operation: str
+) -> None:
     prepare(data_dir, operation)
     with dying(data_dir, operation, STEPS[operation]) as following:
         for _ in STEPS[operation]:
@@ -83,13 +85,15 @@ def killed_everywhere(directory: Path, operation: str, first: int, stride: int) 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_at_any_step(data_dir: Path, operation: str) -> None:
+def test_a_kill_at_any_step_leaves_an_operation_done_or_undone(
+    data_dir: Path, operation: str
+) -> None:
     assert killed_everywhere(data_dir, operation, 7, 97) >= 4
 
 
 @pytest.mark.stress
 @pytest.mark.parametrize("operation", STEPS)
-def test_killed_at_every_third_step(
+def test_a_kill_at_every_third_step_leaves_an_operation_done_or_undone(
     data_dir: Path, operation: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     died = killed_everywhere(data_dir, operation, 1, 3)

@@ -46,7 +46,7 @@ def check(directory: Path) -> None:
     assert json.loads((directory / "pyesdb.json").read_text())["format"] == FORMAT
 
 
-def test_killed_between_two_steps(written: Path, data_dir: Path) -> None:
+def test_an_upgrade_survives_a_kill_between_two_steps(written: Path, data_dir: Path) -> None:
     data_dir = data_dir.with_name("again")
     prepare(written, data_dir)
     with dying(data_dir, "open", HOOKS) as following:
@@ -57,7 +57,7 @@ def test_killed_between_two_steps(written: Path, data_dir: Path) -> None:
 
 
 @pytest.mark.slow
-def test_killed_at_any_step(written: Path, data_dir: Path) -> None:
+def test_an_upgrade_survives_a_kill_at_any_step(written: Path, data_dir: Path) -> None:
     data_dir = data_dir.with_name("again")
     prepare(written, data_dir)
     died = 0

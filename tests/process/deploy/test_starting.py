@@ -86,7 +86,9 @@ class Service:
         self._socket.close()
 
 
-def test_the_unit_of_a_server(network: Network, image: Image, tmp_path: Path) -> None:
+def test_the_systemd_unit_starts_reloads_and_stops_a_server(
+    network: Network, image: Image, tmp_path: Path
+) -> None:
     with ExitStack() as stack:
         service = Service("pyesdb.service", network, tmp_path / "a", image)
         stack.callback(service.close)
@@ -97,7 +99,9 @@ def test_the_unit_of_a_server(network: Network, image: Image, tmp_path: Path) ->
     assert (service.directory / "pyesdb.json").exists()
 
 
-def test_the_unit_of_a_node(network: Network, image: Image, tmp_path: Path) -> None:
+def test_the_systemd_unit_starts_reloads_and_stops_cluster_nodes(
+    network: Network, image: Image, tmp_path: Path
+) -> None:
     (init,) = [line for line in typed(HOWTO / "cluster.md") if line[:2] == ["cluster", "init"]]
     variables = init_cluster(network, init)
     with ExitStack() as stack:
@@ -130,7 +134,7 @@ def start_container(
     )
 
 
-def test_the_compose_file_and_the_first_token(
+def test_the_compose_service_creates_its_first_token_once(
     network: Network, image: Image, tmp_path: Path
 ) -> None:
     service = read_yaml(DEPLOY / "compose.yaml")[0]["services"]["pyesdb"]
@@ -205,7 +209,9 @@ def wait_for_probes(network: Network, machine: str, pod: Any) -> None:
         network.repeat(CLIENT, ["sh", "-c", 'curl --fail --insecure "$0" || ! sleep 0.5', url])
 
 
-def test_the_manifest_of_a_server(network: Network, image: Image, tmp_path: Path) -> None:
+def test_the_kubernetes_manifest_starts_a_server(
+    network: Network, image: Image, tmp_path: Path
+) -> None:
     pod = read_stateful_set("server.yaml")["spec"]["template"]["spec"]
     start_pod(network, tmp_path / "a", image, pod, "pyesdb-0")
     wait_for_probes(network, "a", pod)
@@ -229,7 +235,9 @@ def start_node_pod(
     return start_pod(network, folder / machine, image, pod, name)
 
 
-def test_the_manifest_of_three_nodes(network: Network, image: Image, tmp_path: Path) -> None:
+def test_the_kubernetes_manifest_starts_and_resizes_a_cluster(
+    network: Network, image: Image, tmp_path: Path
+) -> None:
     lines = {line[1]: line for line in typed(HOWTO / "deploy-server.md") if line[0] == "cluster"}
     variables = init_cluster(network, lines["init"])
     stateful = read_stateful_set("cluster.yaml")

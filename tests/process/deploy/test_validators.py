@@ -14,7 +14,7 @@ from tests.support.deploy.files import DEPLOY, ROOT, read_instructions, read_yam
 pytestmark = pytest.mark.release
 
 
-def test_the_containerfile() -> None:
+def test_the_containerfile_passes_hadolint() -> None:
     assert run_tool("hadolint", "--failure-threshold", "style", DEPLOY / "Containerfile") == ""
 
 
@@ -25,7 +25,7 @@ def test_the_builder_gets_exactly_the_files_that_are_copied() -> None:
     assert {line[1:] for line in lines if line.startswith("!")} == sources
 
 
-def test_the_compose_file() -> None:
+def test_the_compose_file_is_valid() -> None:
     output = run_tool("docker-compose", "-f", DEPLOY / "compose.yaml", "config", "--format", "json")
     build = json.loads(output)["services"]["pyesdb"]["build"]
     assert Path(build["context"]) == ROOT
@@ -33,7 +33,7 @@ def test_the_compose_file() -> None:
 
 
 @pytest.mark.parametrize("unit", sorted(DEPLOY.glob("systemd/*")), ids=lambda path: path.name)
-def test_a_unit(unit: Path, tmp_path: Path) -> None:
+def test_each_unit_passes_systemd_analyze(unit: Path, tmp_path: Path) -> None:
     copy = tmp_path / unit.name  # the validator needs the program
     copy.write_text(unit.read_text().replace("/opt/pyesdb", sys.prefix))
     assert unit.name not in run_tool("systemd-analyze", "verify", copy)  # a typo only warns
@@ -41,7 +41,7 @@ def test_a_unit(unit: Path, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("version", ["1.29", "1.37"])
 @pytest.mark.parametrize("file", sorted(DEPLOY.glob("kubernetes/*")), ids=lambda path: path.name)
-def test_a_manifest(file: Path, version: str) -> None:
+def test_each_manifest_is_valid_for_kubernetes(file: Path, version: str) -> None:
     output = run_tool("kubernetes-validate", "--strict", "-k", version, file)
     assert output.count("INFO") == len(read_yaml(file)), output  # an unknown kind only warns
 
@@ -61,7 +61,7 @@ def test_the_parts_of_a_manifest_fit_together(file: Path) -> None:
     assert context["fsGroupChangePolicy"] == "OnRootMismatch"
 
 
-def test_the_configuration_of_prometheus_with_its_rules(tmp_path: Path) -> None:
+def test_the_prometheus_configuration_and_its_rules_are_valid(tmp_path: Path) -> None:
     folder = shutil.copytree(DEPLOY / "prometheus", tmp_path / "prometheus")
     for name in ("ca.pem", "pyesdb.token"):
         (folder / name).touch()

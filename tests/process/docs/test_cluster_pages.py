@@ -55,7 +55,7 @@ def test_the_nodes_of_the_example_with_options_form_a_cluster() -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
-def test_the_first_example(tmp_path: Path) -> None:
+def test_the_first_example_starts_a_healthy_cluster(tmp_path: Path) -> None:
     environment = {
         **{name: value for name, value in os.environ.items() if not name.startswith("PYESDB_URL")},
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",

@@ -77,7 +77,7 @@ def test_blocks_that_are_files_are_on_pages_with_their_own_test() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", WITHOUT_A_PAGE)
-def test_what_the_pages_say_without_an_example(name: str, tmp_path: Path) -> None:
+def test_claims_that_the_pages_make_without_an_example_hold(name: str, tmp_path: Path) -> None:
     run(Path(shutil.copy(PROGRAMS / name, tmp_path)))
 
 
@@ -87,7 +87,7 @@ FENCES = {
 }  # fmt: skip
 
 
-def test_fences_are_ones_that_are_checked() -> None:
+def test_pages_use_only_the_code_fences_that_are_tested() -> None:
     """Python is spelled `python`, so that no example escapes."""
     for page in PAGES:
         fences = set(re.findall(r"^ *```(\S+)$", page.read_text("utf-8"), re.MULTILINE))

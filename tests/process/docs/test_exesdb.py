@@ -10,7 +10,7 @@ GUIDE = [
 SECTIONS = ["templates", "migration", "clean-up", "backup", "limitations", "naming"]
 
 
-def test_every_call_of_the_guide_has_its_place() -> None:
+def test_the_page_covers_every_call_of_the_exesdb_guide() -> None:
     text = PAGE.read_text("utf-8")
     assert [name for name in GUIDE if name not in text] == []
     assert [word for word in SECTIONS if word not in text] == []

@@ -43,7 +43,7 @@ def parse(command: click.Command, words: list[str], parent: click.Context | None
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
-def test_every_command_line_is_one(page: Path, tmp_path: Path) -> None:
+def test_every_documented_command_line_parses(page: Path, tmp_path: Path) -> None:
     lines = typed(page)
     assert lines
     for words in lines:  # a directory of backups must exist
@@ -93,7 +93,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
     assert absent == set()
 
 
-def test_settings_for_backups_are_ones(tmp_path: Path) -> None:
+def test_the_documented_backup_settings_are_exactly_the_real_ones(tmp_path: Path) -> None:
     shown: set[str] = set()
     for page in "backup.md", "backup-files.md":
         text = (HOWTO / page).read_text("utf-8")

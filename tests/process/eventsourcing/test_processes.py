@@ -38,22 +38,24 @@ def saved(directory: Path) -> int:
 
 
 @pytest.mark.parametrize(("place", "stored"), [("before", 3), ("behind", 4)])
-def test_killed_around_the_commit_of_a_save(data_dir: Path, place: str, stored: int) -> None:
+def test_a_kill_around_the_commit_stores_a_save_whole_or_not_at_all(
+    data_dir: Path, place: str, stored: int
+) -> None:
     assert killed("save", data_dir, place) == 3
     assert saved(data_dir) == stored
 
 
 @pytest.mark.parametrize("acknowledged", [2, 9])
-def test_killed_anywhere_in_a_save(data_dir: Path, acknowledged: int) -> None:
+def test_a_kill_at_any_point_stores_a_save_whole_or_not_at_all(
+    data_dir: Path, acknowledged: int
+) -> None:
     found = killed("save", data_dir, "any", acknowledged)
     assert found >= acknowledged
     assert saved(data_dir) in (found, found + 1)
 
 
 @pytest.mark.stress
-def test_killed_again_and_again_in_a_save(
-    data_dir: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_repeated_kills_tear_no_save(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
     end, chance, rounds, saves = time.monotonic() + stress_seconds(0.1), random.Random(5), 0, 0
     data_dir.mkdir()
     while time.monotonic() < end:
@@ -111,6 +113,6 @@ app.close()
 """
 
 
-def test_an_application_that_came_with_a_fork_says_so(data_dir: Path) -> None:
+def test_an_application_inherited_through_a_fork_raises(data_dir: Path) -> None:
     """The child must make its own; the parent's goes on."""
     assert output_of(FORKED, str(data_dir)).split() == ["7", "None"]

@@ -104,14 +104,14 @@ def test_read_and_write_are_enough_for_a_store_that_exists(
         assert again.owner == "Ada"
 
 
-def test_a_token_that_is_not_known(server: Serving) -> None:
+def test_an_unknown_token_is_refused_and_not_shown(server: Serving) -> None:
     with pytest.raises(OperationalError) as refused:
         Accounts(at(server.url("pyesdb_wrong/x")))
     assert isinstance(refused.value.__cause__, pyesdb.Unauthenticated)
     assert "pyesdb_wrong" not in str(refused.value)
 
 
-def test_durability_is_for_directories(server: Serving, token: str) -> None:
+def test_durability_is_refused_for_a_server(server: Serving, token: str) -> None:
     with pytest.raises(OSError, match="a server has its own"):
         Accounts(at(server.url(token), PYESDB_DURABILITY="os"))
 

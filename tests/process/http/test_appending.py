@@ -22,7 +22,7 @@ def cloudevent(name: str, **more: Any) -> dict[str, Any]:
     return {"specversion": "1.0", "source": "/till", "id": name, "type": "Sold", **more}
 
 
-def test_every_field_of_an_event_comes_back(shop: Shop) -> None:
+def test_every_field_of_an_event_round_trips(shop: Shop) -> None:
     given = {
         "type": "Scanned",
         "id": str(uuid4()),
@@ -232,7 +232,9 @@ def test_a_batch_goes_to_the_streams_of_its_subjects(shop: Shop) -> None:
         ("image/png", b"\0\xff", {"data_base64": "AP8="}),
     ],
 )
-def test_a_binary_cloudevent(shop: Shop, content_type: str, data: bytes, member: Any) -> None:
+def test_a_cloudevent_in_binary_mode_round_trips(
+    shop: Shop, content_type: str, data: bytes, member: Any
+) -> None:
     event = cloudevent("1", subject="a/b #1?")
     headers = {f"ce-{name}": value for name, value in event.items()}
     headers |= {"ce-subject": "a%2Fb%20%231?", "content-type": content_type}

@@ -71,7 +71,7 @@ def answer(sent: socket.socket) -> tuple[bytes, bool]:
         return response.read(), response.will_close
 
 
-def test_strangers_do_not_displace_a_client_with_a_token(shop: Shop) -> None:
+def test_unauthenticated_connections_do_not_displace_a_client_with_a_token(shop: Shop) -> None:
     shop.server.listener.unauthenticated_max = 1
     with shop.request("GET /name") as known, ExitStack() as stack:
         assert answer(known) == (b'"app"', False)

@@ -116,12 +116,12 @@ def flood(noisy: tuple[HttpServer, str, int]) -> Iterator[Flood]:
         assert db.store_stats("noisy").events == 200
 
 
-def test_oversized_bodies(flood: Flood) -> None:
+def test_a_flood_of_oversized_bodies_is_refused(flood: Flood) -> None:
     connections = flood.connect(100, APPEND, JSON, f"Content-Length: {1 << 40}")
     assert flood.statuses(connections, bytes(MIB)) == {413}
 
 
-def test_endless_bodies(flood: Flood) -> None:
+def test_a_flood_of_endless_bodies_is_refused(flood: Flood) -> None:
     chunk = b"%x\r\n%s\r\n" % (MIB, b" " * MIB)
     assert flood.statuses(flood.connect(60, APPEND, JSON, CHUNKED), chunk) <= {413, 429}
 
@@ -130,14 +130,14 @@ def test_endless_bodies(flood: Flood) -> None:
     ("start", "item"),
     [(b"", b"["), (b'{"events":[', b"{},"), (b'{"events":[{"type":"E","tags":[', b'"a",')],
 )
-def test_malformed_bodies(flood: Flood, start: bytes, item: bytes) -> None:
+def test_a_flood_of_malformed_bodies_is_refused(flood: Flood, start: bytes, item: bytes) -> None:
     body = (start + item * (BODY_BYTES_MAX // len(item)))[:BODY_BYTES_MAX]
     connections = flood.connect(8, APPEND, JSON, f"Content-Length: {len(body)}")
     assert flood.statuses(connections, body) == {400}
 
 
 @pytest.mark.parametrize("path", ["events", "follow"])
-def test_readers_that_stall(flood: Flood, path: str) -> None:
+def test_stalled_readers_leave_the_server_responsive(flood: Flood, path: str) -> None:
     connections = flood.connect(READERS, f"GET {STORE}/{path}?timeout=120")
     assert {200} <= flood.statuses(connections) <= {200, 429}
     # The status of an event stream precedes its first page. A token's pages are read in order.
@@ -156,7 +156,7 @@ def first_flood(tmp_path: Path) -> Iterator[Flood]:
 
 
 @pytest.mark.slow
-def test_claims_that_stall(first_flood: Flood) -> None:
+def test_stalled_claims_are_answered_or_throttled(first_flood: Flood) -> None:
     body, connections = b'{"limit": 100}', list[socket.socket]()
     for number in range(READERS):
         line = f"POST {STORE}/subscription/claim?name=n{number}"
@@ -176,6 +176,8 @@ def test_claims_that_stall(first_flood: Flood) -> None:
         pytest.param(READERS, f"{STORE}/backup", id="backup"),
     ],
 )
-def test_pages_and_downloads_that_stall(first_flood: Flood, count: int, path: str) -> None:
+def test_stalled_pages_and_downloads_are_answered_or_throttled(
+    first_flood: Flood, count: int, path: str
+) -> None:
     connections = first_flood.connect(count, f"GET {path}", "Sec-Fetch-Site: same-origin")
     assert {200} <= first_flood.statuses(connections) <= {200, 429, 503}

@@ -73,7 +73,7 @@ def test_progress_passes_the_events_that_a_filter_leaves_out(shop: Shop, monkeyp
     assert progress["id"].endswith(".5")
 
 
-def test_a_bad_start_has_a_status(api: Api, shop: Shop) -> None:
+def test_a_bad_start_gets_an_error_status(api: Api, shop: Shop) -> None:
     problem(api.client.get("/stores/missing/follow"), 404, "store_not_found")
     problem(shop.send("GET", "/follow", after="start"), 400)
     problem(shop.send("GET", "/follow", None, {"last-event-id": "7"}), 400)

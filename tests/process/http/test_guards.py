@@ -41,7 +41,7 @@ def send_keyed(tour: Tour, client: httpx.Client, route: Route) -> httpx.Response
     return tour.send(client, route, headers={"Idempotency-Key": f"{tour.id}-{route.name}"})
 
 
-def test_every_route_and_tool_refuses_what_it_would_ignore(api: Api) -> None:
+def test_every_route_and_tool_refuses_input_that_it_would_ignore(api: Api) -> None:
     tour = Tour("strict")
     for route in tour.routes():
         additions: dict[str, Any] = {"'expectd'": {"params": {"expectd": 0}}}
@@ -163,7 +163,9 @@ def test_a_key_is_refused_for_another_request(shop: Shop) -> None:
     problem(shop.client.put(path, content=backup[::-1], headers=KEY), 422, "command_mismatch")
 
 
-def test_a_passing_error_is_not_repeated(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_transient_error_is_not_cached_for_repetitions(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: Any) -> None:
         raise pyesdb.DiskFull
 

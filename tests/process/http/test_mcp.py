@@ -77,7 +77,7 @@ def test_the_command_serves_read_only_tools_on_stdio(data: Path) -> None:
     assert f'"data":{EXACT}' in read
 
 
-def test_lists(call: Call) -> None:
+def test_the_list_tools_return_stores_types_and_subscriptions(call: Call) -> None:
     assert [row["store"] for row in call("list_stores", after="default")["stores"]] == ["large"]
     assert [row["stream"] for row in call("list_streams")["streams"]] == ['["a"]', "order-1"]
     types = call("list_event_types")["types"]
@@ -91,7 +91,7 @@ def test_lists(call: Call) -> None:
     ]
 
 
-def test_filters(call: Call) -> None:
+def test_read_events_applies_its_filters(call: Call) -> None:
     assert call("read_events", stream="order-1", types=["Scanned"])["events"] == []
     for wanted in ({"stream": '["a"]'}, {"prefix": "["}, {"types": ["Scanned"]}, {"tags": ["t"]}):
         assert [event["data_base64"] for event in call("read_events", **wanted)["events"]] == [
@@ -100,7 +100,7 @@ def test_filters(call: Call) -> None:
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-def test_answers_are_cut_and_continue_without_a_gap(call: Call, backwards: bool) -> None:
+def test_answers_are_truncated_and_continue_without_a_gap(call: Call, backwards: bool) -> None:
     arguments = {"store": "large", "backwards": backwards, "data_bytes": 10_000}
     pages = [call("read_events", **arguments)]
     while pages[-1]["next"] is not None:
@@ -110,7 +110,7 @@ def test_answers_are_cut_and_continue_without_a_gap(call: Call, backwards: bool)
     assert (len(pages) > 1, events[0]["data_size"] > 10_000) == (True, True)
 
 
-def test_large_rows_are_cut(call: Call) -> None:
+def test_large_rows_are_truncated(call: Call) -> None:
     some = call("run_sql", store="large", sql="SELECT data FROM events")
     one = call(
         "run_sql", store="large", sql="SELECT data, data FROM events LIMIT ?", parameters=[1]
@@ -119,7 +119,7 @@ def test_large_rows_are_cut(call: Call) -> None:
     assert (list(one["rows"][0]), one["truncated"]) == (["cut_item"], True)
 
 
-def test_errors_say_what_is_wrong(call: Call) -> None:
+def test_errors_explain_the_problem(call: Call) -> None:
     assert "store_not_found" in call("list_streams", store="nope")
     assert "stream_deleted" in call("read_events", stream="gone")
     assert "invalid_sql" in call("run_sql", sql="DELETE FROM events")

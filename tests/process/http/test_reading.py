@@ -126,7 +126,7 @@ def test_a_long_scan_has_empty_pages(shop: Shop, monkeypatch: Any, backwards: bo
     assert pages[-1]["head"] == 199
 
 
-def test_filters_and_selectors(shop: Shop) -> None:
+def test_filters_and_selectors_select_the_matching_events(shop: Shop) -> None:
     fill(shop, 12)
 
     def selected(*alternatives: Any) -> list[int]:
@@ -155,7 +155,7 @@ def test_filters_and_selectors(shop: Shop) -> None:
         select.payload({"a": None, "b": True, "c": 10**23, "d": 1.5e-9, "e": "n:1", "f": ""}),
     ],
 )
-def test_a_selector_survives_its_json(selector: Any) -> None:
+def test_a_selector_round_trips_through_json(selector: Any) -> None:
     text = msgspec.json.encode(selector_to_json(selector))
     assert to_selector(msgspec.json.decode(text, type=Select)) == selector
 
@@ -254,7 +254,7 @@ ON_ONE_LINE = str.maketrans(
 )
 
 
-def test_json_comes_back_as_written(shop: Shop) -> None:
+def test_json_is_returned_as_written(shop: Shop) -> None:
     @one_store
     @given(TEXTS, objects(TEXTS))
     @example(

@@ -7,7 +7,7 @@ from tests.support.server.api import Shop, api, ok, problem, shop
 __all__ = ["api", "shop"]
 
 
-def test_a_preview_and_a_redaction(shop: Shop) -> None:
+def test_a_redaction_does_what_its_preview_showed(shop: Shop) -> None:
     events = [{"type": "Named", "data": {"name": "Ada"}}, {"type": "Scan", "data_base64": "/w=="}]
     ok(shop.send("POST", "/events", {"appends": [{"stream": "a", "events": events}]}))
     body: dict[str, Any] = {"select": [{"streams": ["a"]}], "data": {"name": None}, "reason": "7"}

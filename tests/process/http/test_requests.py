@@ -132,7 +132,7 @@ def test_a_bad_body_is_refused_and_stores_nothing(shop: Shop) -> None:
     assert shop.store.stats().events == 0
 
 
-def test_brackets_in_text_are_no_nesting(shop: Shop) -> None:
+def test_brackets_in_text_do_not_count_as_nesting(shop: Shop) -> None:
     body = b'{"events": [{"type": "E", "data": ["\\\\", "\\"%b"]}]}' % (b"[" * 2000)
     assert shop.send("POST", "/stream/events", body, stream="s").status_code == 200
 
@@ -165,7 +165,7 @@ def test_a_precondition_is_never_ignored(shop: Shop) -> None:
     assert shop.store.stream_info("s").count == 2
 
 
-def test_details_do_not_speak_of_python(api: Api, shop: Shop) -> None:
+def test_error_details_use_no_python_terms(api: Api, shop: Shop) -> None:
     shop.store.append("gone", NewEvent("E"))
     shop.store.delete_stream("gone")
     part: dict[str, Any] = {"stream": "s", "events": []}

@@ -84,7 +84,7 @@ def test_an_application_mounts_the_server_under_a_prefix(database: Any) -> None:
     mounted.close()
 
 
-def test_serve_with_tls_and_an_allowed_origin(tmp_path: Path) -> None:
+def test_serve_works_with_tls_and_an_allowed_origin(tmp_path: Path) -> None:
     cert, key = make_certificate(tmp_path, "server")
     options = "--tls-cert", str(cert), "--tls-key", str(key), "--allow-origin", APP
     large = {"events": [{"type": "E", "data": "x" * 900_000}]}

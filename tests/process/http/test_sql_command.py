@@ -27,7 +27,7 @@ def test_csv_keeps_text_and_has_no_formula(shell: Shell) -> None:
     assert rows == [["stream", "a", "n"], ["'=cmd", "x\x1b[2J\ny", "-1"]]
 
 
-def test_json_and_parameters(shell: Shell) -> None:
+def test_parameters_are_bound_and_rows_are_printed_as_json(shell: Shell) -> None:
     pairs = "--param", "a=1", "--param", "b=NaN", "--param", 'c="1"', "--param", "d=[1]"
     (found,) = shell("sql", "SELECT :a, :b, :c, :d, x'ff', 1e999", *pairs, "--json").documents
     assert found["rows"] == [[1, "NaN", "1", "[1]", {"base64": "/w=="}, "Infinity"]]

@@ -116,7 +116,7 @@ def test_removing_the_store_ends_the_process(
         assert isinstance(running.exception(), pyesdb.StoreRemoved)
 
 
-def test_tokens_take_turns_and_other_calls_go_on(
+def test_tokens_take_turns_and_other_calls_continue(
     database: pyesdb.Database, children: list[Any]
 ) -> None:
     tokens = [operations.add_token(database, name, stores=["*"], may=["manage"]) for name in "abc"]

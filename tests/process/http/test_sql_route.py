@@ -45,12 +45,14 @@ def test_a_tenant_reads_its_own_store(client: httpx.Client) -> None:
         ("mine", {"sql": "SELECT ?", "parameters": [[]]}, 400, "request_error"),
     ],
 )
-def test_refusals(client: httpx.Client, name: str, body: object, status: int, code: str) -> None:
+def test_bad_requests_get_their_status_and_code(
+    client: httpx.Client, name: str, body: object, status: int, code: str
+) -> None:
     answer = client.post(f"/stores/{name}/sql", json=body)
     assert (answer.status_code, answer.json()["code"]) == (status, code)
 
 
-def test_an_endless_statement_is_not_to_be_retried(
+def test_an_endless_statement_is_not_retryable(
     client: httpx.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SQL_CPU_MAX_S", 0.05)

@@ -47,7 +47,7 @@ def test_stores_are_listed_by_prefix_and_tags(api: Api, root: Shop) -> None:
     problem(root.send("GET", "/stores", page=page, prefix="list-"), 400)
 
 
-def test_settings_are_changed_and_left_to_a_template(root: Shop, shop: Shop) -> None:
+def test_settings_can_be_changed_and_reset_to_the_template(root: Shop, shop: Shop) -> None:
     assert root.send("PUT", "/template", {"max_events": 5}, name="free").status_code == 204
     assert {"name": "free", "settings": {"max_events": 5}} in root.get("/templates")["templates"]
     found = ok(shop.send("PATCH", "", {"template": "free", "max_events": 9}))

@@ -146,7 +146,7 @@ def test_the_command_posts_signed_events_and_parks_a_refused_one(
 @pytest.mark.parametrize(
     ("status", "down"), [(307, False), (400, False), (500, False), (429, True), (503, True)]
 )
-def test_a_status_concerns_the_event_or_the_endpoint(
+def test_a_status_fails_either_the_event_or_the_endpoint(
     receiver: Receiver, endpoint: Endpoint, event: Any, status: int, down: bool
 ) -> None:
     receiver.answer = lambda request: request.reply(status, headers="location: /other\r\n")
@@ -179,7 +179,7 @@ def test_an_endpoint_that_is_down_parks_nothing(
     assert attempts == [*range(1, 16)], "the pause grows, although the attempts do not count"
 
 
-def test_an_event_that_alone_finds_the_endpoint_down_is_parked(
+def test_an_event_is_parked_if_only_it_finds_the_endpoint_down(
     receiver: Receiver, endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.api.sync.consumer.retry_after_s", lambda _: 0.0)

@@ -251,7 +251,7 @@ def test_retries_end_in_parking_and_parked_events_are_replayed_or_discarded(shop
     assert [each[:2] for each in attempts(mailer.claim())] == [(2, 1), (3, 1)]
 
 
-def test_delays_deferrals_returns_and_skips(shop: Shop) -> None:
+def test_a_settlement_can_delay_defer_return_and_skip_events(shop: Shop) -> None:
     mailer = Mailer(shop, "aabbcdef")
     nacks = [
         {"position": 1, "delay": 3600},
@@ -401,7 +401,7 @@ def test_competing_consumers_handle_each_event_once_and_in_order(shop: Shop) -> 
         assert [version for name, version in handled if name == stream] == list(range(12))
 
 
-def test_custom_metadata_and_exclusive_creation(shop: Shop) -> None:
+def test_a_subscription_takes_custom_metadata_and_exclusive_creation(shop: Shop) -> None:
     mailer = Mailer(shop, custom={"owner": "ada"}, exclusive=True)
     again = mailer.send("PUT", "", {"ack_timeout": 600, "exclusive": True})
     problem(again, 409, "subscription_already_exists")

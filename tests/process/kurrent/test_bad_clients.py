@@ -155,7 +155,7 @@ def test_an_endless_frame_or_header_block_is_not_buffered(connect: Connect, star
     assert raw.goaway in (FRAME_SIZE_ERROR, None)
 
 
-def test_a_busy_client_is_no_flood(connect: Connect) -> None:
+def test_a_busy_client_does_not_count_as_a_flood(connect: Connect) -> None:
     raw = admitted(connect())
     reaction = frame(h2.PING, 0, 0, bytes(8)) + frame(h2.WINDOW_UPDATE, 0, 0, (32).to_bytes(4)) * 5
     for _ in range(11):
@@ -164,14 +164,14 @@ def test_a_busy_client_is_no_flood(connect: Connect) -> None:
         assert {raw.response(stream).status for stream in streams} == {(0, "")}
 
 
-def test_many_calls_at_the_start_of_a_connection_are_no_flood(connect: Connect) -> None:
+def test_many_calls_at_the_start_of_a_connection_do_not_count_as_a_flood(connect: Connect) -> None:
     raw, read = connect(), read_of(stream={"stream": {"name": "a"}})
     heads = [raw.head(READ) for _ in range(400)]
     raw.write(b"".join(head + frame(h2.DATA, h2.END_STREAM, n, read) for n, head in heads))
     assert {raw.response(stream).status for stream, _ in heads} == {(0, "")}
 
 
-def test_data_for_a_call_that_has_ended_is_no_flood(connect: Connect) -> None:
+def test_data_for_a_call_that_has_ended_does_not_count_as_a_flood(connect: Connect) -> None:
     raw = admitted(connect())
     stream = raw.start(READ, b"\0\xff\xff\xff\xff", end=False)
     assert raw.response(stream).status[0] == EXHAUSTED
@@ -337,7 +337,9 @@ def test_stalled_readers_are_ended_when_their_token_has_too_many_unread_bytes(
     assert {r.status[0] for r in crowd.responses.values() if r.is_over} == {ABORTED}
 
 
-def test_regular_expressions_that_explode(connect: Connect, store: pyesdb.Store) -> None:
+def test_pathological_regular_expressions_are_fast_or_refused(
+    connect: Connect, store: pyesdb.Store
+) -> None:
     store.append_many([pyesdb.Append(f"{'a' * 500}!{n}", NewEvent("E")) for n in range(200)])
     raw = connect()
 

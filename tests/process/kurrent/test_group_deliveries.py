@@ -113,7 +113,7 @@ def test_a_late_answer_settles_an_event_of_another_connection(
     ("strategy", "source"),
     [("Pinned", "$ce-order"), ("Pinned", "links"), ("PinnedByCorrelation", "$ce-order")],
 )
-def test_a_stuck_pinned_consumer_holds_up_only_its_streams(
+def test_a_stuck_pinned_consumer_delays_only_its_streams(
     client: Any, native: Any, strategy: str, source: str
 ) -> None:
     client.create_subscription_to_stream(

@@ -60,7 +60,7 @@ def test_the_start_may_be_the_end_or_a_later_revision(client: Any, native: Any) 
             assert taken(group, 1) == [(first, 0)]
 
 
-def test_retries_parking_and_replay(client: Any, native: Any) -> None:
+def test_events_are_retried_parked_and_replayed(client: Any, native: Any) -> None:
     native.append("s", numbered(0, 3))
     client.create_subscription_to_stream("g", "s", max_retry_count=1)
     with client.read_subscription_to_stream("g", "s", event_buffer_size=1) as group:
@@ -104,7 +104,9 @@ def test_events_with_one_id_are_settled_one_by_one(client: Any, native: Any) -> 
         {"filter_include": ["rare-.*"], "filter_by_stream_name": True},
     ],
 )
-def test_all_with_a_filter(client: Any, native: Any, options: dict[str, Any]) -> None:
+def test_a_group_on_all_applies_its_filter(
+    client: Any, native: Any, options: dict[str, Any]
+) -> None:
     for number in range(3):
         last = native.append("common", numbered(0, 500, "Common")).position
         native.append("rare-1", numbered(number, number + 1, "Rare"))

@@ -18,7 +18,9 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
-def test_groups_on_a_stream_a_category_and_all(open_server: Any, native: Any) -> None:
+def test_the_node_client_uses_groups_on_a_stream_a_category_and_all(
+    open_server: Any, native: Any
+) -> None:
     script = Path(server.__file__).with_name("groups.cjs")
     package = node_package("@kurrent/kurrentdb-client")
     command = [program("node"), script, package, open_server.address(native.id)]

@@ -212,7 +212,7 @@ def test_credentials_are_used_and_never_shown(tls_server: KurrentServer, tmp_pat
         ("kurent://admin:hunter2@{}", pyesdb.RequestError),
     ],
 )
-def test_an_address_that_does_not_work(address: str, error: Any) -> None:
+def test_a_bad_address_fails_without_showing_its_password(address: str, error: Any) -> None:
     with socket.socket() as closed, pyesdb.open(":memory:") as db:
         closed.bind(("127.0.0.1", 0))
         with pytest.raises(error) as raised:

@@ -92,7 +92,7 @@ def test_many_violations_fit_into_the_error(client: Any) -> None:
     assert failed.value.failures[0].check_index == 0
 
 
-def test_limits(client: Any, native: pyesdb.Store) -> None:
+def test_size_limits_and_reserved_names_are_enforced(client: Any, native: pyesdb.Store) -> None:
     large = record("a", bytes(1_050_000))
     with pytest.raises(errors.RecordMaxSizeExceededError) as refused:
         client.append_records(large)

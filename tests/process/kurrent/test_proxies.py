@@ -98,7 +98,7 @@ def proxy(
                     process.kill()
 
 
-def test_the_native_protocol(proxy: Proxy) -> None:
+def test_the_native_protocol_works_through_a_proxy(proxy: Proxy) -> None:
     with proxy.open() as db:
         store = db.create_store("native")
         store.append("large", [pyesdb.NewEvent("Large", data) for data in LARGE])
@@ -107,7 +107,7 @@ def test_the_native_protocol(proxy: Proxy) -> None:
         proxy._replace(token=proxy.token[:-6] + "a" * 6).open()
 
 
-def test_http_with_event_streams_etags_and_backups(proxy: Proxy) -> None:
+def test_event_streams_etags_and_backups_work_through_a_proxy(proxy: Proxy) -> None:
     path, body = "/web/stream/events?stream=s", {"events": [{"type": "Live", "data": "x" * 2000}]}
     with proxy.open() as db, proxy.http("/api/v1/stores") as client:
         db.create_store("web").append("large", [pyesdb.NewEvent("Large", data) for data in LARGE])
@@ -127,7 +127,7 @@ def test_http_with_event_streams_etags_and_backups(proxy: Proxy) -> None:
         assert [stored.data for stored in db.store("restored").read("large")] == LARGE
 
 
-def test_the_console(proxy: Proxy) -> None:
+def test_the_console_works_through_a_proxy(proxy: Proxy) -> None:
     with proxy.open() as db, proxy.http() as client:
         store, browser = db.create_store("console"), Browser(client)
         assert browser.act("/login", token=proxy.token).all(".app")
@@ -137,7 +137,7 @@ def test_the_console(proxy: Proxy) -> None:
             store.append("s", pyesdb.NewEvent("Late"))
 
 
-def test_the_protocol_of_kurrentdb(proxy: Proxy) -> None:
+def test_the_protocol_of_kurrentdb_works_through_a_proxy(proxy: Proxy) -> None:
     address = f"kurrentdb+discover://grpc:{proxy.token}@{proxy.address}"
     new = kurrent.StreamState.NO_STREAM
     with proxy.open() as db:

@@ -36,7 +36,7 @@ def test_no_acknowledged_event_is_lost_or_stored_twice(tmp_path: Path) -> None:
             load.check(db.store())
 
 
-def test_a_stopping_server_tells_its_clients_to_reconnect(tmp_path: Path) -> None:
+def test_a_stopping_server_asks_its_clients_to_reconnect(tmp_path: Path) -> None:
     subscribe = framed(messages().ReadRequest(options={"all": {}, "subscribe": {}}))
     with kurrent_server(tmp_path) as server, RawClient(server) as raw:
         streams = [raw.start(STREAMS + "BatchAppend", end=False)]

@@ -77,7 +77,7 @@ ODD_BYTES = [
 
 
 @pytest.mark.parametrize("content_type", ["application/json", "application/octet-stream"])
-def test_any_bytes_come_back(client: Any, native: pyesdb.Store, content_type: str) -> None:
+def test_any_bytes_round_trip(client: Any, native: pyesdb.Store, content_type: str) -> None:
     new = [event("É $>", odd, metadata=odd, content_type=content_type) for odd in ODD_BYTES]
     append(client, "ö/* %41", new)
     read = client.get_stream("ö/* %41")
@@ -88,7 +88,7 @@ def test_any_bytes_come_back(client: Any, native: pyesdb.Store, content_type: st
 
 
 @both_methods
-def test_expected_revisions(client: Any, method: str) -> None:
+def test_expected_revisions_are_checked(client: Any, method: str) -> None:
     for wrong in (0, EXISTS):
         with pytest.raises(errors.WrongCurrentVersionError):
             append(client, "a", event(), wrong, method)
@@ -136,7 +136,7 @@ def test_concurrent_appends_with_one_revision_have_one_winner(client: Any) -> No
 
 
 @both_methods
-def test_limits_and_invalid_names(client: Any, method: str) -> None:
+def test_oversized_events_and_invalid_names_are_refused(client: Any, method: str) -> None:
     for size in (1 << 20, 6 << 20):
         with pytest.raises(errors.KurrentDBClientError, match=r"Max.*[Ss]ize"):
             append(client, "a", event(data=bytes(size)), ANY, method)
@@ -151,7 +151,9 @@ def test_limits_and_invalid_names(client: Any, method: str) -> None:
     assert append(client, "a", event(data=bytes(1_000_000)), ANY, method) == 1
 
 
-def test_the_limits_of_one_append_and_of_a_store(open_server: KurrentServer, client: Any) -> None:
+def test_the_limits_of_one_append_and_of_a_store_are_enforced(
+    open_server: KurrentServer, client: Any
+) -> None:
     for events in ([event(data=bytes(900_000)) for _ in range(5)], [event()] * 10_001):
         with pytest.raises(errors.MaximumAppendSizeExceededError):
             append(client, "a", events)
@@ -163,7 +165,7 @@ def test_the_limits_of_one_append_and_of_a_store(open_server: KurrentServer, cli
             append(limited, "a", event())
 
 
-def test_ranges_of_a_stream(client: Any) -> None:
+def test_a_stream_is_read_in_ranges_and_both_directions(client: Any) -> None:
     append(client, "a", [event() for _ in range(5)])
     assert revisions(client.get_stream("a", stream_position=3)) == [3, 4]
     assert revisions(client.get_stream("a", stream_position=9)) == []
@@ -176,7 +178,7 @@ def test_ranges_of_a_stream(client: Any) -> None:
         client.get_stream("b")
 
 
-def test_ranges_of_all(client: Any) -> None:
+def test_all_is_read_in_ranges_and_both_directions(client: Any) -> None:
     def positions(**options: Any) -> list[int]:
         return [found.commit_position for found in client.read_all(**options)]
 
@@ -256,7 +258,7 @@ def test_links_that_a_client_wrote_are_resolved(client: Any) -> None:
     assert (found.id, found.stream_name, found.link.stream_name) == (target.id, "a@b", "links")
 
 
-def test_streams_by_category_and_type(client: Any) -> None:
+def test_category_and_type_streams_select_their_events(client: Any) -> None:
     for stream, type_ in [("order-1", "A"), ("orders-1", "A"), ("order-2-x", "B"), ("order", "A")]:
         append(client, stream, event(type_))
     client.enable_projection("$by_category")
@@ -277,7 +279,7 @@ def test_streams_by_category_and_type(client: Any) -> None:
             client.get_stream(missing)
 
 
-def test_filters(client: Any) -> None:
+def test_filters_select_by_prefix_and_regular_expression(client: Any) -> None:
     for stream, type_ in [("a-1", "Made"), ("a*", "MadeTwice"), ("b-1", "Sold"), ("b-2", "$Own")]:
         append(client, stream, event(type_))
 

@@ -36,7 +36,7 @@ def take(subscription: Any, count: int, number: str = "stream_position") -> list
         ({"from_end": True}, [], [3, 4]),
     ],
 )
-def test_a_subscription_to_a_stream(
+def test_a_subscription_to_a_stream_gets_stored_and_new_events(
     client: Any, native: pyesdb.Store, start: Any, existing: list[int], new: list[int]
 ) -> None:
     fill(native, "a", 3)
@@ -80,7 +80,7 @@ def test_a_subscription_waits_for_its_stream_and_ends_at_a_tombstone(
         ({"from_end": True}, []),
     ],
 )
-def test_a_subscription_to_all(
+def test_a_subscription_to_all_gets_stored_and_new_events(
     client: Any, native: pyesdb.Store, start: Any, existing: list[int]
 ) -> None:
     fill(native, "a", 2)

@@ -71,7 +71,7 @@ def test_a_database_is_not_touched(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     )
 
 
-def test_everything_is_durable_whatever_the_environment_says(
+def test_everything_is_durable_regardless_of_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYESDB_DURABILITY", "os")
@@ -126,7 +126,7 @@ def test_space_is_checked_first_and_before_each_turn(
     assert os.listdir(tmp_path) == []
 
 
-def test_what_a_killed_one_has_left_goes_and_what_is_in_use_stays(tmp_path: Path) -> None:
+def test_scratch_directories_of_killed_runs_are_removed_and_live_ones_stay(tmp_path: Path) -> None:
     dead = tmp_path / f"{bench.PREFIX}dead"
     (dead / "threads").mkdir(parents=True)
     (dead / "threads" / "file").touch()
@@ -141,12 +141,12 @@ def test_what_a_killed_one_has_left_goes_and_what_is_in_use_stays(tmp_path: Path
 
 
 @pytest.mark.parametrize("seconds", [0, -1, float("nan"), 601])
-def test_seconds_have_a_range(tmp_path: Path, seconds: float) -> None:
+def test_seconds_out_of_range_are_refused(tmp_path: Path, seconds: float) -> None:
     with pytest.raises(pyesdb.RequestError):
         bench.measure(tmp_path, seconds=seconds)
 
 
-def test_a_place_is_a_directory(tmp_path: Path) -> None:
+def test_the_target_must_be_an_existing_directory(tmp_path: Path) -> None:
     for place in (tmp_path / "none", ":memory:", __file__):
         with pytest.raises(pyesdb.InvalidTarget):
             bench.measure(place, seconds=1)

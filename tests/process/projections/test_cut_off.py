@@ -58,7 +58,7 @@ def interrupted(call: Any, line: int) -> bool:
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-def test_ctrl_c_at_any_line(lite: Kit, own: bool) -> None:
+def test_ctrl_c_at_any_line_leaves_no_lock_or_transaction(lite: Kit, own: bool) -> None:
     """The same call works afterwards: no lock, no transaction, no guard is left."""
     made = lite.projection()
     target: Any = lite.file if own else sqlite3.connect(lite.file)
@@ -81,7 +81,9 @@ def test_ctrl_c_at_any_line(lite: Kit, own: bool) -> None:
     gc.collect()  # of connections that were lost before anybody had them, Python 3.13 warns
 
 
-def test_ctrl_c_right_after_the_lock_was_taken(lite: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_right_after_the_lock_was_taken_releases_it(
+    lite: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
     locked = locks._try_lock
 
     def and_interrupted(descriptor: int, key: int) -> bool:
@@ -98,7 +100,7 @@ def test_ctrl_c_right_after_the_lock_was_taken(lite: Kit, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("kind", [marked(kind, {"async-psycopg-pool"}) for kind in ASYNC])
-def test_a_task_cancelled_at_any_moment(
+def test_a_task_cancelled_at_any_moment_leaves_the_projection_usable(
     request: pytest.FixtureRequest, tmp_path: Path, kind: str
 ) -> None:
     """Another connection may run the projection at once; so may the same one."""

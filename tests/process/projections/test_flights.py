@@ -60,7 +60,7 @@ def found(file: Path) -> dict[tuple[str, str], tuple[int, int]]:
 
 
 @pytest.mark.slow
-def test_delays_per_airline_rebuilt_while_flights_arrive(tmp_path: Path) -> None:
+def test_delays_per_airline_are_rebuilt_while_flights_arrive(tmp_path: Path) -> None:
     planned = flights.read(JANUARY)
     file = tmp_path / "delays.db"
     failed: list[BaseException] = []
@@ -106,7 +106,7 @@ def test_delays_per_airline_rebuilt_while_flights_arrive(tmp_path: Path) -> None
     }
 
 
-def test_what_ends_the_demos_keeper_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_demo_reports_a_failed_projection(monkeypatch: pytest.MonkeyPatch) -> None:
     """The step that shows the table fails by it; else it would praise what stood still."""
 
     def full(*_: object) -> None:

@@ -65,7 +65,7 @@ with pyesdb.open("data") as db:
 
 
 @pytest.mark.parametrize("how", ["told", "untold"])
-def test_a_child_is_refused_what_its_parent_projects_into(tmp_path: Path, how: str) -> None:
+def test_a_child_cannot_use_a_read_model_that_its_parent_had_open(tmp_path: Path, how: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", CODE, how], cwd=tmp_path, capture_output=True, text=True, check=False
     )

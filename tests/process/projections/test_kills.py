@@ -40,7 +40,7 @@ def finished(scene: Scene) -> None:
     assert scene.check() == head == scene.store.stats().position
 
 
-def test_a_projector_killed_again_and_again_counts_right(scene: Scene) -> None:
+def test_a_repeatedly_killed_projector_counts_correctly(scene: Scene) -> None:
     with scene.producing():
         for _ in range(6):
             with scene.child("run") as child:
@@ -49,7 +49,7 @@ def test_a_projector_killed_again_and_again_counts_right(scene: Scene) -> None:
     finished(scene)
 
 
-def test_of_two_that_race_one_projects_at_a_time(scene: Scene) -> None:
+def test_only_one_of_two_racing_projectors_runs_at_a_time(scene: Scene) -> None:
     """The other takes over when it is killed."""
     with scene.producing(), scene.child("run") as first:
         assert first.said() == "."
@@ -63,7 +63,7 @@ def test_of_two_that_race_one_projects_at_a_time(scene: Scene) -> None:
     finished(scene)
 
 
-def test_a_killed_rebuild_leaves_what_was_there(scene: Scene) -> None:
+def test_a_killed_rebuild_leaves_the_previous_rows(scene: Scene) -> None:
     scene.append(150)
     finished(scene)
     for _ in range(4):
@@ -77,7 +77,7 @@ def test_a_killed_rebuild_leaves_what_was_there(scene: Scene) -> None:
     finished(scene)
 
 
-def test_rebuilds_while_events_arrive_and_others_read(scene: Scene) -> None:
+def test_readers_see_only_complete_states_during_rebuilds(scene: Scene) -> None:
     """Readers see one complete state after the other, and never an older one."""
     made = projection(scene.target)
     scene.append(50)
@@ -100,7 +100,7 @@ def test_rebuilds_while_events_arrive_and_others_read(scene: Scene) -> None:
 @pytest.mark.parametrize(
     "scene", [marked(kind, {"sqlite", "psycopg"}) for kind in ("sqlite", "psycopg")], indirect=True
 )
-def test_projectors_killed_for_minutes(scene: Scene) -> None:
+def test_projectors_that_are_killed_for_minutes_count_correctly(scene: Scene) -> None:
     """Two at a time, running or rebuilding; --seed repeats the plan."""
     seed = SEED or secrets.token_hex(4)
     print(f"\n--seed={seed}")

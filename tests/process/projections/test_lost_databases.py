@@ -32,7 +32,7 @@ def kit(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Kit]:
     made.close()
 
 
-def test_a_server_lost_in_a_handler_is_the_drivers_error(kit: Kit) -> None:
+def test_losing_the_server_in_a_handler_raises_the_drivers_error(kit: Kit) -> None:
     """Not HandlerFailed, whose advice is to correct the handler."""
     made = kit.projection()
     counted, lost = made.handler("Counted"), []
@@ -54,7 +54,7 @@ def test_a_server_lost_in_a_handler_is_the_drivers_error(kit: Kit) -> None:
         assert kit.totals() == {"a": (1, 1)}
 
 
-def test_a_pool_of_lost_connections_is_no_obstacle(
+def test_a_pool_of_broken_connections_recovers(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     """As after a restart of the server."""
@@ -130,7 +130,7 @@ def test_a_file_replaced_under_a_run_is_noticed(
 
 
 @pytest.mark.parametrize("hook", ["setup", "reset"])
-def test_executescript_in_a_hook_says_what_to_use(lite: Kit, hook: str) -> None:
+def test_the_error_for_executescript_in_a_hook_names_the_alternative(lite: Kit, hook: str) -> None:
     made = lite.projection()
     getattr(made, hook)(lambda tx: tx.executescript(f"{TABLE}; CREATE TABLE b (x);"))
     lite.append("a", 1)

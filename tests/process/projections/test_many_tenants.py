@@ -66,7 +66,7 @@ def test_tenants_share_connections(
     kit.close()
 
 
-def test_who_loses_the_session_of_the_locks_is_told(
+def test_a_run_fails_when_it_loses_the_session_of_its_locks(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     """It must not go on as if it were alone; the next run connects anew."""

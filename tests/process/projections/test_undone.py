@@ -30,7 +30,7 @@ def tries(kit: Kit) -> int:
 
 
 @pytest.mark.parametrize("state", ["40001", "40P01"])
-def test_a_batch_undone_in_a_handler_is_tried_again(kit: Kit, state: str) -> None:
+def test_a_batch_rolled_back_in_a_handler_is_retried(kit: Kit, state: str) -> None:
     made = kit.projection()
     made.on("Undone")(kit.handler(DO.format(state, 3), lambda _: {}))
     kit.append("a", 1)
@@ -41,7 +41,7 @@ def test_a_batch_undone_in_a_handler_is_tried_again(kit: Kit, state: str) -> Non
     assert kit.totals() == {"a": (3, 2)}
 
 
-def test_a_batch_undone_by_its_commit_is_tried_again(kit: Kit) -> None:
+def test_a_batch_rolled_back_by_its_commit_is_retried(kit: Kit) -> None:
     made = kit.projection()
     kit.append("a", 1)
     kit.catch_up(made)
@@ -63,7 +63,7 @@ def test_a_batch_undone_by_its_commit_is_tried_again(kit: Kit) -> None:
     assert tries(kit) == 4
 
 
-def test_what_is_undone_again_and_again_is_an_error(kit: Kit) -> None:
+def test_a_batch_that_keeps_rolling_back_is_an_error(kit: Kit) -> None:
     made = kit.projection()
     made.on("Undone")(kit.handler(DO.format("40001", 1000), lambda _: {}))
     kit.append("a", 1)
@@ -75,7 +75,7 @@ def test_what_is_undone_again_and_again_is_an_error(kit: Kit) -> None:
     assert kit.catch_up(kit.projection()).position == 2
 
 
-def test_other_errors_are_not_tried_again(kit: Kit) -> None:
+def test_other_errors_are_not_retried(kit: Kit) -> None:
     made = kit.projection()
     made.on("Wrong")(kit.handler(DO.format("22012", 1000), lambda _: {}))
     kit.append("a", 0, type="Wrong")
@@ -84,7 +84,7 @@ def test_other_errors_are_not_tried_again(kit: Kit) -> None:
     assert tries(kit) == 1
 
 
-def test_a_lost_connection_ends_a_run_and_the_next_one_connects_anew(kit: Kit) -> None:
+def test_a_lost_connection_ends_a_run_and_the_next_run_reconnects(kit: Kit) -> None:
     if kit.kind.endswith("-connection"):
         pytest.skip("it stays broken")
     made = kit.projection()
@@ -107,7 +107,7 @@ class DriverError(Exception):
         setattr(self, name, state)
 
 
-def test_a_batch_is_tried_again_whatever_says_so(lite: Kit) -> None:
+def test_serialization_failures_and_deadlocks_are_retried(lite: Kit) -> None:
     made = lite.projection()
     left = [DriverError("40001"), DriverError("40P01")]
 
@@ -125,7 +125,7 @@ def test_a_batch_is_tried_again_whatever_says_so(lite: Kit) -> None:
 
 
 @pytest.mark.parametrize("name", ["sqlstate", "pgcode"])
-def test_the_state_is_found_in_any_drivers_error(name: str) -> None:
+def test_the_sql_state_is_found_in_the_error_of_any_driver(name: str) -> None:
     wrapped = ValueError()
     wrapped.__cause__ = DriverError("40P01", name)
     assert is_retryable_conflict(wrapped)

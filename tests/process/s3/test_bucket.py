@@ -42,7 +42,7 @@ def restored(s3: S3, store_id: str) -> list[str]:
         return texts_in(target.store(store_id))
 
 
-def test_large_empty_and_missing_objects(s3: S3, tmp_path: Path) -> None:
+def test_a_bucket_handles_large_empty_and_missing_objects(s3: S3, tmp_path: Path) -> None:
     bucket, content = open_bucket(s3.url()), os.urandom(buckets._PART_BYTES + 7)
     with (tmp_path / "large").open("w+b") as file:
         file.write(content)

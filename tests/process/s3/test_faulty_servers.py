@@ -119,7 +119,7 @@ LACKS: dict[str, tuple[Fault, str]] = {
 
 
 @pytest.mark.parametrize("lack", LACKS)
-def test_a_server_that_lacks_something_gets_no_backup(
+def test_a_server_that_lacks_a_needed_feature_gets_no_backup(
     fake_s3: FakeS3, shop: pyesdb.Database, lack: str
 ) -> None:
     fault, reason = LACKS[lack]
@@ -136,7 +136,9 @@ def test_the_probe_of_a_good_server_leaves_nothing(fake_s3: FakeS3) -> None:
     assert (kinds, fake_s3.objects) == (["PUT", "PUT", "GET", "LIST", "DELETE"], {})
 
 
-def test_the_probe_of_another_shipper_is_not_taken_for_a_lack(fake_s3: FakeS3) -> None:
+def test_the_probe_of_another_shipper_is_not_mistaken_for_a_missing_feature(
+    fake_s3: FakeS3,
+) -> None:
     fake_s3.intercept = lambda _: fake_s3.objects.clear() if len(fake_s3.requests) == 2 else None
     assert probe.probe(open_bucket(fake_s3.url), "single").warnings == ()
 

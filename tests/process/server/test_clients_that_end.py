@@ -70,13 +70,13 @@ db.close()
 """
 
 
-def test_a_child_opens_the_server_anew(served: Serving) -> None:
+def test_a_forked_child_opens_its_own_connection(served: Serving) -> None:
     """The connection stays with the parent."""
     said = output_of(FORK, served.url()).splitlines()
     assert said == ["Forked " * 4 + "Forked", "[0, 1] 0"]
 
 
-def test_a_closed_event_loop(served: Serving) -> None:
+def test_a_closed_event_loop_closes_its_database(served: Serving) -> None:
     async def opened() -> Any:
         db = await pyesdb.open_async(served.url())
         await db.store().append("s", NewEvent("E"))
@@ -181,7 +181,7 @@ asyncio.run(main())
     [("", 0), ("1/0", 1), (ASYNC, 0), ("signal.raise_signal(signal.SIGINT)", -signal.SIGINT)],
     ids=["ends", "fails", "async", "interrupted"],
 )
-def test_a_process_that_closes_nothing(
+def test_a_process_that_closes_nothing_stores_its_acks_and_releases_its_events(
     served: Serving, database: Any, code: str, status: int
 ) -> None:
     """It ends at once, its acks are stored, and what it held goes to others without an attempt."""
@@ -192,7 +192,7 @@ def test_a_process_that_closes_nothing(
         assert (event.json(), event.attempt) == (1, 1)
 
 
-def test_a_forgotten_database_is_closed_though_its_own_thread_finds_it(served: Serving) -> None:
+def test_an_unclosed_database_can_be_collected_on_its_own_thread(served: Serving) -> None:
     """A garbage collection may run on any thread, also on the one that closing waits for."""
     before = set(threading.enumerate())
     forgotten: list[Any] = [pyesdb.open(served.url())]

@@ -26,7 +26,7 @@ WARM = OPEN_AFTER + 2 * LONE_CALLS
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl makes the certificate")
-def test_with_tls_a_locked_file_and_a_shutdown(tmp_path: Path) -> None:
+def test_a_lone_caller_survives_tls_a_locked_file_and_a_shutdown(tmp_path: Path) -> None:
     data = tmp_path / "data"
     cert, key = make_certificate(tmp_path, "server")
     with pyesdb.open(data) as db:

@@ -62,9 +62,7 @@ def test_each_reply_is_lost_once_and_everything_is_stored_once(
     assert list((tmp_path / "data" / "drafts").iterdir()) == []
 
 
-def test_requests_are_carried_out_once_though_another_server_answers(
-    database: Any, tmp_path: Path
-) -> None:
+def test_requests_run_once_although_another_server_answers(database: Any, tmp_path: Path) -> None:
     """As after a server that was killed before it could answer: the catalog knows the request."""
     with (
         serving(database, open_to_all=True) as first,
@@ -90,7 +88,7 @@ def test_requests_are_carried_out_once_though_another_server_answers(
     assert changes == ["StoreCreated", "StoreReady", "StoreUpdated"]
 
 
-def test_a_request_that_is_still_worked_on_is_not_begun_again() -> None:
+def test_a_request_that_is_still_running_is_not_started_again() -> None:
     """The catalog does not know it yet."""
     requests, answers = RecentRequests(), []
     first, new = requests.get("client", b"id")
@@ -118,16 +116,16 @@ def after_any_byte(proxy: Proxy, database: Any, step: int) -> int:
     return stored
 
 
-def test_a_connection_that_is_cut_after_some_byte(proxy: Proxy, database: Any) -> None:
+def test_a_call_survives_a_connection_cut_at_sampled_bytes(proxy: Proxy, database: Any) -> None:
     assert after_any_byte(proxy, database, 23) == 16
 
 
 @pytest.mark.slow
-def test_a_connection_that_is_cut_after_any_byte(proxy: Proxy, database: Any) -> None:
+def test_a_call_survives_a_connection_cut_at_every_byte(proxy: Proxy, database: Any) -> None:
     assert after_any_byte(proxy, database, 1) == 350
 
 
-def test_a_call_ends_in_time_with_the_error_that_says_what_is_stored(
+def test_a_call_times_out_with_an_error_that_says_whether_it_was_stored(
     proxy: Proxy, database: Any
 ) -> None:
     with pyesdb.open(proxy.url) as db:
@@ -166,7 +164,7 @@ def test_a_slow_network_stores_everything_once(proxy: Proxy, database: Any) -> N
     assert len(database.store().read_all().to_list()) == 60
 
 
-def test_followers_and_consumers_go_on_after_an_outage(
+def test_followers_and_consumers_continue_after_an_outage(
     proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is longer than any call may take. It begins while both work on an event: they learn of it
@@ -224,7 +222,7 @@ def test_followers_and_consumers_go_on_after_an_outage(
     assert consumed == [(0, 1), (1, 1), (2, 1)]
 
 
-def test_a_lost_connection_is_logged_although_nobody_calls(
+def test_a_lost_connection_is_logged_without_any_call(
     proxy: Proxy, database: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Once for all who wait, and once when it is back."""
@@ -253,7 +251,7 @@ def test_a_lost_connection_is_logged_although_nobody_calls(
     assert not said("is waiting for the server")
 
 
-def test_who_asks_with_little_time_does_not_wait_long_for_the_server(
+def test_a_get_with_a_short_timeout_does_not_wait_long_for_the_server(
     proxy: Proxy, database: Any
 ) -> None:
     """A follower may not say that there is nothing. For a consumer that means: not yet."""
@@ -270,7 +268,7 @@ def test_who_asks_with_little_time_does_not_wait_long_for_the_server(
         assert time.monotonic() - began < SOON_S / 6
 
 
-def test_tasks_that_wait_go_on_after_an_outage(proxy: Proxy, database: Any) -> None:
+def test_waiting_tasks_continue_after_an_outage(proxy: Proxy, database: Any) -> None:
     """The asynchronous half: a follower, a consumer, and a call that was made meanwhile."""
     database.update_store("default", timeout=0.2)
     store = database.store()
@@ -312,7 +310,7 @@ def test_tasks_that_wait_go_on_after_an_outage(proxy: Proxy, database: Any) -> N
     asyncio.run(main())
 
 
-def test_backups_go_on_with_the_next_part(proxy: Proxy, database: Any, tmp_path: Path) -> None:
+def test_backups_resume_with_the_next_part(proxy: Proxy, database: Any, tmp_path: Path) -> None:
     database.store().append("s", [NewEvent("E", b"x" * 900_000) for _ in range(4)])
     target = tmp_path / "backup"
     with pyesdb.open(proxy.url) as db:
@@ -346,7 +344,7 @@ def test_a_backup_without_its_server_leaves_nothing(
     assert [path.name for path in tmp_path.iterdir()] == ["data"]
 
 
-def test_calls_of_many_tasks_leave_in_order_before_the_last_one_is_made(
+def test_calls_of_many_tasks_are_sent_in_order_before_the_last_is_created(
     proxy: Proxy, database: Any
 ) -> None:
     async def append_all() -> None:

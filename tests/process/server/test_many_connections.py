@@ -213,18 +213,18 @@ def crowd(tmp_path: Path) -> Iterator[Crowd]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, HARD))
 
 
-def test_connections_that_say_nothing(crowd: Crowd) -> None:
+def test_silent_connections_use_bounded_memory(crowd: Crowd) -> None:
     grown = crowd.run(crowd.say_nothing, kept=UNAUTHENTICATED_MAX)
     assert grown < SPARE_KB + UNAUTHENTICATED_MAX * STRANGER_KB
 
 
-def test_connections_without_a_token(crowd: Crowd) -> None:
+def test_connections_without_a_token_are_refused_in_bounded_memory(crowd: Crowd) -> None:
     grown = crowd.run(lambda: crowd.ask(""), kept=0)
     assert crowd.outcomes == {"401 A token is needed.": CONNECTIONS}
     assert grown < SPARE_KB + UNAUTHENTICATED_MAX * STRANGER_KB
 
 
-def test_connections_of_one_token(crowd: Crowd) -> None:
+def test_one_token_gets_at_most_half_of_the_connections(crowd: Crowd) -> None:
     share = min(CONNECTIONS_MAX, HARD // 4) // 2
     grown = crowd.run(lambda: crowd.ask(crowd.token), kept=share)
     assert crowd.outcomes.pop("welcome") == share

@@ -25,14 +25,14 @@ RARELY = (
 @pytest.mark.parametrize(
     "page", [*OFTEN, *(pytest.param(page, marks=pytest.mark.slow) for page in RARELY)]
 )
-def test_the_examples_of_a_page(page: str, tmp_path: Path) -> None:
+def test_the_examples_of_a_page_run_through_a_server(page: str, tmp_path: Path) -> None:
     (tmp_path / "page.py").write_text(program(ROOT / "docs" / "howto" / f"{page}.md"), "utf-8")
     run_through_a_server(tmp_path / "page.py", tmp_path)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", WITHOUT_A_PAGE)
-def test_what_the_pages_say_without_an_example(name: str, tmp_path: Path) -> None:
+def test_claims_without_an_example_hold_through_a_server(name: str, tmp_path: Path) -> None:
     run_through_a_server(PROGRAMS / name, tmp_path)
 
 

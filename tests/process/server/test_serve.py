@@ -28,7 +28,7 @@ def test_programs_of_the_same_user_need_no_token(tmp_path: Path) -> None:
     assert not list((tmp_path / "state").rglob("*.token"))
 
 
-def test_a_client_finds_the_token_of_a_server_that_started_again(tmp_path: Path) -> None:
+def test_a_client_finds_the_token_of_a_restarted_server(tmp_path: Path) -> None:
     with served(tmp_path / "data") as (url, process):
         db = pyesdb.open(url)
         process.kill()  # it leaves its token
@@ -78,7 +78,7 @@ def test_other_addresses_need_tls_and_a_token(
     assert "pyesdb access add" in refused(*data, "--tls-cert", str(cert), "--tls-key", str(key))
 
 
-def test_a_certificate_that_cannot_be_used_is_named(
+def test_the_error_names_an_unusable_certificate(
     tmp_path: Path, certificate: tuple[Path, Path]
 ) -> None:
     cert, key = certificate
@@ -94,7 +94,7 @@ def certificate(tmp_path: Path) -> tuple[Path, Path]:
     return make_certificate(tmp_path, "first")
 
 
-def test_tls_with_a_certificate_that_is_read_again(
+def test_a_certificate_is_reloaded_on_sighup(
     tmp_path: Path, certificate: tuple[Path, Path]
 ) -> None:
     cert, key = tmp_path / "cert.pem", tmp_path / "key.pem"
@@ -127,7 +127,7 @@ def shown(port: int) -> bytes:
     return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(("127.0.0.1", port)))
 
 
-def test_the_commands_of_tokens(tmp_path: Path) -> None:
+def test_the_token_commands_add_list_rotate_and_remove(tmp_path: Path) -> None:
     def run(*words: str) -> str:
         environment = {**os.environ, "PYESDB_DATA_DIR": str(tmp_path / "data")}
         command = [*COMMAND, "access", *words]
@@ -145,7 +145,7 @@ def test_the_commands_of_tokens(tmp_path: Path) -> None:
     assert run("list", "--json") == ""
 
 
-def test_a_port_that_is_taken_is_named(tmp_path: Path) -> None:
+def test_the_error_names_a_port_that_is_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = str(other.getsockname()[1])
         assert f"port {port}: " in refused("--data", str(tmp_path / "data"), "--port", port)
@@ -164,7 +164,7 @@ def test_a_server_with_a_certificate_names_the_option_for_its_address(
     assert "(add ?tls=on to the address) at pyesdb://127.0.0.1:" in line
 
 
-def test_a_certificate_for_the_name_of_this_machine(
+def test_a_local_client_finds_its_token_with_a_certificate_for_localhost(
     tmp_path: Path, certificate: tuple[Path, Path]
 ) -> None:
     """The client connects to the address for which the server has left a token."""

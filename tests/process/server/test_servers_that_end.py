@@ -73,7 +73,9 @@ def check(data: Path, load: Load) -> None:
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
-def test_a_server_that_ends_under_load(tmp_path: Path, how: signal.Signals) -> None:
+def test_no_call_fails_when_a_server_restarts_under_load(
+    tmp_path: Path, how: signal.Signals
+) -> None:
     """Clients go on by themselves, and no call fails."""
     data, port = tmp_path / "data", "0"
     db: Any = None
@@ -102,7 +104,7 @@ def is_ready(url: str) -> bool:
         return False
 
 
-def test_a_stopping_server_answers_what_it_has_begun(tmp_path: Path) -> None:
+def test_a_stopping_server_answers_the_calls_that_it_has_started(tmp_path: Path) -> None:
     """Another process holds the store, so the append waits while the server is told to stop."""
     data = tmp_path / "data"
     with served(data) as (url, process), pyesdb.open(url) as client:
@@ -195,7 +197,7 @@ def test_a_consumer_that_is_killed_loses_no_event(tmp_path: Path) -> None:
     assert sum(handled.values()) < 2 * count
 
 
-def test_a_network_that_cuts_every_connection(tmp_path: Path) -> None:
+def test_no_event_is_lost_when_the_network_cuts_every_connection(tmp_path: Path) -> None:
     """Calls of several threads travel together, so a cut concerns many at once."""
     chance = random.Random(5)
 

@@ -42,7 +42,7 @@ def both(proxy: Proxy) -> str:
 
 
 @pytest.mark.parametrize("open_after", [0, 1000], ids=["blocking", "link"])
-def test_a_call_goes_on_with_the_next_host(
+def test_a_call_continues_with_the_next_host(
     proxy: Proxy, open_after: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocking, "OPEN_AFTER", open_after)
@@ -55,7 +55,7 @@ def test_a_call_goes_on_with_the_next_host(
         assert numbers(store) == [0, 1]
 
 
-def test_opening_passes_over_a_silent_host(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_opening_skips_an_unresponsive_host(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
     limits: list[float] = []
     opened = Dialer.connect
 
@@ -112,7 +112,7 @@ def test_a_ping_behind_large_calls_gets_more_time(
     assert (is_awaited.call_count, silent.transport.abort.call_count) == (ticks, 1)
 
 
-def test_a_client_moves_to_a_node_that_hears_more(
+def test_a_client_moves_to_a_better_connected_node(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failover, "PAUSE_S", 0.01)

@@ -123,7 +123,7 @@ def pytest_of_a_user(folder: Path, text: str, *options: str) -> str:
     return done.stdout
 
 
-def test_the_fixtures_in_a_project_of_a_user(tmp_path: Path) -> None:
+def test_the_fixtures_work_in_a_users_project(tmp_path: Path) -> None:
     assert "10 passed" in pytest_of_a_user(tmp_path, USERS, "-p", "pyesdb_pytest")
 
 
@@ -134,7 +134,7 @@ def test_pyesdb_is_imported_only_when_it_is_used(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_every_fixture_says_what_it_is(tmp_path: Path) -> None:
+def test_every_fixture_has_a_docstring(tmp_path: Path) -> None:
     said = pytest_of_a_user(tmp_path, USERS, "-p", "pyesdb_pytest", "--fixtures", "-v")
     for name in ("store", "database", "async_store", "async_database", "clock", "types"):
         assert f"pyesdb_{name} -- " in said or f"pyesdb_{name} [" in said

@@ -14,7 +14,7 @@ from tests.support.transfer import flights
 
 @pytest.mark.release
 @pytest.mark.timeout(600)
-def test_january_killed_five_times_and_imported_twice(tmp_path: Path) -> None:
+def test_an_import_that_is_killed_five_times_stores_each_event_once(tmp_path: Path) -> None:
     data, file = tmp_path / "data", tmp_path / "january.jsonl"
     told = flights.write(source.JANUARY, file)
     pyesdb.open(data, durability="os").close()  # kill -9 takes nothing from the system's cache

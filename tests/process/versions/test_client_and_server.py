@@ -113,7 +113,7 @@ async def main():
     ("client_version", "server_version"),
     [*PAIRS, slow("a22f5762", "today"), slow("today", "a22f5762")],
 )
-def test_every_kind_of_call(
+def test_every_kind_of_call_works_between_releases(
     server: Server,
     connect: Callable[[str], Process],
     tmp_path: Path,
@@ -197,7 +197,7 @@ def test_a_long_read_needs_no_columns(
         rare("a22f5762", "today"),
     ],
 )
-def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
+def test_a_follower_continues_across_an_upgrade_and_a_downgrade_of_its_server(
     server: Server,
     connect: Callable[[str], Process],
     release: str,
@@ -228,7 +228,9 @@ def test_a_follower_continues_over_an_upgrade_of_its_server_and_the_way_back(
 
 
 @pytest.mark.parametrize("release", [LATEST, rare("4356f45f"), rare("a22f5762")])
-def test_no_metric_is_gone(server: Server, connect: Callable[[str], Process], release: str) -> None:
+def test_no_metric_was_removed(
+    server: Server, connect: Callable[[str], Process], release: str
+) -> None:
     opener = build_opener(ProxyHandler({}))
     opener.addheaders = [("Authorization", f"Bearer {server.token}")]
     metrics: dict[str, set[str]] = {}
@@ -257,7 +259,7 @@ db.create_store('gone'); db.remove_store('gone'); db.erase_from_trash('gone')
 
 
 @pytest.mark.parametrize(("client_version", "server_version"), PAIRS)
-def test_the_calls_that_4356f45f_added(
+def test_the_calls_that_4356f45f_added_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)
@@ -285,7 +287,7 @@ add_token(db, 'shop', stores=['shop'], may=['read'], expires=datetime(2400, 1, 1
 
 
 @pytest.mark.parametrize(("client_version", "server_version"), PAIRS[:2])
-def test_the_calls_that_0_2_0_added(
+def test_the_calls_that_0_2_0_added_work_between_releases(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)

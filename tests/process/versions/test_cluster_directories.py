@@ -261,9 +261,7 @@ def test_the_whole_cluster_and_its_backups_return_to_the_latest_release(
 
 @pytest.mark.release
 @pytest.mark.parametrize("release", [LATEST, "a22f5762"])
-def test_one_node_after_the_other_is_upgraded_and_one_goes_back(
-    cluster: Mixed, release: str
-) -> None:
+def test_nodes_are_upgraded_one_by_one_and_one_is_downgraded(cluster: Mixed, release: str) -> None:
     for version, name in ("today", "a"), ("today", "b"), ("today", "c"), (release, "b"):
         cluster.run(version, name)
         cluster.write(f"{version}-{name}")

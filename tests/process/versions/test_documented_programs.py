@@ -12,7 +12,7 @@ from tests.support.versions.fixtures import LATEST_FIRST, Sources
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("release", LATEST_FIRST)
-def test_what_was_documented_runs(
+def test_the_documented_programs_of_a_release_still_run(
     sources: Sources, release: str, tmp_path: Path, subtests: pytest.Subtests
 ) -> None:
     """Except for the pages about other packages, and about ciphers."""

@@ -29,7 +29,7 @@ def imported(start: Start, version: str, data: Path, file: Path, source: str | N
 
 @pytest.mark.parametrize("ids", [False, True])
 @pytest.mark.parametrize("source", [None, "nightly"])
-def test_a_file_that_grows_is_imported_by_one_after_the_other(
+def test_a_growing_file_is_imported_by_the_old_and_then_the_new_version(
     start: Start, tmp_path: Path, source: str | None, ids: bool
 ) -> None:
     file = tmp_path / "x.jsonl"
@@ -44,7 +44,7 @@ def test_a_file_that_grows_is_imported_by_one_after_the_other(
         assert found == list(range(count))
 
 
-def test_a_rewritten_file_goes_on_where_the_released_version_was(
+def test_a_rewritten_file_resumes_where_the_released_version_stopped(
     start: Start, tmp_path: Path
 ) -> None:
     file = tmp_path / "x.jsonl"
@@ -56,7 +56,7 @@ def test_a_rewritten_file_goes_on_where_the_released_version_was(
     assert imported(start, "today", tmp_path / "data", file, None) == [0, 1, 2, 3, 4]
 
 
-def test_cloudevents_go_on_as_well(start: Start, tmp_path: Path) -> None:
+def test_an_import_of_cloudevents_resumes_across_versions(start: Start, tmp_path: Path) -> None:
     file = tmp_path / "x.jsonl"
     for count, version in ((1, "1a16b51"), (3, "1a16b51"), (4, "today"), (6, "today")):
         events = [

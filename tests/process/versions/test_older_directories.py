@@ -131,7 +131,7 @@ def whole(db: pyesdb.Database) -> None:
 
 @pytest.mark.parametrize("older", RELEASES, indirect=True)
 @pytest.mark.usefixtures("older", "an_hour_later")
-def test_everything_is_there_and_goes_on(data_dir: Path) -> None:
+def test_an_older_directory_is_complete_and_stays_writable(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         store = db.store()
         counted = list(store.read_all(select=pyesdb.select.event_type("Counted")))
@@ -185,7 +185,7 @@ def streams(store: pyesdb.Store) -> dict[str, list[tuple[object, ...]]]:
     }
 
 
-def test_its_backup_and_its_exports_are_taken(older: Process, data_dir: Path) -> None:
+def test_older_backups_and_exports_are_accepted(older: Process, data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         wanted = streams(db.store())
         assert streams(db.restore_backup(f"{data_dir}.backup", as_="restored")) == wanted
@@ -197,7 +197,7 @@ def test_its_backup_and_its_exports_are_taken(older: Process, data_dir: Path) ->
 
 
 @pytest.mark.usefixtures("older")
-def test_its_cursors_stay_valid(data_dir: Path) -> None:
+def test_older_cursors_stay_valid(data_dir: Path) -> None:
     of_default, of_limited = pickle.loads(Path(f"{data_dir}.cursors").read_bytes())
     with pyesdb.open(data_dir) as db:
         with db.store().follow(after=of_default) as follower:
@@ -210,7 +210,7 @@ def test_its_cursors_stay_valid(data_dir: Path) -> None:
 
 
 @pytest.mark.usefixtures("older")
-def test_everything_is_restored_from_its_backups(data_dir: Path) -> None:
+def test_everything_is_restored_from_older_backups(data_dir: Path) -> None:
     target = f"{data_dir}.restored"
     answer = run_here("store", "restore", "--from", f"{data_dir}.backups", "--data", target)
     assert answer.code == 0, answer
@@ -222,7 +222,7 @@ def test_everything_is_restored_from_its_backups(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("release", [LATEST, rare("a22f5762")])
-def test_a_release_and_today_take_turns_with_a_directory(
+def test_a_release_and_the_current_code_take_turns_with_a_directory(
     start: Start, data_dir: Path, release: str
 ) -> None:
     """Today reads beside it, upgrades the directory after it, and is then refused by it.
@@ -257,7 +257,7 @@ def test_a_release_and_today_take_turns_with_a_directory(
 
 
 @pytest.mark.parametrize("older", ["1a16b51"], indirect=True)
-def test_a_backup_of_today_is_refused_by_the_released_version(
+def test_a_current_backup_is_refused_by_the_released_version(
     older: Process, start: Start, data_dir: Path
 ) -> None:
     """The way back is an export: its form has not changed."""
@@ -279,7 +279,9 @@ def test_a_backup_of_today_is_refused_by_the_released_version(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", LATEST_FIRST)
-def test_its_read_models_and_aggregates_go_on(start: Start, data_dir: Path, release: str) -> None:
+def test_older_read_models_and_aggregates_continue(
+    start: Start, data_dir: Path, release: str
+) -> None:
     for turn, version in enumerate((release, release, "today", "today"), 1):
         process = start(version)
         process(f"BASE = {str(data_dir)!r}")
@@ -331,7 +333,7 @@ def test_a_backup_has_nothing_that_the_older_version_removed(start: Start, data_
 
 @pytest.mark.encryption
 @pytest.mark.parametrize("release", RELEASES)
-def test_its_encrypted_stores_open_with_their_key(
+def test_older_encrypted_stores_open_with_their_key(
     start: Start, data_dir: Path, release: str
 ) -> None:
     config = "config={'encryption': {'key': {'secret': 'a1' * 32}.get}}, durability='os'"

@@ -47,7 +47,7 @@ def files(data_dir: Path) -> dict[Path, bytes]:
     return {p: p.read_bytes() for p in paths if p.suffix != ".lock" and p.name != "store.db-shm"}
 
 
-def test_the_newcomer_is_refused_with_names_and_changes_nothing(
+def test_a_newer_process_is_refused_while_an_older_one_has_the_directory_open(
     older: Process, start: Start, data_dir: Path
 ) -> None:
     pid = older("__import__('os').getpid()")
@@ -70,7 +70,9 @@ def test_the_newcomer_is_refused_with_names_and_changes_nothing(
 
 
 @one_release
-def test_all_processes_that_have_it_open_are_named(older: Process, data_dir: Path) -> None:
+def test_the_refusal_names_all_processes_that_have_the_directory_open(
+    older: Process, data_dir: Path
+) -> None:
     second = Process("older", Path(older("pyesdb.__file__")).parents[1])
     try:
         second(f"db = open({str(data_dir)!r}, durability='os')")
@@ -85,7 +87,7 @@ def test_all_processes_that_have_it_open_are_named(older: Process, data_dir: Pat
 
 
 @pytest.mark.parametrize("older", RELEASES, indirect=True)
-def test_closed_it_is_upgraded_and_the_older_release_says_so(
+def test_a_closed_directory_is_upgraded_and_the_older_release_refuses_it(
     older: Process, data_dir: Path
 ) -> None:
     older("db.close()")
@@ -124,7 +126,7 @@ engine.prepare = real
 """
 
 
-def test_an_older_process_that_read_the_marker_before_the_upgrade_changes_no_catalog(
+def test_an_older_process_that_read_the_marker_before_the_upgrade_changes_nothing(
     older: Process, data_dir: Path
 ) -> None:
     """It reads pyesdb.json before it takes the lock, and not again: so `$system` refuses it."""

@@ -33,7 +33,7 @@ with open(":memory:") as db:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_what_a_release_pickled_is_the_same_object_today(start: Start, release: str) -> None:
+def test_the_pickles_of_a_release_load_as_the_same_objects(start: Start, release: str) -> None:
     older = start(release)
     older(OBJECTS)
     found = pickle.loads(older("pickle.dumps(objects)"))

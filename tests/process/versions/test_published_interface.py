@@ -26,7 +26,7 @@ CHANGED = {
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
-def test_the_interface_has_everything(sources: Sources, release: str) -> None:
+def test_the_interface_has_every_name_of_the_release(sources: Sources, release: str) -> None:
     file = sources(release).parent / surface_of(release) / "api.pyi"
     before = published.of_interface(load_surface(str(file)))
     assert published.lost(before, published.of_interface(load_surface())) == []
@@ -35,7 +35,7 @@ def test_the_interface_has_everything(sources: Sources, release: str) -> None:
 @pytest.mark.parametrize(
     ("release", "unlisted"), [(LATEST, ()), rare("4356f45f", ("worker",)), rare("a22f5762", ())]
 )
-def test_modules_commands_settings_and_json_have_everything(
+def test_modules_commands_settings_and_json_have_every_name_of_the_release(
     sources: Sources, release: str, unlisted: tuple[str, ...]
 ) -> None:
     """`unlisted` are public modules that the release's own list lacks."""
@@ -57,7 +57,7 @@ def test_modules_commands_settings_and_json_have_everything(
 
 @pytest.mark.release
 @pytest.mark.parametrize("release", OLDER)
-def test_the_changelog_tells_the_releases_apart(sources: Sources, release: str) -> None:
+def test_the_changelog_distinguishes_the_releases(sources: Sources, release: str) -> None:
     usage = subprocess.check_output(
         [sys.executable, "-m", "pyesdb.cli", "--help"],
         env={**os.environ, "PYTHONPATH": str(sources(release))},

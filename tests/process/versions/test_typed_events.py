@@ -9,7 +9,7 @@ from tests.support.versions.fixtures import LATEST_FIRST, Start
 
 @pytest.mark.parametrize("version", [*LATEST_FIRST, "today"])
 @pytest.mark.slow
-def test_typed_events_come_back_as_they_did(start: Start, version: str) -> None:
+def test_typed_events_decode_as_in_the_release(start: Start, version: str) -> None:
     process = start(version)
     process("import typed_events")
     assert process("typed_events.others()") == {}

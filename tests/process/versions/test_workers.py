@@ -23,7 +23,7 @@ from tests.support.worker.seeded.sites import ClusterSite, ServerSite, server_si
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
-def test_a_released_worker_works_alone_and_beside_one_of_today(
+def test_a_released_worker_works_alone_and_beside_a_current_one(
     tmp_path: Path,
     server_site: ServerSite,  # noqa: F811
     sources: Sources,

@@ -174,6 +174,6 @@ def test_a_command_ends_quietly_if_its_reader_has_ended() -> None:
         assert read.wait(100) == exits.CLOSED_PIPE
 
 
-def test_the_disk_is_measured() -> None:
+def test_bench_measures_the_disk() -> None:
     output_of(*PYESDB, "bench", "--data", ".", "--seconds", "0.1")
     assert os.listdir() == []

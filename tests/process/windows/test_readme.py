@@ -14,7 +14,7 @@ README = (ROOT / "README.md").read_text("utf-8")
 PRINTED = ["0 OrderPlaced {'total': 30}", "1 OrderPaid {'by': 'card'}"]
 
 
-def test_the_first_program_and_the_commands() -> None:
+def test_the_first_program_and_the_commands_run() -> None:
     assert output_of(*python(EXAMPLE)).splitlines() == PRINTED
     (block,) = re.findall(r"^```sh\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)
     stores, events = [output_of(*shlex.split(line)) for line in block.splitlines()]
@@ -22,7 +22,7 @@ def test_the_first_program_and_the_commands() -> None:
     assert "OrderPaid" in events
 
 
-def test_the_server_and_its_client() -> None:
+def test_the_server_and_its_client_run() -> None:
     with running(*PYESDB, "serve", "--data", "shop-data", "--port", "0") as server:
         printed = output_of(*python(EXAMPLE.replace("shop-data", last_word(server))))
     assert printed.splitlines() == PRINTED

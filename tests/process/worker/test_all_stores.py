@@ -97,7 +97,7 @@ def test_behind_lists_each_kind_of_stale_store_and_outdated_repairs_them(rig: Ha
     assert (totals, result_of(new.behind("counts"))) == ([*[5] * 6, 0], [])
 
 
-def test_behind_shows_what_a_worker_that_has_ended_failed_at(rig: Harness) -> None:
+def test_behind_shows_the_failures_of_a_worker_that_has_ended(rig: Harness) -> None:
     fill(rig, a="E", b="Bad E")
     worker = release(rig, 0, Bad=fail)
     worker.consumer("notes", select.event_type("Bad"), max_retries=0)(fail)
@@ -242,7 +242,7 @@ def test_a_formatted_selector_is_the_expression_that_creates_it() -> None:
     assert eval(format_selector(selector)) == selector
 
 
-def test_status_says_what_it_knows_of_frozen_stores(local: Harness, command: Command) -> None:
+def test_status_reports_frozen_stores(local: Harness, command: Command) -> None:
     def two_lines(*_: object) -> None:
         raise ValueError("no\ncurrency")
 
@@ -379,7 +379,9 @@ def test_removing_a_deleted_consumer_lets_a_scavenge_erase(rig: Harness) -> None
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_the_commands_of_a_deploy(local: Harness, command: Command, *, is_async: bool) -> None:
+def test_status_and_rebuild_support_a_deploy(
+    local: Harness, command: Command, *, is_async: bool
+) -> None:
     fill(local, a="E", b="E Bad")
     local.is_async = is_async
     old, broken, new = release(local, 1), release(local, 2, Bad=fail), release(local, 2, Bad=ignore)
@@ -397,7 +399,7 @@ def test_the_commands_of_a_deploy(local: Harness, command: Command, *, is_async:
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_the_commands_do_not_approve_of_the_wrong_database(
+def test_the_commands_do_not_report_success_for_the_wrong_database(
     local: Harness, command: Command, tmp_path: Path, *, is_async: bool
 ) -> None:
     local.is_async, typo = is_async, tmp_path / "typo"

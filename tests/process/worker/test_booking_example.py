@@ -30,7 +30,7 @@ def booking(request: pytest.FixtureRequest, data_dir: Path, tmp_path: Path) -> I
         yield Booking(tmp_path, [target], stack)
 
 
-def test_its_own_tests_pass() -> None:
+def test_the_examples_own_tests_pass() -> None:
     library("fastapi")
     command = [sys.executable, "-m", "pytest", "-ppyesdb_pytest", "-pno:cacheprovider", "booking"]
     variables = environment(PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")  # other plugins take seconds
@@ -40,7 +40,9 @@ def test_its_own_tests_pass() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_from_the_first_booking_to_the_erasure(booking: Booking, data_dir: Path) -> None:
+def test_the_example_runs_from_the_first_booking_to_the_erasure(
+    booking: Booking, data_dir: Path
+) -> None:
     assert check_the_life_of_a_booking(booking)
     stored = b"".join(path.read_bytes() for path in data_dir.glob("stores/hall-bern/store.db*"))
     assert b"bob@example.org" in stored

@@ -11,7 +11,7 @@ from tests.support.worker.deploys import check_replacing_a_consumer
 from tests.support.worker.harness import Harness, counted, result_of
 
 
-def test_a_consumer_replaces_that_of_a_running_worker(rig: Harness) -> None:
+def test_a_consumer_replaces_the_consumer_of_a_running_worker(rig: Harness) -> None:
     check_replacing_a_consumer(rig)
 
 

@@ -198,7 +198,9 @@ def test_a_projection_notices_that_its_store_has_returned_as_an_older_copy(tmp_p
             assert "has lost events" in worker.status().failures[0].error
 
 
-def test_other_streams_pass_a_hanging_call(local: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_streams_proceed_past_a_hanging_call(
+    local: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(detaching, "SLOW_S", 0.05)
     store, worker, gate = local.db.create_store("t-1"), local.worker(), Gate(local)
     worker.consumer("notes", E, ack_timeout=3600)(gate)

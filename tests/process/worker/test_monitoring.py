@@ -114,7 +114,7 @@ def test_the_metrics_count_calls_failures_and_lag(local: Harness) -> None:
         assert "t-0" not in worker.metrics()
 
 
-def test_probes_are_answered_beside_silent_connections(
+def test_probes_are_answered_despite_silent_connections(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(probes, "CONNECTIONS_MAX", 2)

@@ -75,7 +75,7 @@ def test_two_workers_fill_one_postgresql_table(
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_locked_file_does_not_keep_the_only_thread(
+def test_a_locked_file_does_not_occupy_the_only_thread(
     local: Harness, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
 ) -> None:
     monkeypatch.setattr("pyesdb.projections.sqlite.BUSY_S", 0.01)

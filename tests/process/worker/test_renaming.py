@@ -41,7 +41,7 @@ def release(rig: Harness, selected: Any, *names: str) -> tuple[Any, list[int]]:
     return worker, handled
 
 
-def test_a_running_release_stands_down_when_the_next_has_another_name(rig: Harness) -> None:
+def test_a_running_release_stops_when_the_next_one_adds_an_event_name(rig: Harness) -> None:
     store = rig.db.create_store("t-1")
     (old, by_old), (new, by_new) = release(rig, Issued, "Old"), release(rig, Issued, "New", "Old")
     with rig.running(old):
@@ -66,7 +66,7 @@ def test_a_running_release_stands_down_when_the_next_has_another_name(rig: Harne
         ),
     ],
 )
-def test_the_place_is_kept_and_a_skipped_event_is_reported(
+def test_the_position_is_kept_and_a_skipped_event_is_reported(
     local: Harness, caplog: pytest.LogCaptureFixture, before: Any, after: Any
 ) -> None:
     store, (new, handled) = local.db.create_store("t-1"), release(local, after, "New", "Old")
@@ -196,7 +196,7 @@ def test_a_projection_that_handles_another_class_accepts_the_past(local: Harness
     assert rows(local) == ["Issued"]
 
 
-def test_behind_tells_a_widening_from_a_rollback(local: Harness) -> None:
+def test_behind_distinguishes_a_widening_from_a_rollback(local: Harness) -> None:
     local.db.create_store("t-1")
     (old, _), (new, _) = release(local, Issued, "Old"), release(local, Issued, "New", "Old")
     old.run_until_idle()

@@ -43,7 +43,7 @@ def test_old_and_new_stores_are_served(rig: Harness) -> None:
     assert rig.db.store("other").subscriptions() == []
 
 
-def test_stores_are_let_go_and_come_back(rig: Harness) -> None:
+def test_a_worker_releases_stores_and_serves_them_again(rig: Harness) -> None:
     db, worker = rig.db, rig.worker(tags=["paid"])
     worker.consumer("notes", E, ack_timeout=1)(rig.note)  # a removal may precede the last ack
     db.save_template("plan", tags=["paid"])
@@ -117,7 +117,7 @@ def test_a_failure_ends_when_its_event_is_discarded(local: Harness) -> None:
         local.until(lambda: not worker.status().failures)
 
 
-def test_a_failing_projection_is_tried_again(rig: Harness) -> None:
+def test_a_failing_projection_is_retried(rig: Harness) -> None:
     folder, worker = rig.folder / "missing", rig.worker(concurrency=1)
     worker.projection(
         rig.projection(), into=lambda id_: folder / "bad.db" if id_ == "t-bad" else rig.into(id_)
@@ -135,7 +135,7 @@ def test_a_failing_projection_is_tried_again(rig: Harness) -> None:
     assert (folder / "bad.db").exists()
 
 
-def test_the_events_of_a_lost_consumer_come_when_its_lease_ends(local: Harness) -> None:
+def test_the_events_of_a_lost_consumer_are_delivered_when_its_lease_ends(local: Harness) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     worker.consumer("notes", E, ack_timeout=1.2)(local.note)
     store.save_subscription("notes", E, ack_timeout=1.2)
@@ -160,7 +160,7 @@ def test_a_deferred_event_wakes_its_idle_tenant(rig: Harness) -> None:
     assert calls[1] >= calls[0] + timedelta(seconds=0.3)
 
 
-def test_a_backlog_does_not_keep_the_only_thread(
+def test_a_backlog_does_not_occupy_the_only_thread(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(schedule, "TURN_S", 0.0)
@@ -268,7 +268,7 @@ def test_closing_the_database_ends_the_worker(local: Harness) -> None:
 # -- for tests
 
 
-def test_run_until_idle_handles_what_handlers_append(rig: Harness) -> None:
+def test_run_until_idle_handles_events_that_handlers_append(rig: Harness) -> None:
     worker = rig.worker()
     rig.db.create_store("t-1").append("s", NewEvent("Count", {"left": 3}))
 
@@ -410,7 +410,7 @@ async def awaited(store: Any, event: Any) -> None:
         (lambda w: w.run(), "nothing to do"),
     ],
 )
-def test_a_mistake_is_refused(local: Harness, mistake: Any, said: str) -> None:
+def test_a_wrong_declaration_is_refused(local: Harness, mistake: Any, said: str) -> None:
     with pytest.raises(pyesdb.RequestError, match=said):
         mistake(local.worker())
 

@@ -350,7 +350,7 @@ def test_stop_finishes_the_calls_and_returns_the_other_events(rig: Harness) -> N
     assert (len(broker.done), info_of(store).in_flight, info_of(store).lag) == (2, 0, 3)
 
 
-def test_a_cancelled_worker_returns_the_events_of_its_lanes(local: Harness) -> None:
+def test_a_cancelled_worker_returns_the_events_of_its_parallel_calls(local: Harness) -> None:
     store, local.is_async = local.db.create_store("t-1"), True
     fill(store, "abc", "Hang")
     worker, broker = local.worker(), Broker(local)
@@ -367,7 +367,7 @@ def test_a_cancelled_worker_returns_the_events_of_its_lanes(local: Harness) -> N
     assert (info_of(store).in_flight, info_of(store).lag) == (0, 3)
 
 
-def test_run_until_idle_waits_for_all_lanes(rig: Harness) -> None:
+def test_run_until_idle_waits_for_all_parallel_calls(rig: Harness) -> None:
     store, worker, broker = rig.db.create_store("t-1"), rig.worker(), Broker(rig)
     fill(store, "abc" * 20)
     worker.consumer("outbox", select.everything, parallel=3)(broker)
@@ -379,7 +379,7 @@ def test_run_until_idle_waits_for_all_lanes(rig: Harness) -> None:
     assert (info_of(store).lag, info_of(store).in_flight) == (1, 0)
 
 
-def test_the_feed_brings_the_events_of_batches_and_lanes(
+def test_the_feed_delivers_events_to_batches_and_parallel_calls(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, worker, fed, take = (
@@ -404,7 +404,7 @@ SHAPES = [{"batch": 2}, {"parallel": 2}, {"batch": 2, "parallel": 2}]
 
 
 @pytest.mark.parametrize("options", SHAPES, ids=str)
-def test_a_hanging_stream_does_not_keep_the_window(
+def test_a_hanging_stream_does_not_fill_the_window(
     local: Harness, monkeypatch: pytest.MonkeyPatch, options: dict[str, int]
 ) -> None:
     monkeypatch.setattr(detaching, "SLOW_S", 0.05)

@@ -61,7 +61,7 @@ def test_import():
         ("test_that_is_missing", HARMFUL, True, Verdict.ERROR),
     ],
 )
-def test_verdict(
+def test_each_outcome_of_a_mutant_gets_its_verdict(
     tmp_path: Path, test: str, change: Change, *, hangs: bool, verdict: Verdict
 ) -> None:
     file = tmp_path / "test_sample.py"

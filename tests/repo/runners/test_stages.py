@@ -62,7 +62,7 @@ def ran() -> list[str]:
     return Path("ran").read_text().split()
 
 
-def test_it_continues_after_a_failure_and_resumes_with_failed_and_missing_stages() -> None:
+def test_a_run_continues_after_a_failure_and_resumes_with_the_remaining_stages() -> None:
     output = run("check --slots 1", 1, LIST="bad good")
     assert ran() == ["install", "bad", "good"]
     assert re.search(r"\nbad +FAILED.*\ngood +passed +\d+ +\d+ +1 ", output)

@@ -14,7 +14,7 @@ ROOT = "PyesdbError"
 
 
 @pytest.mark.parametrize("name", TREE)
-def test_place_in_the_tree(name: str) -> None:
+def test_each_error_has_its_place_in_the_hierarchy(name: str) -> None:
     error = TREE[name]
     cls = getattr(pyesdb, name)
     if name == ROOT:
@@ -27,7 +27,7 @@ def test_place_in_the_tree(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TREE)
-def test_builtin_class_it_also_is(name: str) -> None:
+def test_each_error_inherits_only_its_documented_builtin_classes(name: str) -> None:
     place = TREE[name]
     expected = {place.builtin, TREE[place.parent].builtin} - {None}
     cls = getattr(pyesdb, name)
@@ -40,7 +40,7 @@ def test_builtin_class_it_also_is(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TREE)
-def test_pickles_with_its_text_and_fields(name: str) -> None:
+def test_each_error_pickles_with_its_text_and_fields(name: str) -> None:
     cls = getattr(pyesdb, name)
     error = cls("what happened, and what to do")
     error.retry_after = 1.5
@@ -50,7 +50,7 @@ def test_pickles_with_its_text_and_fields(name: str) -> None:
     assert (copy.code, copy.retryable, copy.retry_after) == (error.code, error.retryable, 1.5)
 
 
-def test_a_class_of_a_user_takes_the_place_of_none() -> None:
+def test_a_users_subclass_replaces_no_error_class() -> None:
     before = dict(pyesdb.PyesdbError.by_code)
 
     class WrongExpectedVersion(pyesdb.ConflictError):
@@ -67,20 +67,20 @@ def test_a_class_of_a_user_takes_the_place_of_none() -> None:
 
 
 @pytest.mark.parametrize("name", TREE)
-def test_says_something_useful_by_itself(name: str) -> None:
+def test_each_error_has_a_docstring_and_a_retryable_flag(name: str) -> None:
     cls = getattr(pyesdb, name)
     assert len((cls.__doc__ or "").strip()) > 15
     assert isinstance(cls.retryable, bool)
     assert cls.retry_after is None
 
 
-def test_codes_are_different_and_spelled_alike() -> None:
+def test_error_codes_are_distinct_and_spelled_consistently() -> None:
     codes = [getattr(pyesdb, name).code for name in TREE]
     assert len(set(codes)) == len(codes)
     assert [code for code in codes if not re.fullmatch(r"[a-z]+(_[a-z]+)*", code)] == []
 
 
-def test_no_error_outside_the_tree() -> None:
+def test_every_error_is_in_the_documented_hierarchy() -> None:
     defined = {
         name for name in pyesdb.__all__
         if isinstance(cls := getattr(pyesdb, name), type) and issubclass(cls, BaseException)

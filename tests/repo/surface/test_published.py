@@ -13,13 +13,13 @@ CORRECTED = ["Store.handle: retries=3"]
 """Defaults whose result was wrong: with 3 retries, calls of 20 threads failed; now none does."""
 
 
-def test_the_interface_has_everything_that_was_published() -> None:
+def test_the_interface_keeps_every_published_name() -> None:
     before = published.of_interface(load_surface("published.pyi"))
     today = published.of_interface(load_surface())
     assert published.lost(before, today) == CORRECTED
 
 
-def test_modules_commands_settings_and_json_have_everything_that_was_published() -> None:
+def test_modules_commands_settings_and_json_keep_every_published_name() -> None:
     before = published.read((HERE / "published.txt").read_text("utf-8"))
     assert published.lost(before, published.facts()) == []
 
@@ -37,5 +37,7 @@ def test_modules_commands_settings_and_json_have_everything_that_was_published()
         ("a:\nb:", "b:", ["a: "]),
     ],
 )
-def test_what_counts_as_lost(before: str, today: str, lost: list[str]) -> None:
+def test_the_comparison_detects_removals_and_allows_additions(
+    before: str, today: str, lost: list[str]
+) -> None:
     assert published.lost(published.read(before), published.read(today)) == lost

@@ -37,21 +37,21 @@ def expected_class(name: str) -> Class:
 
 
 @pytest.mark.parametrize("name", CLASSES)
-def test_class(name: str) -> None:
+def test_each_class_matches_its_declaration(name: str) -> None:
     cls = getattr(pyesdb, name, None)
     assert isinstance(cls, type), f"pyesdb.{name} is missing"
     assert list(compare.sync_class(expected_class(name), cls, PENDING)) == []
 
 
 @pytest.mark.parametrize("name", [name for name in TWINS if name not in PENDING])
-def test_async_twin(name: str) -> None:
+def test_each_async_class_matches_its_sync_declaration(name: str) -> None:
     cls = getattr(pyesdb, f"Async{name}", None)
     assert isinstance(cls, type), f"pyesdb.Async{name} is missing"
     assert list(compare.async_class(SURFACE.classes[name], cls, PENDING)) == []
 
 
 @pytest.mark.parametrize("name", FUNCTIONS)
-def test_function(name: str) -> None:
+def test_each_function_matches_its_declaration(name: str) -> None:
     target = getattr(pyesdb, name)
     assert list(compare.parameters(name, SURFACE.functions[name], target, PENDING)) == []
 
@@ -66,7 +66,7 @@ def test_open_async_has_the_parameters_of_open_and_is_awaited_or_entered() -> No
 
 
 @pytest.mark.parametrize("name", ENUMS)
-def test_enum_members(name: str) -> None:
+def test_each_enum_has_its_declared_members(name: str) -> None:
     expected = SURFACE.classes[name].members
     actual = {member.name: member.value for member in getattr(pyesdb, name)}
     assert set(actual) == set(expected)
@@ -80,12 +80,12 @@ def test_reads_are_their_own_iterators(name: str) -> None:
     assert hasattr(cls, "__aiter__" if name.startswith("Async") else "__iter__")
 
 
-def test_aliases() -> None:
+def test_each_declared_alias_exists() -> None:
     missing = [name for name in SURFACE.aliases if not hasattr(pyesdb, name)]
     assert missing == []
 
 
-def test_every_public_name_is_on_the_surface() -> None:
+def test_every_public_name_is_declared() -> None:
     twins = {f"Async{name}" for name in TWINS if name not in PENDING}
     allowed = SURFACE.names() | set(ERRORS) | twins | {"open_async", "__version__"}
     assert set(pyesdb.__all__) - allowed == set()
@@ -97,7 +97,7 @@ def test_every_public_name_is_on_the_surface() -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in TWINS if name not in PENDING])
-def test_both_halves_have_no_other_public_members(name: str) -> None:
+def test_sync_and_async_classes_have_no_undeclared_public_members(name: str) -> None:
     expected = SURFACE.classes[name]
     allowed = {*expected.methods, *expected.attributes}
     assert compare.public_methods(getattr(pyesdb, name)) - allowed == set()

@@ -25,7 +25,7 @@ def test_import_pulls_in_no_server_or_command_line_library() -> None:
     assert not any(name.startswith("pyesdb.cli") for name in loaded)
 
 
-def test_import_leaves_out_what_not_every_program_uses() -> None:
+def test_import_does_not_load_optional_parts() -> None:
     loaded = set(run("import pyesdb, sys; print(*sys.modules, sep='\\n')").split())
     later = {"types.registry", "deciders.decider", "api.consuming.consumer"}
     later |= {"engine.node.node", "engine.store"}

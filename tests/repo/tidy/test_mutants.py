@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[3]
 FILES = sorted((ROOT / "tests" / "mutants").glob("*.toml"))
 
 
-def test_every_mutant_finds_its_place() -> None:
+def test_the_fragment_of_every_mutant_matches_the_source() -> None:
     errors = {}
     for file in FILES:
         try:
@@ -36,7 +36,7 @@ def functions_of(file: str) -> set[str]:
     return {node.name for node in tree.body if isinstance(node, functions)}
 
 
-def test_the_tests_that_must_notice_exist() -> None:
+def test_the_tests_that_mutants_name_exist() -> None:
     missing = []
     for file in FILES:
         for test in mutants.load(file).catches:
@@ -57,7 +57,7 @@ def test_the_tests_that_must_notice_exist() -> None:
         ("Applier.begin", "", "b", "an empty fragment"),
     ],
 )
-def test_what_cannot_be_changed_is_an_error(
+def test_a_change_that_cannot_be_applied_is_an_error(
     function: str, fragment: str, replacement: str, said: str
 ) -> None:
     change = mutants.Change(function, fragment, replacement)

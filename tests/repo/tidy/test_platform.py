@@ -60,7 +60,7 @@ def system_calls(source: str) -> list[str]:
     return [f"{line}: {name}" for line, name in sorted(found)]
 
 
-def test_only_one_package_knows_the_systems() -> None:
+def test_only_the_platform_package_makes_system_specific_calls() -> None:
     assert [
         f"{path.relative_to(SRC)}:{call}"
         for path in sorted(SRC.rglob("*.py"))
@@ -82,5 +82,5 @@ def test_only_one_package_knows_the_systems() -> None:
         "Popen(words, start_new_session=True)",
     ],
 )
-def test_a_call_of_one_system_is_found(source: str) -> None:
+def test_a_system_specific_call_is_detected(source: str) -> None:
     assert len(system_calls(source)) == 1

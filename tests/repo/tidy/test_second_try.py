@@ -35,7 +35,7 @@ ROOT = Path(__file__).parents[3]
         (pyesdb.Corrupt("damaged"), False),
     ],
 )
-def test_what_counts_as_a_timeout(error: BaseException, expected: bool) -> None:
+def test_only_timeouts_count_as_timeouts(error: BaseException, expected: bool) -> None:
     assert is_timeout(error) is expected
 
 
@@ -143,7 +143,9 @@ def run_pytest(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
         (["-k", "late_once"], [f"late{number}" for number in range(MOST_TESTS + 1)], None),
     ],
 )
-def test_a_run(tmp_path: Path, options: list[str], tries: list[str], flaky: str | None) -> None:
+def test_a_test_is_retried_only_after_a_timeout_with_real_processes(
+    tmp_path: Path, options: list[str], tries: list[str], flaky: str | None
+) -> None:
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "test_it.py").write_text(PROJECT)
     done = run_pytest(tmp_path, *options)

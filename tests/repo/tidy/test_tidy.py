@@ -50,15 +50,15 @@ def matches(pattern: re.Pattern[str], files: list[Path]) -> list[str]:
     ]
 
 
-def test_no_registry_hosts() -> None:
+def test_no_file_names_a_registry_host() -> None:
     assert matches(HOSTS, FILES) == []
 
 
-def test_no_paths_of_one_machine() -> None:
+def test_no_file_has_a_path_of_one_machine() -> None:
     assert matches(MACHINE_PATH, FILES) == []
 
 
-def test_nothing_unfinished() -> None:
+def test_no_file_marks_unfinished_work() -> None:
     assert matches(UNFINISHED, FILES) == []
 
 
@@ -200,7 +200,7 @@ def test_the_installation_guide_lists_every_extra() -> None:
         assert f"\n| `{extra}` | " in page
 
 
-def test_no_page_installs_a_stranger_of_our_name() -> None:
+def test_only_the_installation_pages_install_the_package_by_name() -> None:
     """It is not on the package index; where it is installed, its extras can be added by name."""
     pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
     by_name = re.compile(r"(pip install|uv add) [\"']?pyesdb(?!\S* @ )")
@@ -208,14 +208,14 @@ def test_no_page_installs_a_stranger_of_our_name() -> None:
     assert found <= {"README.md", "docs/howto/install.md"}, "these two explain it"
 
 
-def test_the_page_of_limits_has_the_names_that_errors_have() -> None:
+def test_the_page_of_limits_uses_the_names_that_errors_report() -> None:
     page = (ROOT / "docs" / "reference" / "limits.md").read_text("utf-8")
     with pytest.raises(pyesdb.LimitExceeded) as caught:
         pyesdb.NewEvent("E", b"x" * (2 << 20))
     assert f"| `{caught.value.setting}` |" in page
 
 
-def test_relative_links_lead_somewhere() -> None:
+def test_relative_links_point_to_existing_files() -> None:
     fenced = re.compile(r"^```python\n.*?^```$", re.MULTILINE | re.DOTALL)
     link = re.compile(r"\]\((?!https?:|#|mailto:)([^)#\s]+)")
     pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("benchmarks/*.md")]

@@ -43,7 +43,7 @@ def passed(report: lab.Report) -> lab.Report:
     return report
 
 
-def test_killed_at_a_few_places(tmp_path: Path) -> None:
+def test_kills_at_a_few_places_lose_nothing(tmp_path: Path) -> None:
     report = passed(lab.run(tmp_path, SEED or "short", len(SHORT), SHORT))
     assert report.kills == len(SHORT)
     assert report.missed == 0, report.told()
@@ -51,12 +51,12 @@ def test_killed_at_a_few_places(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_killed_once_at_every_place(tmp_path: Path) -> None:
+def test_a_kill_at_every_place_loses_nothing(tmp_path: Path) -> None:
     report = passed(lab.run(tmp_path, SEED or "slow", len(PLACES), [*PLACES]))
     assert set(report.places) >= set(PLACES)
 
 
-def test_what_is_lost_is_seen(tmp_path: Path) -> None:
+def test_the_check_detects_lost_events(tmp_path: Path) -> None:
     """The negative control: answers that nobody gave, of events that nobody stored."""
     with lab.launched(tmp_path) as launcher:
         launcher.fresh()
@@ -69,7 +69,7 @@ def test_what_is_lost_is_seen(tmp_path: Path) -> None:
         assert launcher.ask("count")["lost"] == 3
 
 
-def test_a_sweep_before_the_cut_excuses_nothing(tmp_path: Path) -> None:
+def test_the_check_does_not_excuse_a_loss_by_an_earlier_scavenge(tmp_path: Path) -> None:
     """The cut of the stream was asked for when the sweep that should have taken it was over."""
     with lab.launched(tmp_path) as launcher:
         launcher.fresh()
@@ -86,7 +86,7 @@ def test_a_sweep_before_the_cut_excuses_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["removed", "purged", "in the trash"])
-def test_an_end_that_nobody_asked_for_is_seen(tmp_path: Path, how: str) -> None:
+def test_the_check_detects_an_unrequested_removal(tmp_path: Path, how: str) -> None:
     """A store is removed or erased behind the ledger's back."""
     store = content.CONTESTED[0]
     with lab.launched(tmp_path) as launcher:
@@ -111,7 +111,9 @@ def test_an_end_that_nobody_asked_for_is_seen(tmp_path: Path, how: str) -> None:
 
 
 @pytest.mark.stress
-def test_killed_500_times(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_five_hundred_kills_lose_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     kills = round(KILLS_PER_MINUTE * stress_seconds() / 60)
     seed = SEED or str(int.from_bytes(os.urandom(4)))
     report = lab.run(tmp_path, seed, kills)

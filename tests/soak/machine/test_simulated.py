@@ -247,7 +247,7 @@ def once_each(outcomes: dict[bytes, list[Outcome]]) -> None:
         assert sum(not answer.duplicate for answer in appended) <= 1
 
 
-def test_the_faults_happen(tmp_path: Path) -> None:
+def test_the_simulation_repeats_and_reorders_entries(tmp_path: Path) -> None:
     """Without repeats and overtaking the other test would prove little."""
     sim = SharedLog(1, Clock(Random(1)), FAULTS["storm"])
     member = Member(sim, tmp_path / "store.db")
@@ -298,7 +298,7 @@ def test_a_closed_member_gets_nothing_more(tmp_path: Path) -> None:
         member.applier.close()
 
 
-def test_without_a_leader_nothing_is_ordered_and_all_of_it_later(tmp_path: Path) -> None:
+def test_commands_wait_without_a_leader_and_are_ordered_later(tmp_path: Path) -> None:
     sim = SharedLog(3, Clock(Random(3)))
     member = Member(sim, tmp_path / "store.db")
     told: list[State] = []
@@ -332,7 +332,7 @@ def test_an_expired_batch_is_not_sent_again(tmp_path: Path) -> None:
     member.applier.close()
 
 
-def test_a_thread_advances_it(tmp_path: Path) -> None:
+def test_the_thread_of_the_simulation_runs_until_its_last_member_closes(tmp_path: Path) -> None:
     """It ends with its last member, and does not wait for silence."""
     sim = SharedLog(5, lambda: START)
     member = Member(sim, tmp_path / "store.db")

@@ -34,5 +34,5 @@ def test_the_model_allows_claimed_events_before_a_replayed_one() -> None:
 
 @pytest.mark.stress
 @pytest.mark.parametrize("machine", MACHINES)
-def test_nothing_is_lost_or_out_of_order_for_long(machine: Any) -> None:
+def test_nothing_is_lost_or_out_of_order_in_a_long_run(machine: Any) -> None:
     run_state_machine_as_test(machine, settings=long(60))  # type: ignore[no-untyped-call]

@@ -154,16 +154,16 @@ class LivesBeside(Lives):
 
 
 @pytest.mark.slow
-def test_lives_against_the_model() -> None:
+def test_store_lifecycles_match_the_model() -> None:
     run_state_machine_as_test(Lives, settings=short(12, 50))  # type: ignore[no-untyped-call]
 
 
 @pytest.mark.slow
-def test_lives_of_two_processes_against_the_model() -> None:
+def test_store_lifecycles_of_two_processes_match_the_model() -> None:
     run_state_machine_as_test(LivesBeside, settings=short(5, 50))  # type: ignore[no-untyped-call]
 
 
 @pytest.mark.stress
 @pytest.mark.parametrize("machine", [Lives, LivesBeside])
-def test_lives_for_long(machine: type[Lives]) -> None:
+def test_store_lifecycles_match_the_model_in_a_long_run(machine: type[Lives]) -> None:
     run_state_machine_as_test(machine, settings=long(40))  # type: ignore[no-untyped-call]

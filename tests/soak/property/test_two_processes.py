@@ -75,12 +75,12 @@ def child() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_two_processes_against_one_model() -> None:
+def test_two_processes_match_one_model() -> None:
     with child():
         run_state_machine_as_test(TwoProcesses, settings=short(25, 60))  # type: ignore[no-untyped-call]
 
 
 @pytest.mark.stress
-def test_two_processes_for_long() -> None:
+def test_two_processes_match_one_model_in_a_long_run() -> None:
     with child():
         run_state_machine_as_test(TwoProcesses, settings=long(80))  # type: ignore[no-untyped-call]

@@ -29,7 +29,9 @@ def come_back(data_dir: Path) -> None:
     (data_dir / "away").rename(data_dir / "stores" / "acme")
 
 
-def test_removed_while_a_read_opens_the_file(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_removal_while_a_read_opens_the_file_raises_store_removed(
+    db: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     store = db.store("acme")
     let_rest(store)
     real = connections.Reader
@@ -44,7 +46,7 @@ def test_removed_while_a_read_opens_the_file(db: Any, monkeypatch: pytest.Monkey
         store.version("s")
 
 
-def test_removed_while_a_read_is_under_way(db: Any) -> None:
+def test_a_removal_during_a_read_raises_store_removed(db: Any) -> None:
     runtime = db.store("acme")._store().runtime
 
     def question(_: Any) -> None:
@@ -55,7 +57,7 @@ def test_removed_while_a_read_is_under_way(db: Any) -> None:
         runtime.ask(question)
 
 
-def test_back_before_anybody_asked_why_it_went(
+def test_a_store_that_is_recovered_before_the_catalog_is_read_is_not_failed(
     db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its file is there again when the catalog is asked: no reason to call it failed."""
@@ -77,7 +79,7 @@ def test_back_before_anybody_asked_why_it_went(
     assert db.get_store_status("acme") == pyesdb.StoreStatus.RUNNING
 
 
-def test_it_goes_and_comes_back_while_it_is_looked_up(
+def test_a_store_that_is_removed_and_recovered_during_a_lookup_is_found(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
@@ -97,7 +99,7 @@ def test_it_goes_and_comes_back_while_it_is_looked_up(
         assert db.store("acme").version("s") == 0
 
 
-def test_a_file_that_is_lost_is_called_missing(data_dir: Path) -> None:
+def test_a_lost_file_is_reported_as_missing(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("acme")
         go(data_dir)
@@ -106,7 +108,7 @@ def test_a_file_that_is_lost_is_called_missing(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("use", ["append", "version"])
-def test_an_error_that_is_kept_keeps_no_file_open(data_dir: Path, use: str) -> None:
+def test_a_retained_error_keeps_no_file_open(data_dir: Path, use: str) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("acme")
         with (data_dir / "stores" / "acme" / "store.db").open("r+b") as file:

@@ -117,7 +117,7 @@ def waiting(consumers: list[Any], into: list[Any]) -> list[threading.Thread]:
     return found
 
 
-def test_a_waiting_consumer_waits_without_end_and_holds_no_connection(
+def test_a_waiting_consumer_blocks_without_polling_and_holds_no_connection(
     store: pyesdb.Store, waits: list[float | None], tmp_path: Path
 ) -> None:
     store.append("s", one())
@@ -137,7 +137,7 @@ def test_a_waiting_consumer_waits_without_end_and_holds_no_connection(
     assert got == [None] * 5
 
 
-def test_an_event_wakes_one_of_many_that_wait_for_it_and_one_who_goes_on_waiting(
+def test_an_event_wakes_only_a_few_of_many_waiting_consumers(
     store: pyesdb.Store, looks: list[int], waits: list[float | None]
 ) -> None:
     store.save_subscription("sub", select.everything)
@@ -159,7 +159,7 @@ def test_an_event_wakes_one_of_many_that_wait_for_it_and_one_who_goes_on_waiting
         consumer.__exit__(None, None, None)
 
 
-def test_who_waits_is_not_woken_by_what_others_settle(
+def test_a_waiting_consumer_is_not_woken_by_acks_of_other_subscriptions(
     store: pyesdb.Store, looks: list[int], waits: list[float | None]
 ) -> None:
     store.save_subscription("busy", select.stream("s"))

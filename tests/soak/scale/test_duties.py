@@ -28,7 +28,7 @@ def running() -> list[threading.Thread]:
     return [thread for thread in found if thread not in others]
 
 
-def test_no_thread_before_there_is_a_duty_and_none_behind_the_end() -> None:
+def test_there_is_no_thread_before_the_first_task_or_after_stop() -> None:
     duties = PeriodicTasks()
     assert running() == []
     duties.stop()
@@ -36,7 +36,7 @@ def test_no_thread_before_there_is_a_duty_and_none_behind_the_end() -> None:
     assert running() == []
 
 
-def test_a_duty_is_done_by_the_thread() -> None:
+def test_the_thread_runs_a_periodic_task() -> None:
     duties, done = PeriodicTasks(), threading.Event()
     duties.add("often", done.set, 0.001)
     duties.add("seldom", lambda: None, 1000.0)
@@ -47,7 +47,7 @@ def test_a_duty_is_done_by_the_thread() -> None:
         thread.join()
 
 
-def test_a_failing_duty_stops_no_other() -> None:
+def test_a_failing_task_stops_no_other() -> None:
     duties = PeriodicTasks()
     done: list[str] = []
 
@@ -62,7 +62,7 @@ def test_a_failing_duty_stops_no_other() -> None:
     duties.stop()
 
 
-def test_a_duty_may_end_its_own_node() -> None:
+def test_a_task_may_close_its_own_node() -> None:
     duties, ended = PeriodicTasks(), threading.Event()
 
     def stops() -> None:
@@ -73,7 +73,7 @@ def test_a_duty_may_end_its_own_node() -> None:
     assert ended.wait(30)
 
 
-def test_starting_and_stopping_at_the_same_time() -> None:
+def test_concurrent_add_and_stop_leave_no_thread() -> None:
     for _ in range(50):
         duties = PeriodicTasks()
         threads = [
@@ -89,7 +89,7 @@ def test_starting_and_stopping_at_the_same_time() -> None:
     assert running() == []
 
 
-def test_a_forgotten_database_warns_though_it_has_duties(data_dir: Path) -> None:
+def test_an_unclosed_database_warns_although_it_has_periodic_tasks(data_dir: Path) -> None:
     db = pyesdb.open(data_dir, durability="os")
     db.store().append("s", NewEvent("E"))
     assert "idle" in node_of(db).periodic_tasks._tasks

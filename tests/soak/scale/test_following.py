@@ -96,7 +96,7 @@ def drained(follow: FollowState, into: list[Any] | None = None) -> list[Any]:
 # -- signals
 
 
-def test_a_commit_between_the_look_and_the_wait_is_not_missed(
+def test_a_commit_between_the_poll_and_the_wait_is_not_missed(
     store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     follower = store.follow()
@@ -116,7 +116,7 @@ def test_a_commit_between_the_look_and_the_wait_is_not_missed(
     assert waits == []
 
 
-def test_a_commit_behind_the_registration_wakes(
+def test_a_commit_after_the_registration_wakes_the_follower(
     store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     follower = store.follow()
@@ -131,7 +131,7 @@ def test_a_commit_behind_the_registration_wakes(
     assert event is not None
 
 
-def test_a_removal_between_the_look_and_the_wait_is_not_missed(
+def test_a_removal_between_the_poll_and_the_wait_is_not_missed(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = database.create_store("going")
@@ -147,7 +147,7 @@ def test_a_removal_between_the_look_and_the_wait_is_not_missed(
         follower.get(SOON_S)
 
 
-def test_followers_are_told_behind_the_commit(store: pyesdb.Store) -> None:
+def test_followers_are_notified_after_the_commit(store: pyesdb.Store) -> None:
     """Who looks when he is told finds the event, whatever the leader does next."""
     runtime = runtime_of(store)
     found: list[int] = []
@@ -161,7 +161,7 @@ def test_followers_are_told_behind_the_commit(store: pyesdb.Store) -> None:
     assert found == [1]
 
 
-def test_a_head_never_goes_back() -> None:
+def test_a_head_never_decreases() -> None:
     head = HeadSignal()
     head.on_commit(7)
     head.on_read(5)
@@ -172,7 +172,7 @@ def test_a_head_never_goes_back() -> None:
     assert head.position == 9
 
 
-def test_a_bell_wakes_each_waiter_once() -> None:
+def test_a_signal_wakes_each_waiter_once() -> None:
     signal, waiter = Signal(), SyncWaiter()
     signal.notify()
     signal.add(waiter)
@@ -197,7 +197,7 @@ class Failing:
             raise self.errors.pop()
 
 
-def test_a_ring_that_is_interrupted_forgets_nobody() -> None:
+def test_an_interrupted_notify_still_wakes_all_waiters() -> None:
     """A signal handler's exception, raised in whoever rings: those behind it are woken, too."""
     signal, waiter = Signal(), SyncWaiter()
     signal.add(Failing(KeyboardInterrupt()))
@@ -207,7 +207,7 @@ def test_a_ring_that_is_interrupted_forgets_nobody() -> None:
     assert waiter.wait(0)
 
 
-def test_the_trouble_of_one_who_waits_is_not_the_leaders(
+def test_a_failing_waiter_does_not_fail_the_append(
     store: pyesdb.Store, caplog: pytest.LogCaptureFixture
 ) -> None:
     waiter = SyncWaiter()
@@ -218,7 +218,7 @@ def test_the_trouble_of_one_who_waits_is_not_the_leaders(
     assert "broken" in caplog.text
 
 
-def test_a_leader_that_is_interrupted_behind_its_commit_leaves_nobody_asleep(
+def test_a_leader_interrupted_after_its_commit_still_wakes_the_followers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a poller, that would find it: the directory is ours alone."""
@@ -241,7 +241,7 @@ def test_a_leader_that_is_interrupted_behind_its_commit_leaves_nobody_asleep(
         assert event.position == 2
 
 
-def test_a_head_that_was_noted_and_not_told_is_told_by_the_next_who_sees_it() -> None:
+def test_an_interrupted_notification_is_repeated_by_the_next_reader() -> None:
     head, waiter = HeadSignal(), SyncWaiter()
     head.add(Failing(KeyboardInterrupt(), KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
@@ -267,7 +267,7 @@ def test_a_page_is_bounded(store: pyesdb.Store) -> None:
 
 
 @pytest.mark.parametrize("number", range(8))
-def test_an_interrupted_read_passes_nothing_over(
+def test_an_interrupted_read_skips_nothing(
     store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     """Raised before or behind the read of a piece, whichever piece it is."""
@@ -301,7 +301,7 @@ def test_streams_of_the_system_are_left_out_unless_asked_for(database: pyesdb.Da
     assert "StoreCreated" in [e.type for e in drained(following(catalog, system=True))]
 
 
-def test_a_rare_event_is_looked_for_in_short_reads(
+def test_a_rare_event_is_searched_in_short_reads(
     store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.engine.store.reading.read.EXAMINED_MAX", 300)
@@ -319,14 +319,14 @@ def test_a_rare_event_is_looked_for_in_short_reads(
     assert examined[-1] == 2000
 
 
-def test_who_waits_keeps_no_page(store: pyesdb.Store) -> None:
+def test_a_waiting_follower_keeps_no_page(store: pyesdb.Store) -> None:
     store.append("a", new_events(50))
     follower = store.follow()
     assert len(positions(iter(lambda: follower.get(0), None))) == 50
     assert len(follower._follow._events) == 0
 
 
-def test_a_store_that_rests_in_the_middle_of_a_read(store: pyesdb.Store) -> None:
+def test_a_read_continues_after_its_store_was_closed_as_idle(store: pyesdb.Store) -> None:
     """Nothing of a follower belongs to a connection, between its pages."""
     store.append("a", new_events(300))
     follower = store.follow(select.stream("a"))
@@ -386,7 +386,7 @@ def test_idle_followers_are_not_woken_and_hold_nothing(
     asyncio.run(main())
 
 
-def test_followers_that_stand_still_are_in_nobodys_way(
+def test_stalled_followers_do_not_block_checkpoints(
     database: pyesdb.Database, store: pyesdb.Store
 ) -> None:
     """100 of 1,000 stop reading in the middle of a page: the log is moved into the file."""
@@ -510,7 +510,7 @@ def test_a_commit_that_is_seen_long_after_it_was_written_is_followed(tmp_path: P
     assert writer.returncode == 0
 
 
-def test_who_never_waits_sees_the_commits_of_others_too(
+def test_a_nonblocking_get_sees_the_commits_of_other_processes(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
     follower = store.follow()
@@ -530,7 +530,7 @@ def test_who_never_waits_sees_the_commits_of_others_too(
     asyncio.run(main())
 
 
-def test_a_file_that_is_lost_is_told_to_who_waits(
+def test_a_waiting_follower_gets_an_error_when_the_file_is_lost(
     database: pyesdb.Database, tmp_path: Path
 ) -> None:
     store = database.create_store("going")
@@ -563,13 +563,13 @@ def test_a_removal_in_another_process_ends_a_follower(
     assert [type(error) for error in ended] == [pyesdb.StoreRemoved]
 
 
-def test_who_has_the_directory_alone_polls_nothing(tmp_path: Path) -> None:
+def test_an_exclusive_database_starts_no_poller(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "own", exclusive=True) as database:
         runtime_of(database.store()).changes.head.add(SyncWaiter())
         assert "pyesdb-poll" not in [thread.name for thread in threading.enumerate()]
 
 
-def test_a_removal_is_told_without_a_poller(tmp_path: Path) -> None:
+def test_a_removal_ends_a_follower_without_a_poller(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "own", exclusive=True) as database:
         follower = database.create_store("going").follow()
         head = runtime_of(database.store("going")).changes.head
@@ -591,7 +591,7 @@ def test_a_removal_is_told_without_a_poller(tmp_path: Path) -> None:
         follower.stop()
 
 
-def test_a_store_at_rest_rests_again_behind_a_look(store: pyesdb.Store, tmp_path: Path) -> None:
+def test_an_idle_store_is_closed_again_after_a_poll(store: pyesdb.Store, tmp_path: Path) -> None:
     store.append("a", one())
     store._store().node.poller.query(runtime_of(store))
     assert store_files(tmp_path / "data") != []
@@ -600,7 +600,7 @@ def test_a_store_at_rest_rests_again_behind_a_look(store: pyesdb.Store, tmp_path
     assert store_files(tmp_path / "data") == []
 
 
-def test_a_store_that_came_to_rest_within_a_look_rests_behind_it(
+def test_a_store_that_becomes_idle_during_a_poll_is_closed_after_it(
     store: pyesdb.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store.append("a", one())
@@ -651,7 +651,7 @@ def test_a_store_may_be_written_while_another_process_holds_its_lock_file(
         assert runtime_of(reading.store()).may_be_written  # it cannot tell
 
 
-def test_a_look_at_a_store_at_rest_leaves_its_files_as_they_are(data_dir: Path) -> None:
+def test_polling_an_idle_store_leaves_its_files_unchanged(data_dir: Path) -> None:
     """Else each look of the poller would make the next one necessary."""
     append = "import os, sys, pyesdb; s = pyesdb.open(sys.argv[1]).create_store('a')"
     dying = f"{append}; s.append('s', pyesdb.NewEvent('E')); os._exit(0)"  # its log stays full
@@ -667,14 +667,14 @@ def test_a_look_at_a_store_at_rest_leaves_its_files_as_they_are(data_dir: Path) 
     assert stamps[0] == stamps[1] == stamps[2]
 
 
-def test_the_poller_of_a_closed_node_is_gone(tmp_path: Path) -> None:
+def test_closing_a_node_stops_its_poller(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "own") as database:
         runtime_of(database.store()).changes.head.add(SyncWaiter())
         assert "pyesdb-poll" in [thread.name for thread in threading.enumerate()]
     assert "pyesdb-poll" not in [thread.name for thread in threading.enumerate()]
 
 
-def test_a_poller_that_gets_no_thread_says_so_and_is_started_by_the_next_one(
+def test_a_poller_whose_thread_cannot_start_raises_and_starts_on_the_next_call(
     store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     follower = store.follow()

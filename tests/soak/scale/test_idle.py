@@ -61,7 +61,7 @@ def test_descriptors_and_threads_follow_the_stores_in_use(
         assert [store.version("use") for store in stores] == [0] * len(stores)
 
 
-def test_a_store_that_rests_costs_no_descriptor(crowd: Path) -> None:
+def test_an_idle_store_costs_no_descriptor(crowd: Path) -> None:
     with pyesdb.open(crowd) as db:
         store = db.store(CROWD[0])
         store.append("rest", NewEvent("E"))
@@ -71,7 +71,7 @@ def test_a_store_that_rests_costs_no_descriptor(crowd: Path) -> None:
         assert store.append("rest", NewEvent("E")).version == 1
 
 
-def test_many_readers_of_a_store_count_as_what_they_cost(crowd: Path) -> None:
+def test_the_readers_of_a_store_count_towards_the_descriptor_budget(crowd: Path) -> None:
     """Below the limit of stores, descriptors are the limit: the process needs some, too."""
     with pyesdb.open(crowd) as db:
         node_of(db).open_stores.budget.descriptors = 60
@@ -139,7 +139,7 @@ def test_tasks_use_many_more_stores_than_may_be_open(crowd: Path) -> None:
     asyncio.run(work())
 
 
-def test_a_read_under_way_goes_on_behind_the_rest(own_store: Any) -> None:
+def test_a_read_in_progress_continues_after_an_idle_close(own_store: Any) -> None:
     own_store.append("long", [NewEvent("E", {"n": n}) for n in range(200)])
     events = own_store.read("long")
     every = own_store.read_all(select=select.event_type("E"))
@@ -156,7 +156,7 @@ def test_a_read_under_way_goes_on_behind_the_rest(own_store: Any) -> None:
 
 
 @pytest.mark.parametrize("use", ["append", "read", "version"])
-def test_a_store_made_again_by_another_process_is_not_the_same(data_dir: Path, use: str) -> None:
+def test_a_store_recreated_by_another_process_ends_old_handles(data_dir: Path, use: str) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("acme")
         store.append("s", NewEvent("E"))
@@ -172,7 +172,7 @@ def test_a_store_made_again_by_another_process_is_not_the_same(data_dir: Path, u
 
 
 @pytest.mark.parametrize("rests", [True, False], ids=["rests", "open"])
-def test_a_template_that_another_process_changed_holds(data_dir: Path, rests: bool) -> None:
+def test_a_template_change_of_another_process_takes_effect(data_dir: Path, rests: bool) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.save_template("small", max_append_events=2)
         store = db.create_store("acme", template="small")
@@ -187,7 +187,7 @@ def test_a_template_that_another_process_changed_holds(data_dir: Path, rests: bo
         assert store.append("s", NewEvent("E")).version == 2
 
 
-def test_what_another_process_wrote_meanwhile_is_there(data_dir: Path) -> None:
+def test_writes_of_another_process_are_visible_after_an_idle_close(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("acme")
         store.append("s", NewEvent("Here"))
@@ -280,7 +280,7 @@ class InterruptedClose:
         return getattr(self._connection, name)
 
 
-def test_an_interrupt_right_behind_the_close_leaves_the_store_usable(data_dir: Path) -> None:
+def test_an_interrupt_right_after_the_close_leaves_the_store_usable(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.store()
         store.append("s", NewEvent("E"))
@@ -291,7 +291,7 @@ def test_an_interrupt_right_behind_the_close_leaves_the_store_usable(data_dir: P
         assert store.append("s", NewEvent("E")).version == 1
 
 
-def test_expiry_reaches_stores_that_rest_and_lets_them_rest(clock: Any, data_dir: Path) -> None:
+def test_expiry_runs_on_idle_stores_and_closes_them_again(clock: Any, data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         ageing = db.create_store("ageing", max_age=60)
         plain = db.create_store("plain")
@@ -308,7 +308,7 @@ def test_expiry_reaches_stores_that_rest_and_lets_them_rest(clock: Any, data_dir
         assert [len(events) for events in found] == [0, 1, 0]
 
 
-def test_what_was_long_enough_in_the_trash_is_erased(clock: Any, data_dir: Path) -> None:
+def test_expired_stores_in_the_trash_are_erased(clock: Any, data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("acme")
         db.remove_store("acme")
@@ -319,7 +319,7 @@ def test_what_was_long_enough_in_the_trash_is_erased(clock: Any, data_dir: Path)
         assert db.trash() == []
 
 
-def test_a_store_that_nobody_names_is_forgotten(data_dir: Path) -> None:
+def test_a_store_without_handles_is_dropped_from_memory(data_dir: Path) -> None:
     """What remains of a store at rest without a handle is its line in the catalog."""
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("acme").append("s", NewEvent("E"))
@@ -331,7 +331,7 @@ def test_a_store_that_nobody_names_is_forgotten(data_dir: Path) -> None:
         assert db.store("acme").version("s") == 0
 
 
-def test_why_a_store_failed_is_not_forgotten(data_dir: Path) -> None:
+def test_the_failure_of_an_idle_store_is_remembered(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("acme")
         store.append("s", NewEvent("E"))

@@ -33,7 +33,9 @@ def save_as_another_process(db: Any, most: int) -> None:
     c.append_to_catalog(node.system, c.template_stream("t"), version, c.TEMPLATE_SAVED, data)
 
 
-def test_a_change_while_a_store_looks_is_not_lost(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_during_a_settings_refresh_is_not_lost(
+    db: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A revision goes with the settings of its own moment: equal revisions say nothing new."""
     store, node = db.store("acme"), node_of(db)
     let_rest(store)
@@ -57,7 +59,7 @@ def test_a_change_while_a_store_looks_is_not_lost(db: Any, monkeypatch: pytest.M
         store.append("s", TWO)
 
 
-def test_who_could_not_look_looks_again(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_settings_refresh_is_repeated(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     store, node = db.store("acme"), node_of(db)
     let_rest(store)
     save_as_another_process(db, 1)
@@ -76,7 +78,7 @@ def test_who_could_not_look_looks_again(db: Any, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("use", ["append", "version"])
-def test_an_error_behind_the_opening_closes_the_file_again(
+def test_an_error_after_opening_closes_the_file_again(
     db: Any, monkeypatch: pytest.MonkeyPatch, use: str
 ) -> None:
     store, node = db.store("acme"), node_of(db)
@@ -98,7 +100,7 @@ def test_an_error_behind_the_opening_closes_the_file_again(
     assert store.append("s", NewEvent("E")).version == 1
 
 
-def test_who_comes_while_another_one_looks_looks_too(
+def test_a_call_during_another_calls_refresh_sees_the_new_settings(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, node = db.store("acme"), node_of(db)
@@ -125,7 +127,7 @@ def test_who_comes_while_another_one_looks_looks_too(
         reader.join()
 
 
-def test_a_file_that_was_put_back_while_its_store_rested_is_read(db: Any, data_dir: Path) -> None:
+def test_a_file_that_was_replaced_while_its_store_was_idle_is_read(db: Any, data_dir: Path) -> None:
     store = db.store("acme")
     assert store.version("s") == 0
     let_rest(store)
@@ -137,9 +139,7 @@ def test_a_file_that_was_put_back_while_its_store_rested_is_read(db: Any, data_d
     assert len(store.read("s").to_list()) == 2
 
 
-def test_expiry_that_failed_is_still_owed(
-    clock: Any, db: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failed_expiry_is_retried(clock: Any, db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     store, node = db.create_store("ageing", max_age=60), node_of(db)
     store.append("s", NewEvent("E"))
     let_rest(store)
@@ -155,7 +155,7 @@ def test_expiry_that_failed_is_still_owed(
     assert store.read("s").to_list() == []
 
 
-def test_nothing_is_owed_to_a_frozen_store(clock: Any, db: Any) -> None:
+def test_a_frozen_store_needs_no_expiry(clock: Any, db: Any) -> None:
     store, node = db.create_store("ageing", max_age=60), node_of(db)
     store.append("s", NewEvent("E"))
     db.freeze_store("ageing")
@@ -169,7 +169,7 @@ def test_nothing_is_owed_to_a_frozen_store(clock: Any, db: Any) -> None:
     assert runtime.needs_expiry
 
 
-def test_a_read_that_ends_behind_the_end_leaves_nothing_open(db: Any) -> None:
+def test_a_read_that_outlasts_its_store_leaves_nothing_open(db: Any) -> None:
     """The store ends between the look at its state and the return of the connection."""
     store = db.store("acme")
     assert store.version("s") == 0
@@ -185,7 +185,7 @@ def test_a_read_that_ends_behind_the_end_leaves_nothing_open(db: Any) -> None:
     assert readers.open == 0
 
 
-def test_interrupts_that_come_twice_leave_the_lane_free(
+def test_two_interrupts_in_a_row_leave_the_write_queue_free(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = db.store("acme")
@@ -210,7 +210,7 @@ def test_interrupts_that_come_twice_leave_the_lane_free(
     assert rests(store)
 
 
-def test_others_close_for_a_store_before_it_takes_its_lane(
+def test_other_stores_are_closed_before_a_store_enters_its_write_queue(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Closing a file may take a checkpoint, for which no call of another store waits."""

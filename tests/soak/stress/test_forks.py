@@ -43,10 +43,10 @@ def run(directory: Path, ledgers: Path, seed: int, seconds: float) -> None:
 
 
 @pytest.mark.slow
-def test_what_is_acknowledged_is_there_after_forks(data_dir: Path, tmp_path: Path) -> None:
+def test_acknowledged_events_survive_forks(data_dir: Path, tmp_path: Path) -> None:
     run(data_dir, tmp_path / "ledgers", 1, 8.0)
 
 
 @pytest.mark.stress
-def test_forks_for_minutes(data_dir: Path, tmp_path: Path) -> None:
+def test_acknowledged_events_survive_minutes_of_forks(data_dir: Path, tmp_path: Path) -> None:
     run(data_dir, tmp_path / "ledgers", SEED, stress_seconds(0.1))

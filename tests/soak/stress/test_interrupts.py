@@ -46,7 +46,9 @@ def steps(work: Callable[[], Any]) -> int:
     return low
 
 
-def test_an_append_interrupted_at_every_step(data_dir: Path, helper: Any) -> None:
+def test_an_append_interrupted_at_any_step_leaves_the_store_consistent(
+    data_dir: Path, helper: Any
+) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.store()
         store.append("s", NewEvent("E", "first"))
@@ -76,7 +78,7 @@ def check(store: Any, acknowledged: list[tuple[str, int]]) -> None:
     assert [(name, where.get(name)) for name, _ in acknowledged] == acknowledged
 
 
-def test_a_leader_interrupted_while_others_wait(data_dir: Path) -> None:
+def test_an_interrupted_leader_does_not_fail_the_waiting_callers(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, ThreadPoolExecutor(8) as pool:
         store = db.store()
         store.append("s", NewEvent("E", "first"))
@@ -98,7 +100,9 @@ def test_a_leader_interrupted_while_others_wait(data_dir: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_first_append_interrupted(data_dir: Path, helper: Any) -> None:
+def test_an_interrupted_first_append_leaves_the_store_consistent(
+    data_dir: Path, helper: Any
+) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         acknowledged: list[tuple[str, int]] = []
         for step in range(1, 900, 11):
@@ -118,7 +122,9 @@ def test_the_first_append_interrupted(data_dir: Path, helper: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", ["create", "remove", "purge"])
-def test_a_store_operation_interrupted(data_dir: Path, helper: Any, operation: str) -> None:
+def test_an_interrupted_create_or_remove_can_be_repeated(
+    data_dir: Path, helper: Any, operation: str
+) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
 
         def remove(*, missing_ok: bool = False) -> None:
@@ -143,7 +149,7 @@ def test_a_store_operation_interrupted(data_dir: Path, helper: Any, operation: s
             step += 53
 
 
-def test_sixty_interrupts_and_eight_other_threads(data_dir: Path) -> None:
+def test_sixty_interrupts_do_not_disturb_eight_other_threads(data_dir: Path) -> None:
     report = interrupted_child(data_dir, 60)
     assert report["interrupts"] == 60
 
@@ -162,7 +168,9 @@ def interrupted_child(directory: Path, count: int) -> dict[str, Any]:
 
 
 @pytest.mark.stress
-def test_five_hundred_interrupts(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_five_hundred_interrupts_do_not_disturb_other_threads(
+    data_dir: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     rounds = max(1, int(min(10, stress_seconds(0.1) / 10)))
     for number in range(rounds):
         report = interrupted_child(data_dir / str(number), 500)

@@ -48,14 +48,14 @@ def check_stored(directory: Path, reports: list[dict[str, Any]], *, lost: int = 
     return len(stored)
 
 
-def test_one_winner_per_version_and_no_hole(shared: Path) -> None:
+def test_each_version_has_one_winner_and_there_are_no_gaps(shared: Path) -> None:
     each = 6
     with children(PROCESSES, "append", shared, "s", THREADS, "count", each) as started:
         reports = run(started)
     assert check_stored(shared, reports) == PROCESSES * THREADS * each
 
 
-def test_a_killed_process_holds_nobody_up(shared: Path) -> None:
+def test_a_killed_process_blocks_no_other(shared: Path) -> None:
     with (
         children(2, "append", shared, "s", 2, "count", 5) as started,
         children(1, "stop", shared, "SIGKILL") as [victim],
@@ -71,7 +71,7 @@ def test_a_killed_process_holds_nobody_up(shared: Path) -> None:
         assert [e.position for e in store.read_all()] == list(range(1, 22))
 
 
-def test_a_stopped_holder_leaves_deadlines_and_is_named(shared: Path) -> None:
+def test_a_call_times_out_on_a_stopped_lock_holder_and_names_it(shared: Path) -> None:
     with children(1, "stop", shared, "SIGSTOP") as [holder], pyesdb.open(shared) as db:
         store = db.store("contested")
         store.version("held")
@@ -112,7 +112,9 @@ def test_a_store_held_by_a_stopped_process_can_be_closed(shared: Path) -> None:
 
 
 @pytest.mark.stress
-def test_thirty_seconds_of_four_processes(shared: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_four_processes_each_get_a_share_of_the_appends(
+    shared: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     seconds = min(30.0, stress_seconds(0.1))
     with children(PROCESSES, "append", shared, "s", THREADS, "seconds", seconds) as started:
         reports = run(started)
@@ -128,7 +130,7 @@ def test_thirty_seconds_of_four_processes(shared: Path, capsys: pytest.CaptureFi
 
 
 @pytest.mark.stress
-def test_killing_one_of_four_blocks_nobody_for_a_second(
+def test_killing_one_of_four_processes_blocks_no_other_for_a_second(
     shared: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     seconds, rounds = 4.0, max(1, int(min(5, stress_seconds(0.05) / 4)))

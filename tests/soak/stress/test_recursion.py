@@ -27,7 +27,7 @@ def deep(frames: int, work: Any) -> Any:
     return work() if frames == 0 else deep(frames - 1, work)
 
 
-def test_a_stack_that_ends_anywhere_in_an_append(data_dir: Path) -> None:
+def test_a_recursion_error_at_any_point_of_an_append_corrupts_nothing(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db, ThreadPoolExecutor(2) as pool:
         store, acknowledged, ended = db.store(), [], 0
 

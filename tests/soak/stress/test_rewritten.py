@@ -75,7 +75,7 @@ def check(directory: Path, rounds: int) -> tuple[int, int]:
     return len(acknowledged), removed
 
 
-def test_nothing_acknowledged_is_lost_in_the_trash(data_dir: Path) -> None:
+def test_no_acknowledged_event_is_lost_by_a_removal(data_dir: Path) -> None:
     check(data_dir, 5)
 
 
@@ -95,7 +95,7 @@ def test_a_handle_of_the_removed_store_never_writes_into_the_new_one(data_dir: P
         assert [e.type for e in db.store("contested").read_all()] == ["New"]
 
 
-def test_purged_while_others_write(data_dir: Path) -> None:
+def test_a_purge_during_writes_leaves_the_trash_empty(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         db.create_store("contested")
     rewrite(data_dir, 3, purge=True)
@@ -103,7 +103,7 @@ def test_purged_while_others_write(data_dir: Path) -> None:
 
 
 @pytest.mark.stress
-def test_removed_and_made_again_for_long(
+def test_no_event_lands_in_the_wrong_file_in_a_long_run(
     data_dir: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     end = time.monotonic() + stress_seconds(0.1)

@@ -15,7 +15,9 @@ from tests.support.transfer import flights
 
 
 @pytest.mark.stress
-def test_the_year_killed_five_times_and_imported_twice(tmp_path: Path) -> None:
+def test_an_import_of_the_year_that_is_killed_five_times_stores_each_event_once(
+    tmp_path: Path,
+) -> None:
     try:
         year = source.whole_year().path
     except click.UsageError as error:

@@ -51,7 +51,7 @@ def steps(store: Any) -> list[Callable[[], Any]]:
 
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("begin", [0, 1, 7, 14, 30, 60, 90])
-def test_whatever_is_done_between_two_pages_is_no_damage(busy: Any, begin: int) -> None:
+def test_changes_between_two_pages_are_not_reported_as_damage(busy: Any, begin: int) -> None:
     todo = steps(busy)
     calls = 0
 
@@ -67,7 +67,7 @@ def test_whatever_is_done_between_two_pages_is_no_damage(busy: Any, begin: int) 
 
 
 @pytest.mark.usefixtures("small_pages")
-def test_pages_of_any_size_find_the_same(tmp_path: Path) -> None:
+def test_the_findings_do_not_depend_on_the_page_size(tmp_path: Path) -> None:
     path = tmp_path / "store.db"
     lab = Lab(path)
     fill(lab)
@@ -116,7 +116,7 @@ def test_stats_take_the_same_steps_whatever_the_number_of_events(tmp_path: Path)
     assert taken[0] == taken[1]
 
 
-def test_a_missing_file_is_no_damage_but_an_error(tmp_path: Path, data_dir: Path) -> None:
+def test_a_missing_file_is_an_error_and_not_damage(tmp_path: Path, data_dir: Path) -> None:
     with pytest.raises(pyesdb.StoreFailed, match="missing"):
         verify_file(tmp_path / "store.db")
     with pyesdb.open(data_dir) as db:
@@ -137,7 +137,7 @@ def test_a_newer_format_is_an_error(tmp_path: Path) -> None:
         verify_file(lab.path)
 
 
-def test_a_store_that_cannot_even_be_opened_is_told(data_dir: Path) -> None:
+def test_a_store_that_cannot_be_opened_is_reported_with_advice(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.create_store("x").append("s", new_events(3))
     path = data_dir / "stores" / "x" / "store.db"
@@ -153,7 +153,7 @@ def test_a_store_that_cannot_even_be_opened_is_told(data_dir: Path) -> None:
         assert db.store("y").verify().ok
 
 
-def test_the_state_is_read_in_one_moment(busy: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_state_is_read_in_one_transaction(busy: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """It stands in one of two rows, and a commit between the two looks would hide both."""
     real = state.query_or_report
     looks: list[bool] = []

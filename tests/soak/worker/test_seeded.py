@@ -43,14 +43,16 @@ def run(
 
 
 @pytest.mark.parametrize("seed", ["1", *map(rare, "234")])
-def test_on_a_server(tmp_path: Path, server_site: ServerSite, seed: str) -> None:
+def test_workers_survive_seeded_faults_on_a_server(
+    tmp_path: Path, server_site: ServerSite, seed: str
+) -> None:
     seed = chosen.seed or seed
     server_site.start()
     run(tmp_path, server_site, seed, plan_rounds(seed))
 
 
 @pytest.mark.parametrize("seed", [*map(rare, "567")])
-def test_beside_a_worker_of_the_latest_release(
+def test_workers_survive_seeded_faults_beside_the_latest_release(
     tmp_path: Path, server_site: ServerSite, sources: Sources, seed: str
 ) -> None:
     seed = chosen.seed or seed
@@ -58,20 +60,24 @@ def test_beside_a_worker_of_the_latest_release(
     run(tmp_path, server_site, seed, plan_rounds(seed), (sources(LATEST), TODAY))
 
 
-def test_briefly_on_a_cluster(tmp_path: Path, cluster: Cluster) -> None:
+def test_workers_survive_one_round_of_faults_on_a_cluster(tmp_path: Path, cluster: Cluster) -> None:
     rounds = [["lose_answers", "kill_server"]]
     run(tmp_path, ClusterSite(cluster, cluster.start()), chosen.seed or "0", rounds)
 
 
 @pytest.mark.parametrize("seed", [*map(rare, "89")])
-def test_on_a_cluster(tmp_path: Path, cluster: Cluster, seed: str) -> None:
+def test_workers_survive_seeded_faults_on_a_cluster(
+    tmp_path: Path, cluster: Cluster, seed: str
+) -> None:
     seed = chosen.seed or seed
     run(tmp_path, ClusterSite(cluster, cluster.start()), seed, plan_rounds(seed))
 
 
 @pytest.mark.stress
 @pytest.mark.parametrize("target", ["server", "cluster"])
-def test_a_new_seed(tmp_path: Path, request: pytest.FixtureRequest, target: str) -> None:
+def test_workers_survive_the_faults_of_a_random_seed(
+    tmp_path: Path, request: pytest.FixtureRequest, target: str
+) -> None:
     seed = chosen.seed or os.urandom(4).hex()
     if target == "server":
         site = request.getfixturevalue("server_site")

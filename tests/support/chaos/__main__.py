@@ -30,7 +30,7 @@ MEMBERS = "members"
 
 
 def _has_other_pythons() -> bool:
-    """Make the environments of other versions, as `make release-check` does; False if there is none."""
+    """Make the environments of the other Python versions; False if there is none."""
     others = [one for one in PYTHONS if one != "{}.{}".format(*sys.version_info)]
     environments = [f".venv-{version}/.made" for version in others]
     subprocess.run(["make", "-k", *environments], cwd=Path(__file__).parents[3], check=False)

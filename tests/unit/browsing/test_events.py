@@ -24,7 +24,7 @@ def found_by(ask: Any, query: b.Previews) -> tuple[list[int], list[b.PreviewPage
 
 
 @pytest.mark.parametrize("hidden", [True, False])
-def test_previews_can_be_asked_of_a_server(hidden: bool) -> None:
+def test_previews_work_through_a_server(hidden: bool) -> None:
     query = b.Previews(hidden=hidden)
     assert codec.decode_query(codec.encode_query(query)) == query
 
@@ -73,7 +73,7 @@ SELECTORS = [
 
 
 @pytest.mark.parametrize("is_slow", [False, True])
-def test_a_search_finds_what_a_read_finds(
+def test_a_search_finds_the_same_events_as_a_read(
     store: Any, ask: Any, monkeypatch: pytest.MonkeyPatch, request: Any, is_slow: bool
 ) -> None:
     if is_slow:
@@ -90,13 +90,13 @@ def test_a_search_finds_what_a_read_finds(
 
 
 @pytest.mark.usefixtures("no_time")
-def test_a_search_without_an_index_stops_and_says_how_far_it_got(store: Any, ask: Any) -> None:
+def test_a_search_without_an_index_stops_and_reports_its_progress(store: Any, ask: Any) -> None:
     store.append("s", [NewEvent("E", {"n": n}) for n in range(10)])
     page = ask(b.Previews(select.payload({"n": 0})))
     assert (page.events, page.timed_out, page.next, page.head) == ([], True, 10, 10)
 
 
-def test_a_full_page_that_is_the_last_has_no_next(store: Any, ask: Any) -> None:
+def test_a_full_last_page_has_no_next_page(store: Any, ask: Any) -> None:
     store.append("s", [NewEvent("E")] * 3)
     assert [ask(b.Previews(limit=limit)).next for limit in (2, 3)] == [2, None]
 
@@ -205,7 +205,7 @@ def test_a_search_for_causes_is_bounded_and_can_continue(
     assert tree(chain) == ["Root", "-Cause", "--This", "---Effect", "----Deep"]
 
 
-def test_a_chain_with_too_many_effects_says_so(store: Any, ask: Any) -> None:
+def test_a_chain_with_too_many_effects_is_marked_as_truncated(store: Any, ask: Any) -> None:
     root = caused(store, "Root")
     store.append("s", [NewEvent("Effect").caused_by(root) for _ in range(causes.LINKS_MAX + 1)])
     chain = ask(b.Related(1))

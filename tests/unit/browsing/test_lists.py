@@ -124,7 +124,7 @@ def test_parked_events_are_grouped_by_reason(store: Any, ask: Any, request: Any)
     assert not ask(b.ParkedGroups("billing")).exact
 
 
-def test_a_parked_event_says_how_many_wait_for_it(store: Any, ask: Any) -> None:
+def test_a_parked_event_reports_how_many_events_wait_for_it(store: Any, ask: Any) -> None:
     store.save_subscription("billing", select.everything)
     store.save_subscription("idle", select.everything)
     store.append("s", [NewEvent("E")] * 4)
@@ -137,7 +137,9 @@ def test_a_parked_event_says_how_many_wait_for_it(store: Any, ask: Any) -> None:
     assert ask(b.SubscriptionStates("billing")).subscriptions[0].waiting_since is None
 
 
-def test_lag_in_time_is_that_of_the_oldest_selected_event(store: Any, ask: Any, clock: Any) -> None:
+def test_lag_in_time_is_the_age_of_the_oldest_selected_event(
+    store: Any, ask: Any, clock: Any
+) -> None:
     def waiting() -> list[Any]:
         states = all_of(ask, b.SubscriptionStates(limit=1), "subscriptions")
         assert [state.info for state in states] == store.subscriptions()

@@ -28,7 +28,7 @@ FIRST, SECOND = Event(1, "s", 0, "a"), Event(2, "s", 1, "b")
     "events",
     [[FIRST, SECOND], [FIRST, SECOND, Event(5, "s", 2, "late")]],
 )
-def test_right_events_are_accepted(events: list[Event]) -> None:
+def test_correct_events_are_accepted(events: list[Event]) -> None:
     check_events("shop", [A, B, LATE, NOT, OTHER], events)
 
 
@@ -95,7 +95,7 @@ def test_pauses_count_only_while_a_majority_is_healthy() -> None:
     assert longest_pause([], []) == (0, 0)
 
 
-def test_one_store_that_waits_is_noticed_while_others_go_on() -> None:
+def test_one_stalled_store_is_detected_while_others_continue() -> None:
     waits = [Wait("a", 1, 2), Wait("b", 2, 20), Wait("a", 15, 16)]
     assert longest_wait(waits, [(0, 3), (8, 30)]) == (12, "b")
     assert longest_wait(waits, [(21, 30)]) == (0, "")

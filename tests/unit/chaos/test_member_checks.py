@@ -62,7 +62,7 @@ def test_only_an_append_that_began_later_shows_that_a_store_works() -> None:
 
 
 @pytest.mark.parametrize("problem", ["", "it is joining"])
-def test_all_is_well_means_what_the_command_prints(problem: str) -> None:
+def test_all_is_well_is_judged_by_the_output_of_the_command(problem: str) -> None:
     node = NodeState("a", "a.example.com:2115", None, "", 0.0, problem)
     assert is_well(ClusterState("shop", (node,), (), "")) == (not problem)
 

@@ -128,7 +128,7 @@ def _park(shell: Shell) -> None:
             consumer.nack(next(consumer), "park", reason="bad")
 
 
-def test_every_answer_is_what_its_schema_says(
+def test_every_answer_matches_its_schema(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

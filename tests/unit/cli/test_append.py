@@ -16,7 +16,7 @@ def read(shell: Shell, *words: str) -> list[dict[str, object]]:
     return shell("read", *words, "--json").documents
 
 
-def test_one_event_with_everything(shell: Shell) -> None:
+def test_an_event_is_appended_with_all_its_fields(shell: Shell) -> None:
     id_ = str(uuid4())
     (result,) = shell(
         "append", "order-1", "OrderPlaced", '{"total": 30}', "--tag", "order:1", "--tag", "eu",
@@ -33,12 +33,12 @@ def test_one_event_with_everything(shell: Shell) -> None:
     assert event["time"] == event["created"]
 
 
-def test_without_data_it_is_an_empty_object(shell: Shell) -> None:
+def test_data_defaults_to_an_empty_object(shell: Shell) -> None:
     assert shell("append", "s", "Started").out == "1 in s: version 0, position 1\n"
     assert read(shell, "s")[0]["data"] == {}
 
 
-def test_lines_of_stdin_are_the_data_of_one_type_all_or_nothing(shell: Shell) -> None:
+def test_lines_of_stdin_are_appended_atomically_as_one_type(shell: Shell) -> None:
     lines = '{"kwh": 1}\n\n{"kwh": 2}\n[3]\n'
     assert shell("append", "meter", "Read", "-", stdin=lines).out.startswith("3 in meter")
     assert [event["data"] for event in read(shell, "meter")] == [{"kwh": 1}, {"kwh": 2}, [3]]
@@ -47,7 +47,7 @@ def test_lines_of_stdin_are_the_data_of_one_type_all_or_nothing(shell: Shell) ->
     assert len(read(shell, "meter")) == 3
 
 
-def test_what_read_prints_can_be_appended(shell: Shell) -> None:
+def test_the_output_of_read_can_be_appended(shell: Shell) -> None:
     shell("append", "a", "One", '{"n": 1}', "--tag", "x", "--metadata", '{"k": "v"}')
     shell("append", "a", "Two", '"text"')
     printed = shell("read", "a", "--json").out
@@ -58,7 +58,7 @@ def test_what_read_prints_can_be_appended(shell: Shell) -> None:
     assert [event["position"] for event in second] == [3, 4]
 
 
-def test_bytes_travel_as_base64(shell: Shell) -> None:
+def test_bytes_are_passed_as_base64(shell: Shell) -> None:
     line = {"type": "Blob", "data_base64": "AP8=", "content_type": "image/x"}
     shell("append", "s", "-", stdin=json.dumps(line))
     (event,) = read(shell, "s")
@@ -79,13 +79,13 @@ def test_shared_tags_and_metadata_go_to_every_line(shell: Shell) -> None:
     ("expected", "codes"),
     [("any", (0, 0)), ("none", (0, 4)), ("exists", (4, 0)), ("0", (4, 0)), ("1", (4, 4))],
 )
-def test_expected(shell: Shell, expected: str, codes: tuple[int, int]) -> None:
+def test_expected_is_checked(shell: Shell, expected: str, codes: tuple[int, int]) -> None:
     shell("append", "s", "T", "--expected", expected, code=codes[0])
     shell("append", "t", "T")
     shell("append", "t", "T", "--expected", expected, code=codes[1])
 
 
-def test_a_wrong_version_says_the_actual_one(shell: Shell) -> None:
+def test_the_error_for_a_wrong_version_names_the_actual_one(shell: Shell) -> None:
     shell("append", "s", "T")
     error = shell("append", "s", "T", "--expected", "7", "--json", code=4).error
     assert error["code"] == "wrong_expected_version"
@@ -102,7 +102,7 @@ def test_the_same_id_again_is_a_duplicate(shell: Shell) -> None:
     assert len(read(shell, "s")) == 1
 
 
-def test_no_lines_append_nothing(shell: Shell) -> None:
+def test_empty_stdin_appends_nothing(shell: Shell) -> None:
     assert shell("append", "s", "T", "-", stdin="").out == "nothing to append\n"
     assert shell("append", "s", "T", "-", "--json", stdin="\n").documents[0]["count"] == 0
 
@@ -147,12 +147,12 @@ def test_bad_input_is_named_and_leaves_no_event(
     assert len(read(shell, "--all")) == 1
 
 
-def test_bad_input_makes_no_directory(shell: Shell) -> None:
+def test_bad_input_creates_no_directory(shell: Shell) -> None:
     shell("append", "s", "T", "{", code=2)
     assert not shell.data.exists()
 
 
-def test_too_many_events(shell: Shell) -> None:
+def test_too_many_events_are_refused(shell: Shell) -> None:
     error = shell("append", "s", "T", "-", "--json", stdin="{}\n" * 10_001, code=2).error
     assert (error["code"], error["limit"], error["value"]) == ("limit_exceeded", 10_000, 10_001)
     shell("append", "s", "T", "-", stdin="{}\n" * 10_000)

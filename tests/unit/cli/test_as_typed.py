@@ -19,7 +19,7 @@ def config(shell: Shell, store_id: str) -> pyesdb.StoreConfig:
 
 
 @pytest.mark.parametrize("place", ['{"total": 30}', '{"a":{"b":1}}', "[1, 2]", '"text"', "null"])
-def test_data_in_the_place_of_the_directory_makes_no_database(
+def test_event_data_given_as_the_directory_creates_no_database(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -28,13 +28,13 @@ def test_data_in_the_place_of_the_directory_makes_no_database(
     assert "append STREAM TYPE" in answer.err
 
 
-def test_a_negative_number_is_data_behind_two_dashes(shell: Shell) -> None:
+def test_a_negative_number_is_data_after_two_dashes(shell: Shell) -> None:
     assert "STREAM TYPE -- -5" in shell("append", "room-1", "Read", "-5.5", code=2).err
     run_here("append", "room-1", "Read", "--data", str(shell.data), "--", "-5.5")
     assert shell("read", "room-1", "--json").documents[0]["data"] == -5.5
 
 
-def test_the_directory_has_two_names(shell: Shell) -> None:
+def test_the_directory_option_has_two_names(shell: Shell) -> None:
     assert run_here("append", "s", "T", "--dir", str(shell.data)).code == 0
     assert shell("streams").lines == ["s"]
 
@@ -62,7 +62,7 @@ def test_a_list_is_given_by_commas_or_by_more_than_one_option(shell: Shell) -> N
     assert "10MB" in shell("store", "update", "a", "--max-bytes", "10 apples", code=2).err
 
 
-def test_a_year_is_a_position_and_says_so(shell: Shell) -> None:
+def test_a_year_as_position_prints_a_warning(shell: Shell) -> None:
     shell("append", "s", "T")
     assert "2024-01-01" in shell("read", "s", "--as-of", "2024").err
     assert shell("read", "s", "--as-of", "1").err == ""
@@ -70,14 +70,16 @@ def test_a_year_is_a_position_and_says_so(shell: Shell) -> None:
     assert "the last one is 1" in shell("store", "copy", "default", "b", "--as-of", "2024").err
 
 
-def test_when_it_happened(shell: Shell) -> None:
+def test_the_time_option_sets_the_time_of_the_event(shell: Shell) -> None:
     shell("append", "s", "T", "--time", "2024-01-02")
     (event,) = shell("read", "s", "--json").documents
     assert event["time"] == "2024-01-02T00:00:00+00:00"
     assert "Invalid time" in shell("append", "s", "T", "--time", "yesterday", code=2).err
 
 
-def test_habits(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_common_spellings_of_help_version_and_completion_work(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert run_here("store", "create", "-h").out == run_here("store", "create", "--help").out
     assert run_here("version").out == f"pyesdb {pyesdb.__version__}\n"
     assert run_here("version", "--json").documents == [{"version": pyesdb.__version__}]
@@ -93,7 +95,7 @@ def test_the_catalog_is_listed_with_its_last_write(shell: Shell) -> None:
     assert [row["store"] for row in listed] == ["$system", "a", "default"]
 
 
-def test_a_table_that_is_too_wide_names_every_figure() -> None:
+def test_a_table_that_is_too_wide_labels_every_value() -> None:
     from rich.console import Console
 
     headers = ("store", "events", "streams", "subscriptions")
@@ -107,7 +109,7 @@ def test_a_table_that_is_too_wide_names_every_figure() -> None:
         assert all(word in text for word in (*headers[1:], "12,345", "1,234", "17"))
 
 
-def test_a_warning_is_a_line_for_people_or_programs(
+def test_a_warning_is_one_line_of_text_or_json(
     shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)

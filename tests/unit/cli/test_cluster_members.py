@@ -88,7 +88,7 @@ def test_without_a_folder_the_options_are_printed(cluster: ScriptedCluster) -> N
     assert run("add", D).lines == ["node d is a member already"]
 
 
-def test_a_single_node_is_told_to_take_the_new_list(cluster: ScriptedCluster) -> None:
+def test_a_single_node_is_advised_to_use_the_new_list(cluster: ScriptedCluster) -> None:
     cluster.list = replace(cluster.list, nodes=cluster.list.nodes[:1])
     answer = run("add", D, E)
     assert f"Give node a --nodes {cluster.list.to_option()}" in answer.err

@@ -11,7 +11,7 @@ from tests.support.cli.fixtures import Shell, run_here, run_there
 
 
 @pytest.mark.parametrize("shell_name", ["bash", "zsh", "fish"])
-def test_the_script_of_a_shell(shell_name: str) -> None:
+def test_the_completion_script_is_printed_for_each_shell(shell_name: str) -> None:
     answer = run_here("completion", shell_name)
     assert answer.code == 0
     assert "_PYESDB_COMPLETE" in answer.out
@@ -71,20 +71,20 @@ def filled(made: str, monkeypatch: pytest.MonkeyPatch) -> str:
         ("pyesdb schema store template show ", []),
     ],
 )
-def test_what_is_offered(
+def test_the_expected_words_are_offered(
     filled: str, line: str, words: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert offered(line) == words
     assert capfd.readouterr() == ("", "")
 
 
-def test_places_are_left_to_the_shell() -> None:
+def test_paths_are_completed_by_the_shell() -> None:
     asked = ShellComplete(main, {}, "pyesdb", "_PYESDB_COMPLETE")
     assert [item.type for item in asked.get_completions(["streams", "--data"], "x")] == ["dir"]
     assert [item.type for item in asked.get_completions(["streams", "--config"], "x")] == ["file"]
 
 
-def test_asking_makes_no_database(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_completion_creates_no_database(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYESDB_DATA_DIR", str(shell.data))
     assert offered("pyesdb store status ") == []
     monkeypatch.delenv("PYESDB_DATA_DIR")
@@ -92,7 +92,7 @@ def test_asking_makes_no_database(shell: Shell, monkeypatch: pytest.MonkeyPatch)
     assert not shell.data.exists()
 
 
-def test_a_shell_asks_the_process(made: str) -> None:
+def test_completion_works_in_a_real_process(made: str) -> None:
     answer = run_there(
         PYESDB_DATA_DIR=made,
         _PYESDB_COMPLETE="bash_complete",

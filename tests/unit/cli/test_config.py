@@ -21,7 +21,7 @@ from tests.support.config.samples import ANYWHERE, stored, toml, word
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "settings.md"
 
 
-def test_the_sample_file_has_every_setting_and_none_of_it_counts(tmp_path: Path) -> None:
+def test_the_sample_file_has_every_setting_commented_out(tmp_path: Path) -> None:
     path = tmp_path / "pyesdb.toml"
     assert run_here("config", "example").out == render_sample()
     path.write_text(render_sample())
@@ -102,7 +102,7 @@ def test_no_key_is_shown(tmp_path: Path) -> None:
         assert "KEY_OF_ALL" not in run_here("config", "show", "--config", str(file), *words).out
 
 
-def test_the_file_of_the_command_line_counts_for_new_stores(shell: Shell, tmp_path: Path) -> None:
+def test_the_config_file_applies_to_new_stores(shell: Shell, tmp_path: Path) -> None:
     file = tmp_path / "pyesdb.toml"
     file.write_text("max_stores = 2\nmax_events = 7\n")
     shell("--config", str(file), "store", "create", "acme")

@@ -47,7 +47,7 @@ def test_codes_are_distinct() -> None:
     assert len(codes) == len(set(codes))
 
 
-def test_the_docs_have_the_table_of_the_code() -> None:
+def test_the_docs_have_the_same_table_of_exit_codes() -> None:
     rows = re.findall(r"^\| (\d+) \| (.*?) \| (.*?) \|$", DOCS.read_text("utf-8"), re.MULTILINE)
     assert rows == [
         (str(row.code), row.meaning, f"`{row.family.__name__}`" if row.family else "")
@@ -70,7 +70,7 @@ def test_help_names_every_code() -> None:
         (pyesdb.Corrupt("broken"), 9),
     ],
 )
-def test_errors_that_are_hard_to_provoke(
+def test_rare_errors_print_one_line_and_their_exit_code(
     error: pyesdb.PyesdbError, code: int, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> None:
@@ -86,7 +86,7 @@ def test_errors_that_are_hard_to_provoke(
     assert described["retryable"] is error.retryable
 
 
-def test_interrupted(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_exits_130(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
@@ -94,7 +94,7 @@ def test_interrupted(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     assert shell("store", "list", code=130).err.strip() == "interrupted"
 
 
-def test_advice_is_for_errors_that_exist() -> None:
+def test_advice_exists_only_for_real_errors() -> None:
     known = {error.__name__ for error in every_error()} | set(transfer.__all__)
     assert set(failures.NEXT) <= known
 
@@ -112,7 +112,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("words", WRONG)
-def test_an_error_says_what_to_type_and_nothing_of_python(shell: Shell, words: str) -> None:
+def test_an_error_suggests_a_command_and_uses_no_python_terms(shell: Shell, words: str) -> None:
     shell("append", "s", "E")
     shell("sub", "create", "all")
     shell("store", "create", "again")
@@ -125,13 +125,15 @@ def test_an_error_says_what_to_type_and_nothing_of_python(shell: Shell, words: s
     assert not PYTHON.search(answer.err)
 
 
-def test_without_a_database_it_says_once_how_to_name_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_database_the_error_explains_once_how_to_name_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.delenv("PYESDB_DATA_DIR", raising=False)
     monkeypatch.delenv("PYESDB_URL", raising=False)
     assert run_here("read", "s").err.count("PYESDB_DATA_DIR") == 1
 
 
-def test_what_happened_is_told_whatever_a_name_looks_like(shell: Shell) -> None:
+def test_an_error_shows_a_name_with_any_punctuation(shell: Shell) -> None:
     shell("append", "s", "E")
     for name in ("a: f(x)", "it's: f(x)", "a: b"):
         assert repr(name) in shell("read", name, code=3).err

@@ -22,7 +22,7 @@ def text(*documents: object, end: str = "\r\n") -> str:
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_appended_from_a_file_of_windows(tmp_path: Path, encoding: str) -> None:
+def test_append_reads_windows_encodings(tmp_path: Path, encoding: str) -> None:
     shell = Shell(tmp_path / "data")
     shell("append", "a", "-", stdin=text(EVENT, EVENT).encode(encoding))
     shell("append", "a", "T", "-", stdin=text(EVENT["data"]).encode(encoding))
@@ -30,7 +30,7 @@ def test_appended_from_a_file_of_windows(tmp_path: Path, encoding: str) -> None:
         assert [event.json() for event in db.store().read("a")] == [EVENT["data"]] * 3
 
 
-def test_a_setting_from_a_file_of_windows(tmp_path: Path) -> None:
+def test_a_config_file_may_have_a_windows_encoding(tmp_path: Path) -> None:
     for encoding in ("utf-8-sig", "utf-16"):
         config = tmp_path / "pyesdb.toml"
         config.write_bytes('timeout = "7s"\r\n'.encode(encoding))
@@ -41,7 +41,7 @@ def test_a_setting_from_a_file_of_windows(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_sql_from_a_file_of_windows_is_read_whole(tmp_path: Path, encoding: str) -> None:
+def test_sql_in_a_windows_encoding_is_read_whole(tmp_path: Path, encoding: str) -> None:
     shell = Shell(tmp_path / "data")
     shell("append", "s", "T")
     assert "Zoë" in shell("sql", "-", stdin="SELECT 'Zoë'\r\n".encode(encoding)).out
@@ -50,7 +50,7 @@ def test_sql_from_a_file_of_windows_is_read_whole(tmp_path: Path, encoding: str)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_an_authority_from_a_file_of_windows(tmp_path: Path, encoding: str) -> None:
+def test_a_certificate_authority_may_have_a_windows_encoding(tmp_path: Path, encoding: str) -> None:
     file, _ = make_certificate(tmp_path, "ca")
     file.write_text(file.read_text(), encoding, newline="\r\n")
     assert get_tls_context(str(file)).cert_store_stats()["x509"] == 1
@@ -77,7 +77,7 @@ def test_a_bad_line_of_stdin_is_named(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"\r\n", b"[]"])
-def test_nothing_to_import_is_no_error(tmp_path: Path, content: bytes) -> None:
+def test_importing_nothing_is_not_an_error(tmp_path: Path, content: bytes) -> None:
     shell = Shell(tmp_path / "data")
     (tmp_path / "x.jsonl").write_bytes(content)
     assert shell("import", "-", "--create", stdin=content).out.startswith("0 events stored")
@@ -85,7 +85,7 @@ def test_nothing_to_import_is_no_error(tmp_path: Path, content: bytes) -> None:
 
 
 @pytest.mark.parametrize("form", ["jsonl", "cloudevents"])
-def test_a_pipeline_that_selects_nothing(tmp_path: Path, form: str) -> None:
+def test_an_empty_export_can_be_piped_into_import(tmp_path: Path, form: str) -> None:
     shell = Shell(tmp_path / "data")
     shell("append", "s", "T")
     nothing = shell("export", "-", "--stream", "other", "--format", form)
@@ -96,14 +96,14 @@ def test_a_pipeline_that_selects_nothing(tmp_path: Path, form: str) -> None:
 @pytest.mark.parametrize(
     "last", ['{"stream": "s", "type": ""}', '{"stream": "s", "kind": 1}', "[1]"]
 )
-def test_the_fault_of_a_last_line_without_end_is_named(tmp_path: Path, last: str) -> None:
+def test_an_error_in_an_unterminated_last_line_names_the_line(tmp_path: Path, last: str) -> None:
     (tmp_path / "x.jsonl").write_text(text(EVENT) + last, "utf-8")
     answer = Shell(tmp_path / "data")("import", str(tmp_path / "x.jsonl"), "--create", code=2)
     assert "x.jsonl, line 2: " in answer.err
     assert "cut off" not in answer.err
 
 
-def test_what_converts_a_file_is_told_whole(tmp_path: Path) -> None:
+def test_the_advice_for_converting_a_file_is_printed_in_full(tmp_path: Path) -> None:
     """Advice for who writes Python is left out, but not that for who wrote the file with it."""
     (tmp_path / "x.json").write_text('{"stream": {"0": "s"}, "type": {"0": "T"}}')
     answer = Shell(tmp_path / "data")("import", str(tmp_path / "x.json"), "--create", code=2)
@@ -125,7 +125,9 @@ def test_text_of_a_code_page_needs_its_name(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "name", ["shop.csv", "shop.PARQUET", "shop.jsonl.xz", "shop.csv.gz", "shop.SQL.zst"]
 )
-def test_a_name_that_promises_something_else_is_refused(tmp_path: Path, name: str) -> None:
+def test_a_file_whose_extension_does_not_match_its_content_is_refused(
+    tmp_path: Path, name: str
+) -> None:
     shell = Shell(tmp_path / "data")
     shell("append", "s", "T")
     assert ".jsonl" in shell("export", str(tmp_path / name), code=2).err

@@ -23,7 +23,9 @@ def test_a_malformed_argument_is_explained(text: str, cause: str) -> None:
         json_text(text, "DATA")
 
 
-def test_arguments_lines_and_files_take_a_mark_and_null(shell: Shell, tmp_path: Path) -> None:
+def test_arguments_lines_and_files_accept_a_byte_order_mark_and_null(
+    shell: Shell, tmp_path: Path
+) -> None:
     data = {"text": "a\u2028b\x85c"}
     event = {"stream": "s", "type": "E", "data": data, "metadata": None, "tags": None}
     line = "\ufeff" + json.dumps(event, ensure_ascii=False)

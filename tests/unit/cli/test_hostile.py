@@ -33,7 +33,7 @@ STEERING = "\u009b31m\u202e\u2028"
         "append $s T 1",
     ],
 )
-def test_bad_input_makes_no_directory(shell: Shell, line: str) -> None:
+def test_bad_input_creates_no_directory(shell: Shell, line: str) -> None:
     words = [word.format(file=__file__) for word in line.split()]
     answer = run_here(*words, "--data", str(shell.data))
     assert answer.code in (2, 3, 9), answer
@@ -41,7 +41,7 @@ def test_bad_input_makes_no_directory(shell: Shell, line: str) -> None:
 
 
 @pytest.mark.parametrize("option", ["--store", "--data", "--config"])
-def test_an_unset_variable_is_not_the_default(shell: Shell, option: str) -> None:
+def test_an_empty_argument_is_not_taken_for_the_default(shell: Shell, option: str) -> None:
     """`--store "$TENANT"`: what belongs to a tenant never lands in the default store."""
     shell("append", "s", "T", "1")
     answer = run_here("--data", str(shell.data), "append", "s", "T", "2", option, "")
@@ -63,7 +63,9 @@ def test_an_unset_variable_is_not_the_default(shell: Shell, option: str) -> None
         "doctor here",
     ],
 )
-def test_out_of_range(shell: Shell, tmp_path: Path, line: str) -> None:
+def test_values_out_of_range_never_cause_a_traceback(
+    shell: Shell, tmp_path: Path, line: str
+) -> None:
     """An answer or a usage error, never a traceback (the runner would raise it)."""
     shell("append", "s", "T", "1")
     file = tmp_path / "file"
@@ -81,7 +83,7 @@ def test_out_of_range(shell: Shell, tmp_path: Path, line: str) -> None:
         ("store", "clean", "--action", "remove", "--older-than", "1ms", "--prefix", ""),
     ],
 )
-def test_a_prefix_never_means_more_than_it_says(shell: Shell, words: tuple[str, ...]) -> None:
+def test_an_ambiguous_use_of_prefix_is_refused(shell: Shell, words: tuple[str, ...]) -> None:
     shell("append", "tenant-b-a", "T", "1")
     shell("store", "create", "a")
     answer = shell(*words, code=2)
@@ -89,7 +91,7 @@ def test_a_prefix_never_means_more_than_it_says(shell: Shell, words: tuple[str, 
     assert len(shell("store", "list", "--json").documents) == 2
 
 
-def test_what_steers_a_terminal_is_spelled_out(shell: Shell) -> None:
+def test_terminal_control_characters_are_escaped(shell: Shell) -> None:
     data = json.dumps({"a": STEERING}, ensure_ascii=False)
     shell("append", "s", "T", data)
     shell("store", "create", "a", "--description", f"\x1b[31m{STEERING}")
@@ -108,7 +110,7 @@ TOO_DEEP = b"[" * 100_000 + b"]" * 100_000
 
 
 @pytest.mark.parametrize("data", [b"{not json", b'"\\ud800"', b"1e400", b"1" * 5000, TOO_DEEP, b""])
-def test_data_that_only_says_it_is_json_is_shown_as_bytes(
+def test_invalid_data_declared_as_json_is_shown_as_bytes(
     shell: Shell, data: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One such event does not hide those behind it. Format 1 may have it: it was not checked."""
@@ -136,7 +138,7 @@ def test_a_time_outside_the_calendar_is_refused(shell: Shell, moment: str, tmp_p
     assert len(shell("read", "s").lines) == 1
 
 
-def test_a_failing_store_leaves_the_others_their_answers(shell: Shell) -> None:
+def test_a_failing_store_does_not_suppress_the_answers_of_the_others(shell: Shell) -> None:
     for name in "abc":
         shell("store", "create", name, "--durability", "os")
     (shell.data / "stores" / "b" / "store.db").unlink()
@@ -185,7 +187,7 @@ def shelled(script: str, **more: str) -> tuple[int, str]:
 
 
 @pytest.mark.slow
-def test_closed_and_full_streams(shell: Shell) -> None:
+def test_closed_full_and_ascii_output_streams_are_handled(shell: Shell) -> None:
     shell("append", "s", "T", '"\u00e4"')
     there = f"--data {shell.data}"
     assert shelled(f"$P {there} append s - <&-") == (0, "nothing to append\n")

@@ -22,7 +22,7 @@ def data_of(shell: Shell, store: str) -> list[Any]:
     return [e["data"] for e in shell("read", "--all", "--store", store, "--json").documents]
 
 
-def test_out_of_the_trash_under_another_id(filled: Shell) -> None:
+def test_a_store_is_recovered_under_another_id(filled: Shell) -> None:
     filled("store", "remove", "acme")
     (trashed,) = filled("store", "trash", "--json").documents
     assert (trashed["store"], trashed["bytes"] > 0) == ("acme", True)
@@ -34,7 +34,7 @@ def test_out_of_the_trash_under_another_id(filled: Shell) -> None:
     assert filled("store", "recover", "acme", "--as", "older", code=4).code == 4
 
 
-def test_purge_of_what_is_in_the_trash(filled: Shell) -> None:
+def test_purge_erases_a_store_in_the_trash(filled: Shell) -> None:
     filled("store", "remove", "acme")
     filled("store", "remove", "acme", "--purge")
     assert filled("store", "trash", "--json").documents == []
@@ -51,7 +51,7 @@ def test_update_needs_a_setting_and_refuses_wrong_ones(filled: Shell) -> None:
     )
 
 
-def test_a_frozen_store_says_how_to_thaw_it(filled: Shell) -> None:
+def test_the_error_for_a_frozen_store_explains_how_to_thaw_it(filled: Shell) -> None:
     filled("store", "freeze", "acme")
     assert "store thaw" in filled("append", "s", "Counted", "--store", "acme", code=6).err
     assert filled("store", "list", "--status", "frozen", "--json").documents[0]["store"] == "acme"
@@ -59,7 +59,7 @@ def test_a_frozen_store_says_how_to_thaw_it(filled: Shell) -> None:
     filled("append", "s", "Counted", "--store", "acme")
 
 
-def test_clean_says_what_it_would_do_and_does_it(filled: Shell) -> None:
+def test_clean_previews_its_actions_and_then_runs_them(filled: Shell) -> None:
     words = ("store", "clean", "--action", "remove", "--idle-for", "1ms", "--json")
     assert [row["done"] for row in filled(*words, "--dry-run").documents] == [False]
     assert [row["store"] for row in filled(*words, "--keep", "acme").documents] == []
@@ -70,7 +70,7 @@ def test_clean_says_what_it_would_do_and_does_it(filled: Shell) -> None:
     assert "30d" in filled("store", "clean", "--action", "freeze", "--idle-for", "x", code=2).err
 
 
-def test_backup_restore_copy(filled: Shell, tmp_path: Path) -> None:
+def test_a_store_is_backed_up_restored_and_copied(filled: Shell, tmp_path: Path) -> None:
     path = str(tmp_path / "acme.backup")
     filled("store", "backup", "acme", path)
     assert filled("store", "backup", "acme", path, code=2).code == 2
@@ -97,11 +97,11 @@ def test_backup_restore_copy(filled: Shell, tmp_path: Path) -> None:
         ["--all", "--dir", "d", "--keep", "0"],
     ],
 )
-def test_a_backup_is_of_one_or_of_all(filled: Shell, words: list[str]) -> None:
+def test_backup_takes_either_one_store_or_all(filled: Shell, words: list[str]) -> None:
     filled("store", "backup", *words, code=2)
 
 
-def test_a_backup_of_all_names_what_is_missing(filled: Shell, tmp_path: Path) -> None:
+def test_a_backup_of_all_names_the_missing_stores(filled: Shell, tmp_path: Path) -> None:
     words = ("store", "backup", "--all", "--dir", str(tmp_path / "backups"), "--json")
     filled("store", "create", "broken")
     assert [row["store"] for row in filled(*words).documents] == ["acme", "broken", "default"]
@@ -113,7 +113,7 @@ def test_a_backup_of_all_names_what_is_missing(filled: Shell, tmp_path: Path) ->
     assert "1 of 3 stores without a backup: broken" in answer.err
 
 
-def test_templates(shell: Shell) -> None:
+def test_templates_are_saved_applied_and_removed(shell: Shell) -> None:
     shell("store", "template", "save", "small", "--max-events", "5")
     shell("store", "create", "a", "--template", "small")
     shell("store", "create", "b", "--template", "smal", code=2)
@@ -126,7 +126,7 @@ def test_templates(shell: Shell) -> None:
     shell("store", "template", "remove", "small", code=2)
 
 
-def test_nothing_but_writers_makes_a_directory(shell: Shell) -> None:
+def test_only_writing_commands_create_a_directory(shell: Shell) -> None:
     for words in (
         ["store", "trash"], ["store", "recover", "a"], ["store", "update", "a", "--timeout", "1"],
         ["store", "freeze", "a"], ["store", "copy", "a", "b"], ["store", "backup", "a", "x"],

@@ -51,18 +51,20 @@ def numbers(shell: Shell, *words: str) -> Sequence[int]:
         (("--all", "--tag", "nowhere"), []),
     ],
 )
-def test_what_is_read(filled: Shell, words: tuple[str, ...], found: list[int]) -> None:
+def test_the_options_select_the_events(
+    filled: Shell, words: tuple[str, ...], found: list[int]
+) -> None:
     assert numbers(filled, *words) == found
 
 
-def test_a_line_for_people(filled: Shell) -> None:
+def test_an_event_is_printed_as_one_readable_line(filled: Shell) -> None:
     (line,) = filled("read", "a", "--limit", "1").lines
     assert line.split()[0] == "1"
     assert "a@0  Odd" in line
     assert line.endswith('{"n": 1} #left #low')
 
 
-def test_an_event_as_json_has_these_keys(filled: Shell) -> None:
+def test_an_event_as_json_has_the_documented_keys(filled: Shell) -> None:
     (event,) = filled("read", "a", "--limit", "1", "--json").documents
     assert list(event) == [
         "position", "stream", "version", "type", "id", "created", "time", "tags", "metadata",
@@ -70,14 +72,14 @@ def test_an_event_as_json_has_these_keys(filled: Shell) -> None:
     ]  # fmt: skip
 
 
-def test_stores_are_apart(filled: Shell) -> None:
+def test_stores_are_separate(filled: Shell) -> None:
     filled("store", "create", "other")
     filled("append", "a", "Odd", '{"n": 7}', "--store", "other")
     assert numbers(filled, "--all", "--store", "other") == [7]
     assert numbers(filled, "a") == [1, 3, 5]
 
 
-def test_options_may_stand_before_the_command(filled: Shell) -> None:
+def test_options_may_come_before_the_command(filled: Shell) -> None:
     filled("store", "create", "other")
     assert filled("--store", "other", "--json", "read", "--all").documents == []
     assert (
@@ -106,12 +108,12 @@ def test_a_missing_stream_is_an_error(filled: Shell) -> None:
         (("a\x00",), "control"),
     ],
 )
-def test_bad_input(filled: Shell, words: tuple[str, ...], says: str) -> None:
+def test_bad_input_exits_2_with_a_reason(filled: Shell, words: tuple[str, ...], says: str) -> None:
     assert says in filled("read", *words, code=2).err
     assert filled("read", *words, "--json", code=2).error["exit_code"] == 2
 
 
-def test_streams(filled: Shell) -> None:
+def test_streams_are_listed_by_prefix_and_in_pages(filled: Shell) -> None:
     filled("append", "c-1", "Odd")
     assert filled("streams").lines == ["a", "b", "c-1"]
     assert filled("streams", "--prefix", "c").lines == ["c-1"]

@@ -3,7 +3,7 @@
 from tests.support.cli.fixtures import Shell, run_here
 
 
-def test_a_preview_and_a_redaction(shell: Shell) -> None:
+def test_a_redaction_does_what_its_preview_showed(shell: Shell) -> None:
     shell("append", "a", "Named", '{"name":"Ada","n":1}')
     shell("store", "update", "default", "--allow-redaction", "true")
     line = "redact", "--payload", "name=Ada", "--set", "name=***", "--set", "n=1.10"

@@ -61,7 +61,7 @@ def options_of_serve(*words: str, **variables: str) -> dict[str, Any]:
     return seen
 
 
-def test_the_table_has_every_lasting_option() -> None:
+def test_the_table_has_every_persistent_option() -> None:
     elsewhere = {
         "--kurrent",
         "--backup-to",

@@ -40,14 +40,14 @@ def test_settings_are_stored_and_shown_with_their_origin(shell: Shell) -> None:
     assert people.splitlines()[-1].startswith("data_dir: ")
 
 
-def test_stores_by_tag(shell: Shell) -> None:
+def test_stores_are_listed_by_tag(shell: Shell) -> None:
     shell("store", "create", "acme", "--set", 'tags=["eu"]')
     shell("store", "create", "globex", "--set", 'tags=["us"]')
     listed = shell("store", "list", "--tag", "eu", "--json").documents
     assert [row["store"] for row in listed] == ["acme"]
 
 
-def test_status(shell: Shell) -> None:
+def test_status_prints_the_status_of_a_store(shell: Shell) -> None:
     shell("store", "create", "acme")
     assert shell("store", "status", "acme").out == "running\n"
     assert shell("store", "status", "acme", "--json").documents == [
@@ -113,7 +113,7 @@ def test_a_missing_directory_is_an_error_and_stays_missing(
     assert not shell.data.exists()
 
 
-def test_a_directory_of_something_else(shell: Shell) -> None:
+def test_a_directory_with_foreign_files_is_refused(shell: Shell) -> None:
     shell.data.mkdir()
     (shell.data / "letter.txt").write_text("dear reader")
     for words in (("store", "list"), ("store", "create", "acme"), ("append", "s", "T")):
@@ -121,14 +121,14 @@ def test_a_directory_of_something_else(shell: Shell) -> None:
     assert [path.name for path in shell.data.iterdir()] == ["letter.txt"]
 
 
-def test_no_directory_at_all() -> None:
+def test_without_a_directory_the_error_names_the_option() -> None:
     answer = run_here("store", "list")
     assert answer.code == 2
     assert "--data" in answer.err
     assert "PYESDB_DATA_DIR" in answer.err
 
 
-def test_scavenge_says_what_is_left_and_what_to_do(
+def test_scavenge_reports_remaining_data_and_the_remedy(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scavenging, "REWRITE_BYTES", 1000)

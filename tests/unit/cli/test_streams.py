@@ -16,7 +16,7 @@ def filled(shell: Shell) -> Shell:
     return shell
 
 
-def test_a_recovery_says_what_has_not_come_back(filled: Shell) -> None:
+def test_a_recovery_reports_the_events_that_it_could_not_recover(filled: Shell) -> None:
     filled("stream", "delete", "order-0")
     filled("stream", "metadata", "order-0", "--max-count", "1", "--missing-ok")
     assert filled("stream", "recover", "order-0").out == (
@@ -26,7 +26,7 @@ def test_a_recovery_says_what_has_not_come_back(filled: Shell) -> None:
     assert "no deletion or truncation" in filled("stream", "recover", "order-0", code=4).err
 
 
-def test_a_stream_from_truncation_to_tombstone(filled: Shell) -> None:
+def test_a_stream_can_be_truncated_deleted_and_tombstoned(filled: Shell) -> None:
     (info,) = filled("stream", "truncate", "order-0", "--before", "1", "--json").documents
     assert (info["first_version"], info["count"]) == (1, 1)
     (info,) = filled("stream", "metadata", "order-0", "--max-age", "30d", "--json").documents
@@ -43,7 +43,7 @@ def test_a_stream_from_truncation_to_tombstone(filled: Shell) -> None:
 
 
 @pytest.mark.slow
-def test_revisions_missing_streams_and_hidden_events(filled: Shell) -> None:
+def test_options_for_revisions_missing_streams_and_hidden_events_work(filled: Shell) -> None:
     change = "stream", "metadata", "new", "--max-count", "1", "--json"
     filled(*change, code=3)
     assert filled(*change, "--missing-ok").documents[0]["revision"] == 1
@@ -56,7 +56,7 @@ def test_revisions_missing_streams_and_hidden_events(filled: Shell) -> None:
     filled("read", "order-1", "--no-hidden", code=2)
 
 
-def test_snapshots_from_stdin(filled: Shell) -> None:
+def test_snapshots_are_recorded_from_stdin_shown_and_deleted(filled: Shell) -> None:
     filled("snapshot", "record", "cart", "order-1", "1", "-", stdin='{"total": 3}')
     filled("snapshot", "record", "cart", "order-1", "1", '{"total": 4}', code=4)
     filled("snapshot", "record", "cart", "order-1", "1", "{", code=2)
@@ -78,16 +78,18 @@ def test_snapshots_from_stdin(filled: Shell) -> None:
         (["--type", "Placed", "--after", "3"], [3]),
     ],
 )
-def test_a_selection(filled: Shell, words: list[str], numbers: list[int]) -> None:
+def test_selector_options_select_the_matching_events(
+    filled: Shell, words: list[str], numbers: list[int]
+) -> None:
     found = filled("read", "--all", "--json", *words).documents
     assert [event["data"]["n"] for event in found] == numbers
 
 
-def test_a_selection_that_is_none(filled: Shell) -> None:
+def test_a_malformed_selector_option_is_refused(filled: Shell) -> None:
     assert "PATH=VALUE" in filled("read", "--all", "--payload", "n", code=2).err
 
 
-def test_the_audit_names_who_and_what(filled: Shell) -> None:
+def test_the_audit_names_the_actor_and_the_action(filled: Shell) -> None:
     filled("store", "create", "acme")
     lines = filled("audit", "--store", "acme").lines
     assert lines[0].split() == ["POSITION", "WHEN", "WHO", "WHAT", "OF", "WITH"]

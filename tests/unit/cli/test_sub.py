@@ -43,7 +43,7 @@ def handle(shell: Shell, count: int, *, poison: tuple[int, ...] = ()) -> list[in
         return found
 
 
-def test_made_and_listed(filled: Shell) -> None:
+def test_subscriptions_are_created_and_listed(filled: Shell) -> None:
     filled("sub", "create", "some", "--type", "E", "--stream", "a", "--after", "4", "--window", "7")
     filled("sub", "create", "late", "--after", "end", "--order", "none", "--ack-timeout", "2min")
     rows = {row["subscription"]: row for row in filled("sub", "list", "--json").documents}
@@ -58,7 +58,7 @@ def test_made_and_listed(filled: Shell) -> None:
     assert "all" in filled("sub", "list").out
 
 
-def test_made_twice(filled: Shell) -> None:
+def test_creating_twice_needs_exist_ok(filled: Shell) -> None:
     filled("sub", "create", "all", "--max-retries", "0")
     error = filled("sub", "create", "all", "--window", "3", "--json", code=4).error
     assert error["code"] == "subscription_already_exists"
@@ -73,14 +73,14 @@ def test_a_replaced_name_cannot_be_created_again(filled: Shell) -> None:
     assert "--exist-ok" not in error["next"]
 
 
-def test_status_tells_how_far_it_is(filled: Shell) -> None:
+def test_status_shows_the_position_and_the_lag(filled: Shell) -> None:
     assert (status(filled)["position"], status(filled)["lag"]) == (0, 10)
     assert handle(filled, 4) == [1, 2, 3, 4]
     assert status(filled)["in_flight"] == 0
     assert "lag" in filled("sub", "status", "all").out
 
 
-def test_settings_are_changed(filled: Shell) -> None:
+def test_update_changes_the_given_settings(filled: Shell) -> None:
     filled("sub", "update", "all", "--window", "9", "--on-poison", "park_event")
     found = status(filled)["settings"]
     assert (found["window"], found["on_poison"], found["max_retries"]) == (9, "park_event", 0)
@@ -101,7 +101,7 @@ def test_settings_are_changed(filled: Shell) -> None:
         ("update", "all", "--ack-timeout", "0"),
     ],
 )
-def test_what_makes_no_sense(filled: Shell, words: tuple[str, ...]) -> None:
+def test_bad_arguments_exit_2(filled: Shell, words: tuple[str, ...]) -> None:
     assert filled("sub", *words, code=2).err
 
 
@@ -113,12 +113,12 @@ def test_what_makes_no_sense(filled: Shell, words: tuple[str, ...]) -> None:
         ("discard", "none", "--all"), ("watch", "none"),
     ],
 )  # fmt: skip
-def test_one_that_is_not_there(filled: Shell, words: tuple[str, ...]) -> None:
+def test_a_missing_subscription_exits_3(filled: Shell, words: tuple[str, ...]) -> None:
     error = filled("sub", *words, "--json", code=3).error
     assert error["code"] == "subscription_not_found"
 
 
-def test_what_is_parked_is_shown_replayed_and_discarded(filled: Shell) -> None:
+def test_parked_events_are_shown_replayed_and_discarded(filled: Shell) -> None:
     handle(filled, 10, poison=(1, 2))
     rows = filled("sub", "parked", "all", "--json").documents
     assert [(row["position"], row["stream"], row["reason"]) for row in rows] == [
@@ -136,7 +136,7 @@ def test_what_is_parked_is_shown_replayed_and_discarded(filled: Shell) -> None:
     assert status(filled)["parked"] == 0
 
 
-def test_started_again(filled: Shell) -> None:
+def test_reset_restarts_at_the_given_position(filled: Shell) -> None:
     handle(filled, 10)
     filled("sub", "reset", "all", "--after", "8", "--yes")
     assert handle(filled, 10) == [9, 10]
@@ -144,12 +144,12 @@ def test_started_again(filled: Shell) -> None:
     assert handle(filled, 10) == []
 
 
-def test_removed(filled: Shell) -> None:
+def test_remove_deletes_the_subscription(filled: Shell) -> None:
     filled("sub", "remove", "all")
     assert filled("sub", "list", "--json").documents == []
 
 
-def test_watched_until_interrupted(filled: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_runs_until_it_is_interrupted(filled: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     pauses = iter([lambda: handle(filled, 10), lambda: None])
 
     def sleep(_: float) -> None:
@@ -164,12 +164,12 @@ def test_watched_until_interrupted(filled: Shell, monkeypatch: pytest.MonkeyPatc
     assert watched.err == ""
 
 
-def test_watched_a_number_of_times(filled: Shell) -> None:
+def test_watch_stops_at_its_limit(filled: Shell) -> None:
     (line,) = filled("sub", "watch", "all", "--every", "1ms", "--limit", "3").lines
     assert line.startswith("position 0, lag 10, in flight 0")
 
 
-def test_the_help_says_what_counts_where_nothing_is_said(filled: Shell) -> None:
+def test_the_help_shows_the_real_defaults(filled: Shell) -> None:
     told = " ".join(run_here("sub", "create", "--help").out.split())
     defaults = re.findall(r"--([a-z-]+) (?:(?! --).)*?\[default: ([^\];]+)", told)
     filled("sub", "create", "plain")
@@ -192,7 +192,7 @@ def test_a_subscription_starts_after_a_time(filled: Shell) -> None:
 
 
 @pytest.mark.parametrize("end", ["end", "END", "End"])
-def test_the_end_in_any_spelling(filled: Shell, end: str) -> None:
+def test_end_is_accepted_in_any_spelling(filled: Shell, end: str) -> None:
     filled("sub", "create", "late", "--after", end)
     assert status(filled, "late")["lag"] == 0
     assert "N|end" in run_here("sub", "create", "--help").out

@@ -44,11 +44,13 @@ def numbers(shell: Shell, *words: str) -> Sequence[int]:
         (("a", "--type", "Odd", "-n", "1", "--limit", "1"), [29]),
     ],
 )
-def test_what_is_stored(filled: Shell, words: tuple[str, ...], found: list[int]) -> None:
+def test_the_options_select_the_stored_events(
+    filled: Shell, words: tuple[str, ...], found: list[int]
+) -> None:
     assert numbers(filled, *words) == found
 
 
-def test_lines_for_people(filled: Shell) -> None:
+def test_an_event_is_printed_as_one_readable_line(filled: Shell) -> None:
     (line,) = filled("tail", "-n", "1", "--limit", "1").lines
     assert "b@14" in line
 
@@ -57,16 +59,16 @@ def test_lines_for_people(filled: Shell) -> None:
     "words",
     [("--lines", "3", "--after", "2"), ("--limit", "0"), ("--after", "-1"), ("--lines", "x")],
 )
-def test_what_makes_no_sense(filled: Shell, words: tuple[str, ...]) -> None:
+def test_bad_arguments_exit_2(filled: Shell, words: tuple[str, ...]) -> None:
     assert filled("tail", *words, code=2).err
 
 
-def test_it_makes_no_database(shell: Shell) -> None:
+def test_tail_creates_no_database(shell: Shell) -> None:
     shell("tail", code=3)
     assert not shell.data.exists()
 
 
-def test_it_goes_on_until_it_is_interrupted(filled: Shell) -> None:
+def test_tail_runs_until_it_is_interrupted(filled: Shell) -> None:
     """As a process of its own: what others append comes, a line each, at once."""
     words = ["tail", "--after", "28", "--json", "--data", str(filled.data)]
     following = subprocess.Popen(
@@ -85,7 +87,9 @@ def test_it_goes_on_until_it_is_interrupted(filled: Shell) -> None:
     assert (out, err, following.returncode) == ("", "", 0)
 
 
-def test_removal_ends_it_with_an_error(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removing_the_store_ends_tail_with_an_error(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
     shell("store", "create", "going")
     shell("append", "s", "E", "--store", "going")
     printed: list[str] = []
@@ -100,7 +104,7 @@ def test_removal_ends_it_with_an_error(shell: Shell, monkeypatch: pytest.MonkeyP
     assert (answer.code, answer.error["code"], printed) == (8, "store_removed", ["s"])
 
 
-def test_a_stream_that_never_was_is_named_before_it_is_waited_for(
+def test_tail_warns_before_it_waits_for_a_missing_stream(
     filled: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     note = tail._warn_if_no_stream
@@ -117,7 +121,7 @@ def test_a_stream_that_never_was_is_named_before_it_is_waited_for(
     assert filled("tail", "a", "-n", "1", "--limit", "1").err == ""
 
 
-def test_it_is_found_under_the_name_that_python_has(filled: Shell) -> None:
+def test_the_python_names_of_commands_are_hidden_aliases(filled: Shell) -> None:
     (line,) = filled("follow", "-n", "1", "--limit", "1").lines
     assert "b@14" in line
     assert filled("subscription", "list", "--json").documents == []

@@ -24,7 +24,7 @@ def test_top_sorts_the_stores(shell: Shell) -> None:
 
 
 @pytest.mark.slow
-def test_a_terminal_shows_it_live_until_ctrl_c(shell: Shell) -> None:
+def test_top_refreshes_on_a_terminal_until_ctrl_c(shell: Shell) -> None:
     shell("append", "s", "E")
     control, terminal = pty.openpty()
     command = [sys.executable, "-m", "pyesdb.cli", "top", "--every", "10ms"]

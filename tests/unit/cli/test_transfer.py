@@ -34,7 +34,7 @@ def positions(path: Path) -> list[int]:
     return [json.loads(line)["position"] for line in path.read_bytes().splitlines()[1:-1]]
 
 
-def test_there_and_back_and_again(filled: Shell, tmp_path: Path) -> None:
+def test_a_repeated_import_of_an_export_stores_nothing_twice(filled: Shell, tmp_path: Path) -> None:
     file = str(tmp_path / "all.jsonl.gz")
     assert filled("export", file).out == f"5 events up to position 5 to {file}\n"
     assert filled("import", file, "--store", "b").out.startswith("5 events stored (source store:")
@@ -56,14 +56,16 @@ def test_there_and_back_and_again(filled: Shell, tmp_path: Path) -> None:
         (["--after", "1", "--before", "4"], [2, 3]),
     ],
 )
-def test_selections(filled: Shell, tmp_path: Path, options: list[str], expected: list[int]) -> None:
+def test_export_applies_the_selector_options(
+    filled: Shell, tmp_path: Path, options: list[str], expected: list[int]
+) -> None:
     (answer,) = filled("export", str(tmp_path / "x"), *options, "--json").documents
     assert positions(tmp_path / "x") == expected
     assert answer["events"] == len(expected)
     assert set(answer) == {"events", "bytes", "digest", "head", "source"}
 
 
-def test_through_a_pipe(filled: Shell) -> None:
+def test_export_can_be_piped_into_import(filled: Shell) -> None:
     for form in ("jsonl", "cloudevents"):
         out = filled("export", "-", "--format", form, "--json")
         assert json.loads(out.err)["events"] == 5
@@ -75,13 +77,13 @@ def test_through_a_pipe(filled: Shell) -> None:
     assert people.err == "5 events up to position 5 to -\n"
 
 
-def test_what_read_prints_can_be_imported(filled: Shell) -> None:
+def test_the_output_of_read_can_be_imported(filled: Shell) -> None:
     printed = filled("read", "--all", "--json").out
     assert filled("import", "-", "--store", "b", stdin=printed).out.startswith("5 events stored")
     assert "5 were there" in filled("import", "-", "--store", "b", stdin=printed).out
 
 
-def test_a_missing_store_is_made_only_if_asked(tmp_path: Path) -> None:
+def test_a_missing_store_is_created_only_on_request(tmp_path: Path) -> None:
     file = tmp_path / "x.jsonl"
     file.write_text('{"stream": "s", "type": "T"}\n', "utf-8")
     new = Shell(tmp_path / "new")
@@ -95,7 +97,7 @@ def test_a_missing_store_is_made_only_if_asked(tmp_path: Path) -> None:
     assert len(new("read", "s", "--store", "c").lines) == 1
 
 
-def test_trouble_with_the_file(filled: Shell, tmp_path: Path) -> None:
+def test_file_errors_are_explained(filled: Shell, tmp_path: Path) -> None:
     file = tmp_path / "x.jsonl"
     filled("export", str(file))
     assert "exists" in filled("export", str(file), code=2).err
@@ -121,7 +123,7 @@ def test_trouble_with_the_file(filled: Shell, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("with_rich", [True, False])
-def test_a_person_sees_a_bar(
+def test_a_terminal_shows_a_progress_bar(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], with_rich: bool
 ) -> None:
     if not with_rich:
@@ -143,10 +145,10 @@ def test_a_person_sees_a_bar(
             assert captured.err.endswith(" \r")
 
 
-def test_nobody_watches_no_bar(filled: Shell, tmp_path: Path) -> None:
+def test_there_is_no_progress_bar_without_a_terminal(filled: Shell, tmp_path: Path) -> None:
     answer: Any = filled("export", str(tmp_path / "x"))
     assert answer.err == ""
 
 
-def test_every_format_has_a_word() -> None:
+def test_the_command_line_offers_every_export_format() -> None:
     assert words.FORMATS == exporting.FORMATS

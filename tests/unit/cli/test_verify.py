@@ -24,7 +24,7 @@ def file_of(shell: Shell, store_id: str) -> Path:
     return shell.data / "stores" / store_id / "store.db"
 
 
-def test_stats_of_one_store_and_of_all(filled: Shell) -> None:
+def test_stats_work_for_one_store_and_for_all(filled: Shell) -> None:
     (row,) = filled("store", "stats", "acme", "--json").documents
     assert row.pop("bytes") > 0
     assert row == {
@@ -39,7 +39,7 @@ def test_stats_of_one_store_and_of_all(filled: Shell) -> None:
     assert filled("store", "stats", "never", "--json", code=3).error["code"] == "store_not_found"
 
 
-def test_a_whole_store_verifies(filled: Shell) -> None:
+def test_an_intact_store_verifies(filled: Shell) -> None:
     assert filled("store", "verify", "acme").out.startswith("acme: ok (2 events, 1 streams, ")
     rows = filled("store", "verify", "--all", "--json").documents
     assert [(row["store"], row["ok"], row["problems"]) for row in rows] == [
@@ -47,7 +47,7 @@ def test_a_whole_store_verifies(filled: Shell) -> None:
     ]  # fmt: skip
 
 
-def test_damage_is_told_and_the_exit_code_is_one(filled: Shell) -> None:
+def test_damage_is_reported_and_exits_1(filled: Shell) -> None:
     path = file_of(filled, "acme")
     change(path, "DELETE FROM recent_tag")
     said = filled("store", "verify", "acme", code=1).out
@@ -60,7 +60,7 @@ def test_damage_is_told_and_the_exit_code_is_one(filled: Shell) -> None:
     assert set(problem) == {"where", "what", "advice"}
 
 
-def test_a_store_that_was_put_right_has_failed_no_more(filled: Shell) -> None:
+def test_a_repaired_store_is_running_again_after_verify(filled: Shell) -> None:
     path = file_of(filled, "acme")
     checkpoint(path)
     whole = path.read_bytes()
@@ -72,7 +72,7 @@ def test_a_store_that_was_put_right_has_failed_no_more(filled: Shell) -> None:
     assert filled("store", "status", "acme").lines == ["running"]
 
 
-def test_a_flipped_byte_is_told_with_its_page(filled: Shell) -> None:
+def test_a_flipped_byte_is_reported_with_its_page(filled: Shell) -> None:
     path = file_of(filled, "acme")
     checkpoint(path)
     flip(path, path.stat().st_size - 2000)
@@ -84,7 +84,7 @@ def test_a_flipped_byte_is_told_with_its_page(filled: Shell) -> None:
 
 
 @pytest.mark.parametrize("words", [(), ("acme", "--all")])
-def test_one_says_which_stores(filled: Shell, words: tuple[str, ...]) -> None:
+def test_verify_needs_store_ids_or_all(filled: Shell, words: tuple[str, ...]) -> None:
     assert "store ids, or --all" in filled("store", "verify", *words, code=2).err
 
 

@@ -40,7 +40,9 @@ TIMES = {3: 30, 4: 40, 5: 35, 6: 60}
         ({"a": (9, 50), "b": (6, 60)}, Verdict.DIVERGED),
     ],
 )
-def test_the_verdict_on_node_a(replicas: dict[str, tuple[int, ...]], verdict: Verdict) -> None:
+def test_each_state_of_the_replicas_gets_its_verdict(
+    replicas: dict[str, tuple[int, ...]], verdict: Verdict
+) -> None:
     async def time_of(entry: int) -> int:
         return TIMES[entry]
 

@@ -46,7 +46,7 @@ def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(heartbeats, "time", SimpleNamespace(monotonic=lambda: 0.0))
 
 
-def test_a_node_stops_saying_so_before_a_stopped_node_counts_as_unreachable() -> None:
+def test_a_node_stops_claiming_full_connectivity_before_a_peer_is_unreachable() -> None:
     found = beats_that_hear_all(["abc"] * 10 + ["ab"] * 10)
     assert found[0] > MISSED_MAX
     assert 10 <= found[-1] < 10 + MISSED_MAX

@@ -21,7 +21,7 @@ def test_members_are_sorted_and_have_default_ports() -> None:
     )
 
 
-def test_a_member_as_text_is_read_again() -> None:
+def test_a_member_round_trips_through_text() -> None:
     members = parse_members(THREE)
     assert parse_members(",".join(map(str, members))) == members
 
@@ -46,7 +46,7 @@ def test_an_even_number_of_nodes_gets_a_warning() -> None:
     assert [even_size_warning(count) for count in (1, 3, 5)] == [""] * 3
 
 
-def test_three_nodes_have_a_copy_of_a_store() -> None:
+def test_a_store_has_three_replicas_by_default() -> None:
     assert [of(nodes) for nodes in (1, 3, 5, 7)] == [1, 3, 3, 3]
     assert [of(5, replicas) for replicas in (1, 3, 5)] == [1, 3, 5]
 
@@ -60,9 +60,7 @@ def test_three_nodes_have_a_copy_of_a_store() -> None:
         (3, 5, "A cluster of 3 nodes cannot have 5 copies"),
     ],
 )
-def test_copies_that_a_cluster_cannot_have_are_refused(
-    nodes: int, replicas: int, said: str
-) -> None:
+def test_an_impossible_number_of_replicas_is_refused(nodes: int, replicas: int, said: str) -> None:
     with pytest.raises(RequestError, match=said):
         of(nodes, replicas)
 
@@ -108,7 +106,7 @@ def test_nodes_that_cannot_form_a_cluster_are_refused(text: str, said: str) -> N
         ("shop", "a", f"{SECRET}\u00e4", "must be one line"),
     ],
 )
-def test_parts_that_do_not_fit_are_refused(name: str, node: str, secret: str, said: str) -> None:
+def test_inconsistent_options_are_refused(name: str, node: str, secret: str, said: str) -> None:
     with pytest.raises(RequestError, match=said) as caught:
         cluster_of(name, node, parse_members(THREE), secret)
     assert secret not in str(caught.value)

@@ -21,7 +21,7 @@ from pyesdb.server.access.rights import Identity
 from tests.support.server import tools
 
 
-def test_a_copy_is_written_among_the_files_of_the_node_that_wants_it(
+def test_a_copy_is_written_into_the_directory_of_the_requesting_node(
     data_dir: Path, tmp_path: Path
 ) -> None:
     with (
@@ -44,7 +44,7 @@ def test_a_copy_is_written_among_the_files_of_the_node_that_wants_it(
         assert db.restore_backup(path, as_="again").read("s").first().type == "E"
 
 
-def test_the_newest_copy_is_taken(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_newest_replica_is_copied(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """The log may have lost the entry that follows an older one."""
     members = [Member(name, LOOPBACK, n, 10 + n) for n, name in enumerate("abc", 1)]
     peers = Peers(cluster_of("tests", "a", members, "a secret of tests"), Placement("abc", "a", 3))
@@ -64,7 +64,7 @@ def test_the_newest_copy_is_taken(monkeypatch: pytest.MonkeyPatch, tmp_path: Pat
     assert asked == ["c", "b"]
 
 
-def test_a_silent_node_is_left_alone_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unresponsive_node_is_not_asked_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a node could do nothing for its stores: it asks the others about each of them."""
     members = [Member(name, LOOPBACK, n, 10 + n) for n, name in enumerate("abc", 1)]
     peers = Peers(cluster_of("tests", "a", members, "a secret of tests"), Placement("abc", "a", 1))
@@ -85,7 +85,9 @@ def test_a_silent_node_is_left_alone_for_a_while(monkeypatch: pytest.MonkeyPatch
     assert len(tried) == 2
 
 
-def test_a_copy_is_needed_until_all_others_keep_all_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replica_is_needed_until_all_others_have_all_its_entries(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     members = [Member(name, LOOPBACK, n, 10 + n) for n, name in enumerate("abc", 1)]
     peers = Peers(cluster_of("tests", "a", members, "a secret of tests"), Placement("abc", "a", 1))
     marks = {5: b"5", 6: b"6"}

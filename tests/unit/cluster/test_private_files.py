@@ -28,7 +28,7 @@ def test_two_processes_write_a_file_at_the_same_moment(
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_file_that_is_there_may_be_kept(tmp_path: Path) -> None:
+def test_an_existing_file_is_kept_if_replace_is_false(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
     write_private(path, "first", replace=False)
     with pytest.raises(FileExistsError):

@@ -80,7 +80,7 @@ def test_a_busy_replica_is_compared_by_the_entry_that_it_had_at_first(setting: S
     assert setting.logs.announce_return.call_count == 2
 
 
-def test_the_index_of_a_former_leader_does_not_count(setting: Setting) -> None:
+def test_the_index_of_a_previous_leader_does_not_count(setting: Setting) -> None:
     setting.last, setting.is_indexed = 5, False
     assert setting.is_finished() is (setting.record.periods[0].stream == "own")
 

@@ -212,7 +212,7 @@ async def test_a_node_that_has_reported_a_loss_is_awaited_for_a_while_without_he
 
 
 @simulated
-async def test_a_slow_file_holds_only_its_own_store() -> None:
+async def test_a_slow_file_delays_only_its_own_store() -> None:
     cluster = Cluster(0)
     ahead, writer, _ = cluster.nodes
     await elect_while_only_files_have_entries(cluster, ahead)
@@ -333,7 +333,7 @@ async def test_a_replica_is_copied_if_the_stream_has_lost_the_end_of_its_period(
 
 @seeded
 @simulated
-async def test_stores_continue_if_nothing_is_lost_whatever_the_clocks_say(seed: int) -> None:
+async def test_stores_continue_if_nothing_is_lost_regardless_of_the_clocks(seed: int) -> None:
     cluster = Cluster(seed, "abcde" if seed % 2 else "abc")
     await cluster.write()
     for _ in range(4):
@@ -386,7 +386,7 @@ async def test_no_store_waits_for_a_node_that_hangs() -> None:
 
 @seeded
 @simulated
-async def test_the_old_messages_of_a_late_server_replace_no_entry(seed: int) -> None:
+async def test_the_old_messages_of_a_lagging_server_replace_no_entry(seed: int) -> None:
     cluster = Cluster(seed)
     late, *others = cluster.nodes
     await lose_entries(cluster, others, 1)
@@ -404,7 +404,7 @@ async def test_the_old_messages_of_a_late_server_replace_no_entry(seed: int) -> 
 
 
 @simulated
-async def test_a_late_store_ignores_a_message_that_only_a_follower_has() -> None:
+async def test_a_lagging_store_ignores_a_message_that_only_a_follower_has() -> None:
     cluster = Cluster(0)
     late = cluster.nodes[0].replicas[1]
     for _ in range(3):

@@ -115,7 +115,9 @@ def test_a_roll_call_waits_for_the_slow_file_that_has_the_entry(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_two_nodes_continue_if_nothing_is_lost_whatever_the_clocks_say(run: Run, seed: int) -> None:
+def test_two_nodes_continue_if_nothing_is_lost_regardless_of_the_clocks(
+    run: Run, seed: int
+) -> None:
     async def test() -> None:
         cluster = Cluster(seed)
         for _ in range(3):
@@ -157,7 +159,7 @@ def test_one_file_is_enough_if_its_node_returns_before_the_next_write(run: Run, 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_late_server_that_leads_before_its_node_runs_changes_no_entry(
+def test_a_lagging_server_that_leads_before_its_node_runs_changes_no_entry(
     run: Run, seed: int
 ) -> None:
     async def test() -> None:

@@ -131,7 +131,7 @@ def test_a_log_is_open_again_when_a_batch_was_stored_without_an_acknowledgement(
     run(test)
 
 
-def test_a_new_leader_gets_the_batch_that_the_former_one_never_answers() -> None:
+def test_a_new_leader_gets_the_batch_that_the_previous_one_never_answers() -> None:
     sent: list[bytes] = []
 
     class Silent(Server):
@@ -149,7 +149,7 @@ def test_a_new_leader_gets_the_batch_that_the_former_one_never_answers() -> None
     run(test)
 
 
-def test_a_new_leader_gets_the_first_question_that_the_former_one_never_answers() -> None:
+def test_a_new_leader_gets_the_first_request_that_the_previous_one_never_answers() -> None:
     asked: list[str] = []
 
     class Silent(Server):
@@ -185,7 +185,7 @@ def test_a_missing_entry_is_read_again_after_an_election() -> None:
     run(test)
 
 
-def test_a_copy_stays_too_old_whatever_becomes_of_its_servers() -> None:
+def test_a_replica_stays_too_old_regardless_of_its_servers() -> None:
     class Shortened(Server):
         async def ask(self, _: str) -> dict[str, Any]:
             return {"state": {"first_seq": 500, "last_seq": 900}}
@@ -201,7 +201,9 @@ def test_a_copy_stays_too_old_whatever_becomes_of_its_servers() -> None:
     run(test)
 
 
-def test_one_old_answer_after_an_outage_is_no_lost_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_stale_answer_after_an_outage_does_not_count_as_a_lost_log(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0)
     monkeypatch.setattr(stream_log, "time", clock)
     lasts, errors = [None, 1, 1, 3], []
@@ -245,7 +247,7 @@ class Short(Server):
         ({"leader": "a-1"}, State.SHORT),
     ],
 )
-def test_only_a_leader_can_say_that_entries_are_lost_and_they_may_come_back(
+def test_only_a_leader_can_report_lost_entries_and_they_may_come_back(
     monkeypatch: pytest.MonkeyPatch, group: dict[str, Any], meanwhile: State
 ) -> None:
     async def test() -> None:

@@ -19,7 +19,7 @@ from pyesdb.model.results import CopyState
 from tests.support.replicated.nodes import replicate
 
 
-def test_a_node_lacks_what_another_node_has_more_of() -> None:
+def test_a_replica_is_missing_if_another_node_has_more_of_it() -> None:
     copies = {
         "a": [CopyState("x", 1, 5, ""), CopyState("y", 2, 3, "")],
         "b": [CopyState("x", 1, 4, ""), CopyState("z", 3, 0, "", "it is damaged")],

@@ -33,7 +33,9 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize(("table", "match"), MISTAKES)
-def test_no_store_is_created(table: dict[str, Any], match: str) -> None:
+def test_a_wrong_key_setting_prevents_the_creation_of_stores(
+    table: dict[str, Any], match: str
+) -> None:
     with pytest.raises(pyesdb.InvalidConfig, match=match):
         pyesdb.open("data", config={"encryption": table})
     with pyesdb.open("data") as db:
@@ -47,7 +49,7 @@ def test_no_store_is_created(table: dict[str, Any], match: str) -> None:
         assert "tenant" not in db.list_stores()
 
 
-def test_a_relative_path_is_meant_from_where_the_database_was_opened(
+def test_a_relative_path_is_resolved_when_the_database_is_opened(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (directory / "keys" / "x.key").write_bytes(RAW)
@@ -64,7 +66,7 @@ def test_a_tilde_is_the_home_directory(directory: Path, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("table", [{"key_file": "keys/{store}.key"}, {"key_env": "K_{STORE}"}])
-def test_a_key_that_is_missing_is_a_warning(table: dict[str, Any]) -> None:
+def test_a_missing_key_is_a_warning(table: dict[str, Any]) -> None:
     with pytest.warns(UserWarning, match=r"'x' has no key .* encryption\.required = true"):
         assert KeySource.from_config(table).for_new("x") is None
     with warnings.catch_warnings():

@@ -21,7 +21,7 @@ FORMS += [f" {RAW.hex()}\n", base64.b64encode(RAW).decode().rstrip("="), bytearr
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_key_is_32_bytes_or_a_text_for_them(form: Any) -> None:
+def test_a_key_is_32_bytes_or_their_text_form(form: Any) -> None:
     assert KeySource.from_config({"key": lambda _: form}).keys("x") == (Key(RAW),)
 
 
@@ -30,14 +30,14 @@ BAD += [[b"short"], ["a1" * 32, None], "a1" * 31, " "]
 
 
 @pytest.mark.parametrize("value", BAD)
-def test_anything_else_is_refused_and_not_shown(value: Any) -> None:
+def test_any_other_key_is_refused_and_not_shown(value: Any) -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="a key is 32 bytes") as caught:
         KeySource.from_config({"key": lambda _: value}).keys("x")
     assert "password" not in str(caught.value)
     assert "short" not in str(caught.value)
 
 
-def test_a_file_per_store_and_several_keys_in_one(tmp_path: Path) -> None:
+def test_keys_come_from_a_file_per_store_with_several_keys_each(tmp_path: Path) -> None:
     source = KeySource.from_config({"key_file": tmp_path / "{store}.key"})
     assert source.keys("x") == ()
     (tmp_path / "x.key").write_bytes(RAW)
@@ -60,14 +60,14 @@ def test_a_file_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> Non
         assert source.keys("x") == (Key(raw),)
 
 
-def test_a_file_that_cannot_be_read_is_no_store_without_a_key(tmp_path: Path) -> None:
+def test_an_unreadable_key_file_is_an_error_and_not_a_missing_key(tmp_path: Path) -> None:
     (tmp_path / "x.key").mkdir()
     source = KeySource.from_config({"key_file": str(tmp_path / "{store}.key")})
     with pytest.raises(pyesdb.AccessDenied, match="could not be read"):
         source.keys("x")
 
 
-def test_a_variable_per_store(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_come_from_a_variable_per_store(monkeypatch: pytest.MonkeyPatch) -> None:
     source = KeySource.from_config({"key_env": "KEY_{STORE}"})
     assert source.keys("tenant-a") == ()
     monkeypatch.setenv("KEY_TENANT_A", RAW.hex())
@@ -79,7 +79,7 @@ def test_a_variable_per_store(monkeypatch: pytest.MonkeyPatch) -> None:
         source.keys("tenant-a")
 
 
-def test_a_function_that_fails_is_named() -> None:
+def test_the_error_names_a_failing_key_function() -> None:
     def ask(_: str) -> bytes:
         raise TimeoutError
 
@@ -108,13 +108,15 @@ TABLES: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("table", "match"), TABLES)
-def test_a_table_that_says_nothing_useful(table: dict[str, Any], match: str) -> None:
+def test_an_invalid_encryption_table_is_refused_without_showing_keys(
+    table: dict[str, Any], match: str
+) -> None:
     with pytest.raises(pyesdb.InvalidConfig, match=match) as caught:
         KeySource.from_config(table)
     assert "abab" not in str(caught.value)
 
 
-def test_a_key_shows_itself_to_nobody() -> None:
+def test_a_key_is_never_printed() -> None:
     key = parse_key(RAW, "here")
     source = KeySource.from_config({"key": lambda _: RAW})
     assert (repr(key), str(key), f"{key}") == ("<Key ***>",) * 3
@@ -123,7 +125,9 @@ def test_a_key_shows_itself_to_nobody() -> None:
         pickle.dumps(key)
 
 
-def test_sources_go_with_their_handles(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_sources_are_released_with_their_handles(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(cipher, "require", lambda: None)
     asked: list[str] = []
 
@@ -172,7 +176,7 @@ def test_without_ciphers_a_database_with_keys_is_refused_with_the_remedy(
     pyesdb.open(data_dir, durability="os").close()  # and nothing is left of it
 
 
-def test_an_encrypted_store_where_there_are_no_ciphers(
+def test_an_encrypted_store_is_recognized_without_ciphers(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its check says that it is encrypted; whether this process could read it comes second."""

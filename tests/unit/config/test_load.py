@@ -26,7 +26,7 @@ def test_the_table_and_the_types_name_the_same_settings() -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_file_says_it(name: str, file: Path) -> None:
+def test_each_setting_can_come_from_a_file(name: str, file: Path) -> None:
     file.write_text(toml(name))
     for path in (file, str(file)):
         assert load(path, {}).given == {name: (stored(name), str(file))}
@@ -34,12 +34,12 @@ def test_a_file_says_it(name: str, file: Path) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_mapping_says_it(name: str) -> None:
+def test_each_setting_can_come_from_a_mapping(name: str) -> None:
     assert load({name: stored(name)}, {}).given == {name: (stored(name), "config=")}
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_variable_says_it(name: str) -> None:
+def test_each_setting_can_come_from_a_variable(name: str) -> None:
     assert variable(name) == f"PYESDB_{name.upper()}"
     found = load(None, {variable(name): word(name)})
     assert found.given == {name: (stored(name), variable(name))}
@@ -78,7 +78,7 @@ def test_lists_are_json_or_words() -> None:
         ("P1DT12H", 129_600), ("P2W", 1_209_600), ("PT0.5S", 0.5), (" 1d ", 86_400),
     ],
 )  # fmt: skip
-def test_durations(text: str, seconds: float) -> None:
+def test_durations_are_parsed(text: str, seconds: float) -> None:
     assert parse_duration(text, "max_age") == seconds
     if seconds >= 600:
         assert load({"dedup_window": text}, {}).given["dedup_window"].value == seconds
@@ -88,7 +88,7 @@ def test_durations(text: str, seconds: float) -> None:
 @pytest.mark.parametrize(
     "text", ["", "d", "30 fortnights", "P", "PT", "P1M", "P1Y", "-1d", "1d,2h", "1e3", "inf", "٣d"]
 )
-def test_what_is_no_duration(text: str) -> None:
+def test_an_invalid_duration_is_refused(text: str) -> None:
     with pytest.raises(pyesdb.InvalidConfig, match="max_age must be a duration like"):
         parse_duration(text, "max_age")
 
@@ -177,7 +177,7 @@ def test_the_table_of_encryption_is_kept_apart(file: Path) -> None:
     assert ENCRYPTION not in SETTINGS
 
 
-def test_variables_that_mean_nothing_are_named() -> None:
+def test_unknown_variables_are_reported() -> None:
     variables = {
         **dict.fromkeys(OTHER_VARIABLES, "x"),
         **{variable(name): "x" for name in SETTINGS},

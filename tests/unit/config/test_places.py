@@ -44,7 +44,7 @@ def test_a_tilde_is_the_home_directory(home: Path, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("place", ["$HOME/shop", "${HOME}/shop", "$HOME"])
-def test_a_variable_that_no_shell_has_filled_in_makes_no_directory(home: Path, place: str) -> None:
+def test_an_unexpanded_variable_creates_no_directory(home: Path, place: str) -> None:
     with pytest.raises(pyesdb.InvalidTarget, match=r"variable HOME.* or ~"):
         pyesdb.open(place)
     assert os.listdir() == []
@@ -60,7 +60,7 @@ def test_a_database_in_a_directory_called_tilde_still_opens(home: Path) -> None:
     assert not (home / "shop").exists()
 
 
-def test_two_that_may_be_meant_are_both_named(home: Path) -> None:
+def test_an_ambiguous_tilde_path_names_both_candidates(home: Path) -> None:
     make(Path("./~/shop").absolute(), "Old")
     make(home / "shop", "New")
     with pytest.raises(pyesdb.InvalidTarget, match=r"/house/shop or .*/here/~/shop"):
@@ -68,7 +68,7 @@ def test_two_that_may_be_meant_are_both_named(home: Path) -> None:
     assert first_type(home / "shop") == "New"
 
 
-def test_a_file_of_settings_lies_in_the_home_directory(home: Path) -> None:
+def test_the_path_of_a_config_file_may_start_with_a_tilde(home: Path) -> None:
     (home / "pyesdb.toml").write_text("timeout = 7\n")
     with pyesdb.open("data", config="~/pyesdb.toml") as db:
         assert db.get_store_config("default").timeout == 7
@@ -107,7 +107,7 @@ def mounted(home: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 @pytest.mark.parametrize("kind", ["nfs4", "9p", *MOUNTED])
-def test_no_database_is_made_on_a_shared_file_system(mounted: Any, kind: str) -> None:
+def test_no_database_is_created_on_a_shared_file_system(mounted: Any, kind: str) -> None:
     mounted(kind)
     with pytest.raises(pyesdb.UnsafeFileSystem, match="PYESDB_FILE_SYSTEM=any"):
         pyesdb.open("data")
@@ -115,12 +115,12 @@ def test_no_database_is_made_on_a_shared_file_system(mounted: Any, kind: str) ->
 
 
 @pytest.mark.parametrize("kind", ["ext4", "overlay", "fuse.fuse-overlayfs", "fuseblk"])
-def test_local_file_systems_are_taken(mounted: Any, kind: str) -> None:
+def test_local_file_systems_are_accepted(mounted: Any, kind: str) -> None:
     mounted(kind)
     pyesdb.open("data").close()
 
 
-def test_one_that_exists_opens_with_a_warning(mounted: Any) -> None:
+def test_an_existing_database_on_a_shared_file_system_opens_with_a_warning(mounted: Any) -> None:
     make(Path("data"), "Old")
     mounted("virtiofs")
     with pytest.warns(RuntimeWarning, match="locks and fsync are not reliable"):
@@ -131,20 +131,22 @@ def test_one_that_exists_opens_with_a_warning(mounted: Any) -> None:
 
 
 @pytest.mark.parametrize("kind", ["virtiofs", "nfs"])
-def test_a_setting_takes_the_risk(mounted: Any, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+def test_a_setting_allows_any_file_system(
+    mounted: Any, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
     mounted(kind)
     pyesdb.open("data", config={"file_system": "any"}).close()
     monkeypatch.setenv("PYESDB_FILE_SYSTEM", "any")
     pyesdb.open("data").close()
 
 
-def test_a_setting_that_is_no_choice_is_refused() -> None:
+def test_an_unknown_value_of_the_setting_is_refused() -> None:
     with pytest.raises(pyesdb.InvalidConfig, match='"local" or "any"'):
         pyesdb.open("data", config={"file_system": "nfs"})  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize(("kind", "local"), [("apfs", True), ("smbfs", False), ("macfuse", False)])
-def test_macos_says_what_a_mount_is(
+def test_the_file_system_is_detected_on_macos(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, local: bool
 ) -> None:
     class Library:

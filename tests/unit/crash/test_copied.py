@@ -90,7 +90,7 @@ def test_a_file_that_is_newer_than_its_log_is_refused(
         count(db)
 
 
-def test_a_whole_copy_is_verified_once_and_used_beside_the_original(
+def test_a_complete_copy_is_verified_once_and_used_beside_the_original(
     live: pyesdb.Database, tmp_path: Path, verified: list[Path]
 ) -> None:
     copy = tmp_path / "copy"
@@ -103,7 +103,7 @@ def test_a_whole_copy_is_verified_once_and_used_beside_the_original(
     assert count(live) == 50
 
 
-def test_what_nobody_used_is_copied_and_moved_without_a_look(
+def test_a_closed_directory_is_copied_and_moved_without_verification(
     tmp_path: Path, verified: list[Path]
 ) -> None:
     first, second, third = tmp_path / "first", tmp_path / "second", tmp_path / "third"
@@ -116,7 +116,7 @@ def test_what_nobody_used_is_copied_and_moved_without_a_look(
     assert verified == []
 
 
-def test_a_directory_after_a_power_cut_is_not_taken_for_a_copy(
+def test_a_directory_after_a_power_cut_is_not_mistaken_for_a_copy(
     live: pyesdb.Database, tmp_path: Path, verified: list[Path]
 ) -> None:
     """Its files are the same ones, as in a snapshot of the disk."""

@@ -42,7 +42,7 @@ def failing(stored: int, times: int) -> Callable[[str, Callable[[], Any]], Any]:
     return fault
 
 
-def test_a_commit_that_failed_and_stored_nothing(
+def test_a_failed_commit_that_stored_nothing_raises_unavailable(
     victim: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_fault(monkeypatch, victim, failing(stored=False, times=1))
@@ -54,7 +54,7 @@ def test_a_commit_that_failed_and_stored_nothing(
     assert (again.version, again.position, again.duplicate) == (1, 2, False)
 
 
-def test_a_commit_that_failed_and_stored_everything(
+def test_a_failed_commit_that_stored_everything_returns_its_result(
     victim: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_fault(monkeypatch, victim, failing(stored=True, times=1))
@@ -77,7 +77,7 @@ def test_a_disk_that_cannot_commit_leaves_the_outcome_unknown(
     assert [row[3] for row in contents(victim)] == ["first", "second"]
 
 
-def test_a_full_disk_stores_nothing_and_the_store_goes_on(
+def test_a_full_disk_stores_nothing_and_the_store_stays_usable(
     victim: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     victim.append("s", NewEvent("E", "second"))
@@ -91,7 +91,7 @@ def test_a_full_disk_stores_nothing_and_the_store_goes_on(
     assert victim.append("s", [NewEvent("E", "x" * 2000) for _ in range(40)]).position == 42
 
 
-def test_a_small_disk(tmp_path: Path) -> None:
+def test_a_store_continues_after_a_really_full_disk_is_enlarged(tmp_path: Path) -> None:
     mount = tmp_path / "disk"
     mount.mkdir()
     if (
@@ -144,7 +144,7 @@ def test_a_flipped_byte_fails_that_store_only(data_dir: Path) -> None:
         assert len(db.store("good").read("s").to_list()) == 51
 
 
-def test_a_defect_hits_its_own_command_only(victim: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_defect_fails_only_its_own_command(victim: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     real = applier.apply
 
     def apply(tx: Any, entry: Any) -> Any:
@@ -166,7 +166,7 @@ def test_a_defect_hits_its_own_command_only(victim: Any, monkeypatch: pytest.Mon
     assert [row[0] for row in contents(victim)] == list(range(1, 8))
 
 
-def test_a_failed_commit_answers_each_of_its_group(
+def test_a_failed_commit_answers_each_command_of_its_batch(
     victim: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     armed: list[bool] = []

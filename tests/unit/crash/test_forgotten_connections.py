@@ -51,7 +51,7 @@ class Thing:
     pass
 
 
-def test_the_set_forgets_what_nobody_uses() -> None:
+def test_the_set_drops_unreferenced_connections() -> None:
     known: WeakConnections[Thing] = WeakConnections()
     kept = [Thing() for _ in range(3)]
     for number in range(1000):

@@ -48,7 +48,7 @@ def test_the_writer_waits_for_the_disk(db: Any, durability: str, wanted: int) ->
     assert connection.execute("PRAGMA journal_mode").get == "wal"
 
 
-def test_a_file_that_was_moved_away_takes_nothing_more(tmp_path: Path) -> None:
+def test_a_file_that_was_moved_away_accepts_no_more_writes(tmp_path: Path) -> None:
     path = tmp_path / "here" / "store.db"
     path.parent.mkdir()
     files.create(path, {"database": "d", "store": "x", "incarnation": 1})
@@ -66,7 +66,7 @@ def test_a_file_that_was_moved_away_takes_nothing_more(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("purge", [False, True])
-def test_what_is_removed_goes_to_its_place_before_the_id_is_taken_again(
+def test_a_removed_store_moves_to_the_trash_before_its_id_is_reused(
     db: Any, data_dir: Path, purge: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Somebody creates between the event StoreRemoved and the move of the directory."""
@@ -84,7 +84,7 @@ def test_what_is_removed_goes_to_its_place_before_the_id_is_taken_again(
     assert list((data_dir / "trash").iterdir()) == []
 
 
-def test_a_store_made_between_the_look_and_the_event_has_one_maker(
+def test_a_store_created_between_the_check_and_the_event_has_one_creator(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     append_new_store = stores.append_new_store
@@ -100,7 +100,7 @@ def test_a_store_made_between_the_look_and_the_event_has_one_maker(
     assert [event.type for event in db.audit(store_id="x")] == ["StoreCreated", "StoreReady"]
 
 
-def test_who_makes_a_store_that_is_removed_at_once_has_made_it(
+def test_create_succeeds_although_the_store_is_removed_at_once(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def hook(step: str) -> None:
@@ -113,7 +113,7 @@ def test_who_makes_a_store_that_is_removed_at_once_has_made_it(
         made.append("s", NewEvent("E"))
 
 
-def test_who_makes_a_store_that_is_replaced_at_once_has_made_it(
+def test_create_succeeds_although_the_store_is_replaced_at_once(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another one of the same id is being made when the first maker looks."""
@@ -137,7 +137,7 @@ def test_who_makes_a_store_that_is_replaced_at_once_has_made_it(
 
 
 @pytest.mark.parametrize("place", ["file made", "unsealed"])
-def test_a_directory_on_its_way_arrives_before_its_store_is_removed(
+def test_a_directory_being_moved_arrives_before_its_store_is_removed(
     db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
     """Else it arrives where the next store of this id is being made, and is set aside."""
@@ -176,7 +176,7 @@ def test_a_directory_on_its_way_arrives_before_its_store_is_removed(
 
 
 @pytest.mark.parametrize("purge", [False, True])
-def test_a_store_that_cannot_be_made_can_be_removed(
+def test_a_store_that_cannot_be_created_can_be_removed(
     db: Any, monkeypatch: pytest.MonkeyPatch, purge: bool
 ) -> None:
     """A crash left it half-made, and now the disk is full."""
@@ -199,7 +199,7 @@ def test_a_store_that_cannot_be_made_can_be_removed(
 
 
 @pytest.mark.parametrize("known", [True, False])
-def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
+def test_a_store_created_between_two_checks_is_not_replaced_by_a_recovery(
     db: Any, monkeypatch: pytest.MonkeyPatch, known: bool
 ) -> None:
     """An older incarnation in the trash has its id's version of now, whatever is there now."""
@@ -242,7 +242,7 @@ def test_a_store_made_between_two_looks_is_not_replaced_by_a_recovery(
     assert len(db.trash()) == 2
 
 
-def test_data_is_deleted_behind_the_event_that_says_so(
+def test_data_is_deleted_only_after_the_erasure_is_recorded(
     db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     incarnation = db.create_store("x").append("s", NewEvent("Old")).token.incarnation
@@ -276,7 +276,7 @@ def test_a_withdrawn_command_is_not_stored(db: Any, monkeypatch: pytest.MonkeyPa
     assert [row[1] for row in contents(store)] == ["warm", "first", "s", "s"]
 
 
-def test_a_group_shares_one_commit(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_shares_one_commit(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     store = db.create_store("x")
     calls = [lambda n=n: store.append(f"s{n}", NewEvent("E")) for n in range(20)]
     with grouped(monkeypatch, store, calls) as (gate, futures):
@@ -310,7 +310,7 @@ def test_an_interrupted_caller_stores_nothing_later(db: Any) -> None:
         assert store.version("s") == before
 
 
-def test_a_lock_file_passes_the_gate_and_gives_both_back(tmp_path: Path) -> None:
+def test_a_lock_file_has_one_owner_and_releases_all_its_locks(tmp_path: Path) -> None:
     lock = LockFile(tmp_path / "a.lock")
     owner, other = object(), object()
     assert lock.try_acquire(owner)
@@ -358,7 +358,7 @@ def test_a_thread_that_waits_for_a_lock_file_is_not_overtaken(tmp_path: Path) ->
     lock.close()
 
 
-def test_who_needs_a_busy_store_for_itself_has_its_turn(db: Any) -> None:
+def test_a_call_that_needs_a_busy_store_exclusively_gets_its_turn(db: Any) -> None:
     """Its writers leave no gap in which a call that only tries finds the lock free."""
     db.create_store("x")
     node = db._backend.node
@@ -383,7 +383,7 @@ def test_who_needs_a_busy_store_for_itself_has_its_turn(db: Any) -> None:
     assert db.store("x").append("s", NewEvent("E")).position == 1
 
 
-def test_who_gives_up_its_turn_keeps_no_lock(db: Any) -> None:
+def test_a_call_that_stops_waiting_for_its_turn_keeps_no_lock(db: Any) -> None:
     """At a deadline or by a signal, before the lock comes, while it does, and after it."""
     db.create_store("x")
     node = db._backend.node

@@ -21,7 +21,7 @@ from pyesdb.model.calls.commands import Seal, catalog_command
 from tests.support.crash.damaged_wal import damage_log, killed, left_with_a_flipped_page
 
 
-def test_a_log_that_begins_anew_during_the_look_is_no_damage(
+def test_a_wal_that_restarts_during_the_check_is_not_damage(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has as many frames again, and what was seen in between belongs to neither of them."""
@@ -56,7 +56,7 @@ def torn(data_dir: Path) -> Path:
     return left_with_a_flipped_page(data_dir, "os")
 
 
-def test_commits_behind_a_damaged_page_are_not_cut_off_when_a_store_goes(data_dir: Path) -> None:
+def test_removing_a_store_keeps_the_commits_after_a_damaged_page(data_dir: Path) -> None:
     """They were synced and acknowledged, and a reader is the first to open and close the file."""
     log = Path(f"{left_with_a_flipped_page(data_dir, 'fsync')}-wal").read_bytes()
     with pyesdb.open(data_dir) as db:
@@ -91,7 +91,7 @@ def test_a_store_whose_commits_are_not_synced_is_sealed_whatever_its_log_lost(
 
 
 @pytest.mark.parametrize("step", ["_read_header", "_is_damaged"])
-def test_a_log_that_could_not_be_checked_keeps_commits_behind_a_damaged_page(
+def test_a_wal_that_could_not_be_checked_keeps_commits_after_a_damaged_page(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The writer that opened the file is the last one to close it."""
@@ -111,7 +111,7 @@ def test_a_log_that_could_not_be_checked_keeps_commits_behind_a_damaged_page(
             db.store("x").append("s", NewEvent("E"))
 
 
-def test_a_selection_is_not_copied_without_the_commits_behind_a_damaged_page(
+def test_a_selection_is_not_copied_without_the_commits_after_a_damaged_page(
     data_dir: Path,
 ) -> None:
     left_with_a_flipped_page(data_dir, "fsync")
@@ -121,7 +121,7 @@ def test_a_selection_is_not_copied_without_the_commits_behind_a_damaged_page(
         assert "y" not in db.list_stores()
 
 
-def test_a_read_only_handle_reads_up_to_the_damage_and_says_so_in_copies(
+def test_a_read_only_handle_reads_up_to_the_damage_and_refuses_a_backup(
     data_dir: Path, tmp_path: Path
 ) -> None:
     """`pyesdb store verify` and `pyesdb store backup` open the database read-only."""
@@ -149,7 +149,7 @@ def test_a_read_only_handle_finds_the_log_of_a_killed_process_whole(
 
 
 @pytest.mark.parametrize("how", [Compactor.truncate_wal_tail, Compactor.empty_wal])
-def test_no_room_is_made_by_cutting_off_commits_behind_a_damaged_page(
+def test_no_space_is_freed_by_cutting_off_commits_after_a_damaged_page(
     data_dir: Path, how: Callable[[Compactor], bool]
 ) -> None:
     """A full disk: the logs of other stores are shortened, also of those that nobody has used."""
@@ -170,7 +170,7 @@ def sizes_of_a_young_log(store: pyesdb.Store, log: Path) -> set[int]:
     return found
 
 
-def test_a_young_log_grows_in_steps_and_is_whole_after_a_crash(data_dir: Path) -> None:
+def test_a_new_wal_grows_in_steps_and_is_intact_after_a_crash(data_dir: Path) -> None:
     """Its end is written ahead as zeros, so that few syncs must write a new size."""
     with pyesdb.open(data_dir) as db:
         log = data_dir / "stores" / "x" / "store.db-wal"
@@ -186,7 +186,7 @@ def test_a_young_log_grows_in_steps_and_is_whole_after_a_crash(data_dir: Path) -
         assert store.verify().ok
 
 
-def test_a_disk_without_room_for_zeros_has_room_for_commits(
+def test_commits_succeed_if_there_is_no_space_to_preallocate(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(log: str, size: int) -> int:
@@ -199,7 +199,7 @@ def test_a_disk_without_room_for_zeros_has_room_for_commits(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems check the log at every commit")
-def test_the_size_of_a_young_log_is_not_read_before_every_commit(
+def test_the_size_of_a_new_wal_is_not_read_before_every_commit(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each `stat` of the log makes the next sync write its inode, too."""

@@ -34,7 +34,7 @@ def failing(store: Any, system_errno: int, kind: int, statement: str) -> Any:
 
 
 @pytest.mark.parametrize("number", [errno.EDQUOT, errno.EFBIG, errno.ENOSPC])
-def test_no_room_is_a_full_disk(
+def test_errors_for_lack_of_space_raise_disk_full(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
@@ -66,7 +66,7 @@ with pyesdb.open(sys.argv[1]) as db:
 """
 
 
-def test_a_limit_for_the_size_of_files(data_dir: Path) -> None:
+def test_a_file_size_limit_counts_as_a_full_disk(data_dir: Path) -> None:
     assert output_of(LIMITED, str(data_dir)) == "True"
 
 
@@ -83,5 +83,5 @@ with pyesdb.open(sys.argv[1]) as db:
 """
 
 
-def test_a_backup_that_may_not_be_so_large(data_dir: Path) -> None:
+def test_a_backup_over_the_file_size_limit_raises_disk_full(data_dir: Path) -> None:
     assert output_of(COPIED, str(data_dir)).split() == ["disk_full"] * 2

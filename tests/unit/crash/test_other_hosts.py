@@ -45,7 +45,7 @@ def test_sql_runs_in_an_embedded_python(
         assert db.store().sql("SELECT 1").rows[0][0] == 1
 
 
-def test_sql_without_an_executable_fails_for_good(
+def test_sql_without_an_executable_fails_permanently(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(":memory:") as db:

@@ -96,7 +96,7 @@ EXPECTED = [number for number in range(30) for _ in range(2)]
     ],
     ids=lambda found: " ".join(found)[:40],
 )
-def test_a_store_goes_on_after_another_program(
+def test_a_store_stays_usable_after_another_sqlite_program_opened_it(
     left: Path, statements: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     use(file_of(left), *statements)
@@ -124,7 +124,7 @@ def test_a_store_goes_on_after_another_program(
     ],
     ids=["append", "verify", "stats", "read"],
 )
-def test_whatever_comes_first_repairs_it(
+def test_any_first_call_repairs_the_store(
     left: Path, first: Callable[[pyesdb.Store], object]
 ) -> None:
     use(file_of(left), SELECT)
@@ -133,14 +133,14 @@ def test_whatever_comes_first_repairs_it(
         assert db.store("acme").verify().ok
 
 
-def test_the_catalog_may_be_looked_into(left: Path) -> None:
+def test_the_catalog_stays_usable_after_another_program_read_it(left: Path) -> None:
     use(file_of(left, "$system"), SELECT)
     with pyesdb.open(left) as db:
         assert list(db.list_stores()) == ["acme", "default"]
         assert db.create_store("next").append("s", NewEvent("T")).version == 0
 
 
-def test_who_may_only_read_is_told_how_it_is_repaired(left: Path) -> None:
+def test_the_error_for_a_read_only_handle_explains_the_repair(left: Path) -> None:
     use(file_of(left), SELECT)
     with (
         pyesdb.open(left, read_only=True) as db,
@@ -172,9 +172,7 @@ def test_pages_that_a_power_cut_tore_are_taken_from_the_log(
     assert not any("checksum" in record.message for record in caplog.records)
 
 
-def test_a_repair_that_is_cut_short_is_finished(
-    left: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_interrupted_repair_is_finished(left: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After any number of pages."""
     file = file_of(left)
     use(file, SELECT)

@@ -11,7 +11,7 @@ from waiting import wait_until
 from pyesdb import NewEvent
 
 
-def test_a_task_that_runs_twice():
+def test_a_task_that_runs_twice_appends_once():
     acme = database().create_store("tenant-acme", exist_ok=True)
     acme.append("order-1", NewEvent("OrderPlaced", {"total": 30}))
     task = str(uuid4())
@@ -20,7 +20,7 @@ def test_a_task_that_runs_twice():
     assert [event.type for event in acme.read("order-1")] == ["OrderPlaced", "OrderShipped"]
 
 
-def test_a_worker():
+def test_a_real_worker_ships_each_order_once():
     acme = database().store("tenant-acme")
 
     def place():
@@ -83,5 +83,5 @@ if __name__ == "__main__":
     else:
         for folder in ("queue", "control", "results"):
             Path(folder).mkdir()
-        test_a_task_that_runs_twice()
-        test_a_worker()
+        test_a_task_that_runs_twice_appends_once()
+        test_a_real_worker_ships_each_order_once()

@@ -21,7 +21,7 @@ from pyesdb import NewEvent, select
 application = get_wsgi_application()  # gunicorn loads this module, and then forks
 
 
-def test_orders():
+def test_orders_are_placed_and_read():
     client = Client()
 
     def post(address, data, **headers):
@@ -47,7 +47,7 @@ def test_orders():
     assert client.get("/nobody/orders/1/").status_code == 404
 
 
-async def test_an_async_view():
+async def test_an_async_view_reads_the_version():
 
     assert (await AsyncClient().get("/acme/orders/1/version/")).json() == {"version": 1}
 
@@ -56,7 +56,7 @@ def mails():
     return Path("mails").glob("*.log")
 
 
-def test_two_workers():
+def test_two_workers_lose_no_order():
 
     other = database().create_store("tenant-aaa")  # the first one that `deliver` meets
     other.append("order-1", NewEvent("OrderPlaced", {}))  # its projection fails, its mail is sent
@@ -95,7 +95,9 @@ def test_two_workers():
             answers = list(pool.map(place, numbers))
         while len({worker for status, worker in answers if status == 201}) < 2:
             answers.append(place(100 + len(answers)))  # until both workers have stored some
-        placed = 1 + sum(status == 201 for status, _ in answers)  # and the one of test_orders
+        placed = 1 + sum(
+            status == 201 for status, _ in answers
+        )  # and the one of test_orders_are_placed_and_read
         assert placed == 1 + len(answers) - 50
 
         wait_until(Totals.objects.filter(tenant="tenant-acme", orders=placed).exists)
@@ -116,6 +118,6 @@ if __name__ == "__main__":
     else:
         with connection.schema_editor() as editor:  # manage.py migrate
             editor.create_model(Totals)
-        test_orders()
-        asyncio.run(test_an_async_view())
-        test_two_workers()
+        test_orders_are_placed_and_read()
+        asyncio.run(test_an_async_view_reads_the_version())
+        test_two_workers_lose_no_order()

@@ -15,7 +15,7 @@ from waiting import wait_until
 import pyesdb
 
 
-def test_orders():
+def test_orders_are_placed_and_read():
     with TestClient(app) as client:  # `with` runs the lifespan
         assert client.post("/nobody/orders/1", json={"total": 30}).status_code == 404
         assert client.post("/No-Body", json={}).status_code == 422
@@ -40,7 +40,7 @@ def test_orders():
         assert client.get("/acme/orders/2").status_code == 404
 
 
-def test_if_match():
+def test_if_match_guards_a_change_of_the_cart():
     with TestClient(app) as client:
         client.post("/hooli")
 
@@ -55,7 +55,7 @@ def test_if_match():
         assert client.post("/hooli/carts/1?item=egg").json() == ["tea", "jam", "egg"]
 
 
-def test_background_work():
+def test_background_work_updates_totals_and_sends_mails():
     with TestClient(app) as client:
         client.post("/globex")
         for number in range(10):
@@ -64,7 +64,7 @@ def test_background_work():
         wait_until(lambda: len({mail for mail in sent if mail[0] == "tenant-globex"}) == 10)
 
 
-def test_two_workers():
+def test_two_workers_lose_no_order():
 
     server = subprocess.Popen(
         [
@@ -116,7 +116,7 @@ def test_two_workers():
         assert sum(1 for _ in db.store("tenant-initech").read_all()) == placed  # nothing is lost
 
 
-test_orders()
-test_if_match()
-test_background_work()
-test_two_workers()
+test_orders_are_placed_and_read()
+test_if_match_guards_a_change_of_the_cart()
+test_background_work_updates_totals_and_sends_mails()
+test_two_workers_lose_no_order()

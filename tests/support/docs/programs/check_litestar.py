@@ -21,7 +21,7 @@ def total_of(tenant: str) -> int:
         return connection.execute(query, (tenant,)).fetchone()[0]
 
 
-def test_orders():
+def test_orders_are_placed_and_read():
     with TestClient(app) as client:  # `with` runs the lifespan
         assert client.get("/nobody/orders/1").status_code == 404
         assert client.post("/No-Body").status_code == 422
@@ -79,7 +79,7 @@ def server():
         process.communicate(timeout=60)
 
 
-def test_two_processes():
+def test_two_processes_lose_no_order():
     with ExitStack() as stack:
         one, two = (stack.enter_context(server()) for _ in range(2))
         httpx.post(f"{one}/globex")
@@ -97,5 +97,5 @@ def test_two_processes():
         assert sum(1 for _ in db.store("tenant-globex").read_all()) == 20  # nothing is lost
 
 
-test_orders()
-test_two_processes()
+test_orders_are_placed_and_read()
+test_two_processes_lose_no_order()
