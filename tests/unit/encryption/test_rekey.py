@@ -148,8 +148,8 @@ def test_an_append_after_the_copy_waits_for_the_new_file(
 
         def waits() -> bool:
             leader = queue._leader
-            is_paused = isinstance(getattr(leader, "owner", None), group_commit.Pause)
-            return leader is group_commit._LOCK_WAITER or (is_paused and bool(queue._queued))
+            is_paused = isinstance(leader, group_commit.Pause)
+            return leader is group_commit.LOCK_WAITER or (is_paused and bool(queue._queued))
 
         def append(step: str) -> None:
             if step == "rekeyed":
