@@ -14,7 +14,7 @@ from pyesdb.cluster.logs import catalog_log
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.health import Health
 from tests.support.cluster.fixtures import SECRET, three
 from tests.support.cluster.nodes import Nodes
 
@@ -72,7 +72,7 @@ def test_an_empty_node_does_not_wait_for_a_halted_catalog(
     def halt(*_: Any) -> None:
         assert not attempts, "the node tried again"
         attempts.append(None)
-        monkeypatch.setattr(StoreRuntime, "is_halted", True)
+        monkeypatch.setattr(Health, "is_halted", True)
         raise pyesdb.DiskFull("The disk is full.")
 
     monkeypatch.setattr(EmbeddedDatabase, "administer", halt)

@@ -90,11 +90,11 @@ def test_a_node_exits_if_its_catalog_keeps_failing(
     watched.watch.check()
     assert not watched.terminated
     if state is None:
-        watched.queue._stop(error)
+        watched.queue.follower._stop(error)
     else:
-        log = watched.queue.log._stream
+        log = watched.queue.follower.log._stream
         log._connection.call_soon(log._fail, error, state)
-    until(lambda: watched.node.system.is_halted)
+    until(lambda: watched.node.system.health.is_halted)
     assert watched.status("/metrics", watched.token) == 503  # also before the next check
     for _ in range(2):
         watched.watch.check()
@@ -138,7 +138,7 @@ def test_a_node_without_its_log_serves_until_a_token_is_removed(
         watched.watch.check()
         return watched.node.follows_catalog
 
-    log = watched.queue.log._stream
+    log = watched.queue.follower.log._stream
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(log, "_dispatch", lambda: None)  # no entry is delivered
         patch.setattr(catalog_watch, "ASK_S", 0.5)
@@ -175,7 +175,7 @@ def test_a_node_exits_if_the_others_have_deleted_its_stream(
     purge_a_tenant(nodes)
     nodes.catch_up()
     # no entry is delivered
-    monkeypatch.setattr(watched.queue.log._stream, "_dispatch", lambda: None)
+    monkeypatch.setattr(watched.queue.follower.log._stream, "_dispatch", lambda: None)
     monkeypatch.setattr(watched.watch, "_differs_from", lambda _: False)
     until(lambda: periods.drop_erased_texts() or node_of(database).system.applier.end.entry)
     for _ in range(3):
@@ -208,7 +208,7 @@ def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(
     nodes.catch_up()
     periods = periods_of(nodes, "c")
     # no entry is delivered
-    monkeypatch.setattr(watched.queue.log._stream, "_dispatch", lambda: None)
+    monkeypatch.setattr(watched.queue.follower.log._stream, "_dispatch", lambda: None)
     monkeypatch.setattr(catalog_periods, "_ASK_S", 0.1)
     monkeypatch.setattr("pyesdb.engine.store.writing.proposer.GRACE_S", 0.0)
     for _ in range(2):
@@ -226,7 +226,7 @@ def test_a_node_that_has_not_heard_of_a_purge_does_not_confirm_it_early(
     erasure = Erasure(watched.node, server, nodes.replications[2], cast("Any", nodes))
     for step in "_require_all_nodes", "_erase_everywhere":  # they do not examine the catalog's log
         monkeypatch.setattr(erasure, step, lambda *_: None)
-    log = watched.queue.log._stream
+    log = watched.queue.follower.log._stream
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(log, "_dispatch", lambda: None)  # no entry is delivered
         patch.setattr("pyesdb.cluster.admin.erasure.WAIT_S", 0.1)

@@ -56,7 +56,11 @@ def test_a_replica_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -
     cut(nodes, data_dir)
     nodes.open()
     stores = [node_of(database).runtime("shop") for database in nodes.databases]
-    until(lambda: [store.log_state for store in stores] == [*[State.UNCONFIRMED] * 2, State.SHORT])
+    until(
+        lambda: (
+            [store.health.log_state for store in stores] == [*[State.UNCONFIRMED] * 2, State.SHORT]
+        )
+    )
     (status,) = overview(nodes).describe("shop").stores
     assert [copy.remedy for copy in status.copies if copy.remedy] == [Remedy.AWAIT_NEW_LOG]
 

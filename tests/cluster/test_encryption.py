@@ -228,7 +228,7 @@ def test_scrubbing_replaces_a_damaged_replica(keyed: Nodes) -> None:
     until(runtime.close_if_idle)
     damage(runtime.path)
     ReplicaScrubber(node, keyed.replications[2].placement).scrub()
-    assert runtime.damaged
+    assert runtime.health.damaged
     until(lambda: node.running("shop") not in (None, runtime))
     wait_for_data(keyed, data)
     assert len(key_checks(keyed, "shop")) == 1

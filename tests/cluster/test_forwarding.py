@@ -285,9 +285,9 @@ def test_a_store_that_cannot_be_written_occupies_no_thread(
         patch.setattr(runtime.applier, "begin", full)
         nodes.catch_up()
         there.store("full").append("s", NewEvent("E"))
-        until(lambda: runtime.is_halted)
+        until(lambda: runtime.health.is_halted)
         assert here.store("shop").append("s", NewEvent("E"), timeout=LONGEST_S).version == 1
-    until(lambda: not runtime.is_halted and here.store("full").version("s") == 1)
+    until(lambda: not runtime.health.is_halted and here.store("full").version("s") == 1)
 
 
 def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:
@@ -297,7 +297,7 @@ def halt_catalog(served: Served, node: int, patch: pytest.MonkeyPatch) -> None:
     system = node_of(served.nodes.databases[node]).system
     patch.setattr(system.applier, "deliver", full)
     served.nodes.databases[node - 1].create_store("halting")
-    until(lambda: system.is_halted)
+    until(lambda: system.health.is_halted)
 
 
 @pytest.mark.slow

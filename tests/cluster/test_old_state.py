@@ -43,12 +43,14 @@ def lagging(replica: Any) -> Iterator[None]:
     replica.catch_up(LONGEST_S)
     deliver, propose, proposed = (
         replica.applier.deliver,
-        replica.queue.log.propose,
+        replica.queue.follower.log.propose,
         threading.Event(),
     )
     with (
         patch.object(replica.applier, "deliver", lambda entry: proposed.wait() and deliver(entry)),
-        patch.object(replica.queue.log, "propose", lambda batch: proposed.set() or propose(batch)),
+        patch.object(
+            replica.queue.follower.log, "propose", lambda batch: proposed.set() or propose(batch)
+        ),
     ):
         try:
             yield

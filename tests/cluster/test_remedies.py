@@ -32,6 +32,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.commit import commit_into
+from pyesdb.engine.store.writing.follower import ReplicaState
 from pyesdb.model.calls.commands import RaiseMachine, append_events, catalog_command, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
@@ -326,12 +327,13 @@ def test_a_resolved_problem_is_no_longer_reported(nodes: Nodes) -> None:
     fill(nodes, 2)
     last_entry(nodes, "shop")
     runtime: Any = node_of(nodes.databases[2]).runtime("shop")
-    shared = runtime.queue.log._stream
+    shared = runtime.queue.follower.log._stream
     shared._connection.call_soon(shared._fail, pyesdb.StoreFailed("the log has lost entries"))
-    until(lambda: runtime.failure != "")
+    until(lambda: runtime.health.failure != "")
     assert "the log has lost entries" in advised(nodes, Remedy.RESTART_NODE)
-    runtime.queue._is_following = False
-    runtime.queue._run_exclusively(runtime.queue._follow, wait=True)  # compares the log again
+    follower = runtime.queue.follower
+    follower.state = ReplicaState("starting")
+    follower.run_exclusively(follower._follow, wait=True)  # compares the log again
     check_well(nodes, 2)
     assert nodes.databases[2].get_store_status("shop") == pyesdb.StoreStatus.RUNNING
 

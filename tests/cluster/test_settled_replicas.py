@@ -126,7 +126,7 @@ def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:
 
 def test_a_settled_replica_is_replaced_when_damage_is_found(nodes: Nodes, node: Any) -> None:
     damaged = node.running("shop")
-    damaged.mark_replica_damaged("page 2")
+    damaged.health.mark_replica_damaged("page 2")
     soon(lambda: damaged.end_error is not None and are_equal(nodes, "shop"))
 
 

@@ -235,7 +235,7 @@ class EmbeddedStore(LocalStore):
         except Corrupt as error:
             return checking.unreadable_result(runtime.path, error, report_progress)
         if result.ok:
-            runtime.clear_failure()
+            runtime.health.clear_failure()
         elif self.node.replication is not None:
-            runtime.mark_replica_damaged(result.problems[0].what)
+            runtime.health.mark_replica_damaged(result.problems[0].what)
         return result

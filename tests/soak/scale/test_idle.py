@@ -336,7 +336,7 @@ def test_the_failure_of_an_idle_store_is_remembered(data_dir: Path) -> None:
         store = db.create_store("acme")
         store.append("s", NewEvent("E"))
         runtime = store._store().runtime
-        runtime.failure = "a damaged page"
+        runtime.health.failure = "a damaged page"
         let_rest(store)
         del store, runtime
         gc.collect()

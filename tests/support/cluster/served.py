@@ -72,7 +72,7 @@ class Served:
     def halt(self, node: int, store_id: str = "shop") -> None:
         """Let a copy apply nothing more, as after an entry that it cannot apply."""
         runtime: Any = node_of(self.nodes.databases[node]).runtime(store_id)
-        runtime.queue._stop(StoreFailed("entry 7 cannot be applied"))
+        runtime.queue.follower._stop(StoreFailed("entry 7 cannot be applied"))
         runtime.queue._send()
 
     def calls(self, operation: str) -> list[int]:

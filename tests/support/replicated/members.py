@@ -9,10 +9,12 @@ from collections.abc import Callable
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import apsw
 
 from pyesdb.engine.sqlite import files
+from pyesdb.engine.store.health import Health
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.engine.store.writing.proposer import Proposer
@@ -73,6 +75,7 @@ class Member:
         self.proposer = Proposer(
             self.applier, self.log, run_here, Internal, self._note, self._clock
         )
+        self.health = Health(self.path, Mock(), Mock(), self.proposer.follower)
 
     def crash(self) -> None:
         """End the process and begin another one on the same file. Calls get no answer."""

@@ -70,7 +70,7 @@ def new_runtime(path: Path, incarnation: int, entries: Any, log: Any) -> StoreRu
 
 def end_runtime(runtime: StoreRuntime) -> None:
     queue: Any = runtime.queue
-    queue.log.close()
+    queue.follower.log.close()
     queue._closed = DatabaseClosed()
     runtime.applier.close()
     runtime.readers.close(DatabaseClosed())
@@ -267,7 +267,7 @@ class SimulatedCluster:
         raise AssertionError("the nodes do not come to rest")
 
     def copy_if_behind(self) -> bool:
-        behind = [node for node in self.nodes if node.store.needs_copy]
+        behind = [node for node in self.nodes if node.store.health.needs_copy]
         for node in behind:
             node.synced = max(other.entry for other in self.nodes)
             node.restart(node.system.applier.newest, node.synced)

@@ -56,7 +56,9 @@ class World:
             files=dict.fromkeys(self.logs, 0),
             periods=SimpleNamespace(records=records),
             catalog=SimpleNamespace(id_of=str, erased_among=lambda _: ()),
-            system=SimpleNamespace(catch_up=lambda _: None, log_state=State.OPEN),
+            system=SimpleNamespace(
+                catch_up=lambda _: None, health=SimpleNamespace(log_state=State.OPEN)
+            ),
         )
 
     def run(self, rounds: int) -> None:
@@ -179,9 +181,9 @@ def test_a_stream_that_stays_without_a_leader_is_only_retired(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = World(monkeypatch, 2)
-    world.exists, world.nodes[0].system.log_state = True, State.NO_LEADER
+    world.exists, world.nodes[0].system.health.log_state = True, State.NO_LEADER
     world.run(lost_shared_streams.LEADERLESS_ROUNDS)
-    world.nodes[0].system.log_state = State.OPEN
+    world.nodes[0].system.health.log_state = State.OPEN
     world.run(lost_shared_streams.LEADERLESS_ROUNDS - 1)
     assert world.listed.streams
     world.run(1)

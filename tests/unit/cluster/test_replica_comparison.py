@@ -64,9 +64,9 @@ def setting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 def test_a_replica_that_is_ahead_is_awaited_until_it_has_stopped(setting: Setting) -> None:
     assert not setting.is_finished()
     setting.now = 100 * LEADER_S
-    setting.runtime = Mock(is_halted=False, problem=None, applier=Mock(newest=5))
+    setting.runtime = Mock(health=Mock(is_halted=False, problem=None), applier=Mock(newest=5))
     assert not setting.is_finished()
-    setting.runtime.is_halted = True
+    setting.runtime.health.is_halted = True
     assert setting.is_finished()
 
 

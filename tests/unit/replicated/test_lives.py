@@ -35,7 +35,7 @@ def test_two_threads_may_seal_a_store(ended: bool) -> None:
         peek=lambda _: 0,
         submit=submit,
         path=path,
-        is_halted=False,
+        health=SimpleNamespace(is_halted=False),
         end_error=StoreRemoved() if ended else None,
     )
     with nullcontext() if ended else pytest.raises(OutcomeUnknown):

@@ -268,7 +268,7 @@ def test_the_chain_of_most_copies_replaces_that_of_a_diverged_copy(
     third.copies = lambda wanted: [CopyState("shop", STORE, 2, b"other".hex(), marks={2: b"other"})]
     first.periods.records.write(STORE, wrong, lambda _: None)
     cluster.settle()
-    assert second.store.is_halted
+    assert second.store.health.is_halted
 
     cluster.upkeep(first)
     cluster.settle()

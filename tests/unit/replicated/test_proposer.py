@@ -76,7 +76,7 @@ def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> No
             await asyncio.sleep(0)
 
     asyncio.run(serve())
-    assert [len(flight.calls) for flight in queue._flights] == [5, 3]
+    assert [len(flight.calls) for flight in queue._in_flight.batches] == [5, 3]
 
 
 def test_a_call_in_flight_ends_when_the_copy_is_found_too_old(cluster: Cluster) -> None:
@@ -90,7 +90,7 @@ def test_a_call_in_flight_ends_when_the_copy_is_found_too_old(cluster: Cluster) 
 def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster) -> None:
     member = cluster.members[0]
     calls = [member.post(appending(number)) for number in range(1, 31)]
-    assert len(member.proposer._flights) == proposer.BATCHES_MAX == 2
+    assert len(member.proposer._in_flight.batches) == proposer.BATCHES_MAX == 2
     cluster.log.settle()
     assert batches(cluster) == [1] * 2 + [28]
     assert [call.answer.results[0][3] for call in calls] == list(range(1, 31))
@@ -329,7 +329,7 @@ def test_doubt_ends_after_two_minutes_of_the_log_s_time(cluster: Cluster) -> Non
     cluster.log.settle()  # the member sends a barrier by itself
     assert isinstance(call.answer, DeadlineExceeded)
     assert member.events() == []
-    assert member.proposer._flights == []
+    assert member.proposer._in_flight.batches == []
 
 
 def test_a_long_outage_refuses_calls_at_once(cluster: Cluster) -> None:
@@ -408,12 +408,12 @@ def test_a_copy_is_wanted_if_the_file_is_damaged_where_an_entry_is_applied(
     def stop(tx: Any, entry: c.Entry) -> Any:
         raise Corrupt("a page") if damaged else ZeroDivisionError("a defect: the others have it")
 
-    assert not first.proposer.needs_copy
+    assert not first.health.needs_copy
     monkeypatch.setattr(applier_module, "apply", stop)
     call = first.post(appending(1))
     cluster.log.settle()
     assert isinstance(call.answer, OutcomeUnknown)
-    assert [member.proposer.needs_copy for member in (first, second)] == [damaged] * 2
+    assert [member.health.needs_copy for member in (first, second)] == [damaged] * 2
 
 
 def test_a_copy_is_wanted_if_the_file_is_damaged_where_it_is_opened(
@@ -429,7 +429,7 @@ def test_a_copy_is_wanted_if_the_file_is_damaged_where_it_is_opened(
 
     monkeypatch.setattr(first.applier, "begin", damaged)
     first.proposer.follow()
-    assert [member.proposer.needs_copy for member in (first, second)] == [True, False]
+    assert [member.health.needs_copy for member in (first, second)] == [True, False]
     with pytest.raises(Corrupt):
         first.proposer.submit(appending(2), 60)
 

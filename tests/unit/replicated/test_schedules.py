@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from pyesdb.engine.log.contract import LogStatus, State
-from pyesdb.engine.store.writing import proposer
+from pyesdb.engine.store.writing import follower
 from pyesdb.model.calls import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
@@ -120,7 +120,7 @@ def check(cluster: Cluster, made: list[Made]) -> None:
 
 @pytest.fixture(autouse=True)
 def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proposer, "_RETRY_MAX_S", 0.0)
+    monkeypatch.setattr(follower, "_RETRY_MAX_S", 0.0)
 
 
 @pytest.mark.slow

@@ -83,7 +83,7 @@ def test_every_interface_reports_a_stale_backup(shop: pyesdb.Database, tmp_path:
 def outdated(db: pyesdb.Database) -> Iterator[None]:
     """Stop the replica of the store, while its log has further entries."""
     node: Any = node_of(db)
-    node.runtime("shop").queue._stop(pyesdb.StoreFailed("entry 7 cannot be applied"))
+    node.runtime("shop").queue.follower._stop(pyesdb.StoreFailed("entry 7 cannot be applied"))
     with (
         patch.object(node.replication, "last_entry", lambda _: 10**6),
         patch.object(node.replication, "fetch", Mock(side_effect=pyesdb.Unavailable("no node"))),
@@ -197,7 +197,7 @@ def test_a_backup_from_another_node_needs_the_confirmed_entry(
 ) -> None:
     node: Any = node_of(shop)
     replica = node.runtime("shop")
-    replica.queue._stop(pyesdb.StoreFailed("entry 7 cannot be applied"))
+    replica.queue.follower._stop(pyesdb.StoreFailed("entry 7 cannot be applied"))
     own = shop.backup_store("shop", tmp_path / "own")
     assert own.stale
     node.replication.fetch = lambda _id, _incarnation, path: shutil.copy(own.path, path)

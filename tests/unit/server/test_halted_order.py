@@ -16,7 +16,7 @@ from tests.support.server.direct import append_command
 def client_with(count: int, withdraw: Any, passed: list[int], *, is_forwarded: bool) -> Any:
     """A client with queued commands. `passed` gets the numbers of those that leave this node."""
     client = Mock(calls=[], identity=Mock(is_forwarded=is_forwarded))
-    store = Mock(runtime=Mock(is_halted=False, queue=Mock(withdraw=withdraw)))
+    store = Mock(runtime=Mock(health=Mock(is_halted=False), queue=Mock(withdraw=withdraw)))
     for number in range(count):
         call: Any = SimpleNamespace(message=SimpleNamespace(n=number))
         call.refuse = lambda *_, number=number: passed.append(number)

@@ -89,7 +89,7 @@ def test_the_limit_of_a_quick_query_does_not_stay(quiet: Any) -> None:
     with pytest.raises(WouldBlockError):
         runtime_of(quiet).ask_nowait(lambda reader: reader.all("all_forwards", 0, 9, 9), 1000)
     assert quiet.append("s", NewEvent("E", large)).version == 2
-    assert not runtime_of(quiet).failure
+    assert not runtime_of(quiet).health.failure
 
 
 @pytest.mark.slow

@@ -126,7 +126,8 @@ class SharedStreamRecovery:
 
     def _find_leaderless_streams(self) -> list[str]:
         """Select the listed streams whose servers are down, although the catalog's log works."""
-        listed = self._records.listed.streams if self._node.system.log_state is State.OPEN else ()
+        is_open = self._node.system.health.log_state is State.OPEN
+        listed = self._records.listed.streams if is_open else ()
         status = self._replication.shared.status
         keys = [key for key in listed if status(key).state is State.NO_LEADER]
         self._leaderless = Counter({key: self._leaderless[key] + 1 for key in keys})

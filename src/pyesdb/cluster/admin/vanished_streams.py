@@ -98,7 +98,7 @@ class VanishedStreamWatch:
 
     def _is_stuck(self, incarnation: int) -> bool:
         runtime = self._node.running(self._node.catalog.id_of(incarnation))
-        return runtime is not None and runtime.log_state in _STUCK
+        return runtime is not None and runtime.health.log_state in _STUCK
 
     def _end_or_report(self, incarnation: int, record: LogRecord) -> None:
         store_id, period = self._node.catalog.id_of(incarnation), record.periods[-1]

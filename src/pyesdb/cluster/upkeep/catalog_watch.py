@@ -79,7 +79,8 @@ class CatalogWatch:
         node.has_removed_tokens = self._has_removed_tokens()
         was_following, self._follows = self._follows, node.follows_catalog
         if was_following and not self._follows:
-            cause = node.system.problem or "it cannot reach the log, and access tokens have changed"
+            problem = node.system.health.problem
+            cause = problem or "it cannot reach the log, and access tokens have changed"
             logger.error(
                 "This node cannot follow the catalog, so it refuses clients (%s). If that lasts, "
                 "run `pyesdb cluster status` with the cluster secret.",
@@ -95,16 +96,16 @@ class CatalogWatch:
 
     def _find_fatal_error(self) -> PyesdbError | None:
         """Return the error that permanently stops this node from following the catalog, if any."""
-        node, system = self._node, self._node.system
-        if newer := system.newer_entry:
+        node, health = self._node, self._node.system.health
+        if newer := health.newer_entry:
             return newer
-        if system.needs_copy or self._is_stream_deleted() or not node.layout.file(SYSTEM).exists():
+        if health.needs_copy or self._is_stream_deleted() or not node.layout.file(SYSTEM).exists():
             mark_outdated(node)
             return Unavailable(
                 "The catalog of this node is too old: restart the node, and it will copy the "
                 "catalog from another node."
             )
-        if system.log_state is State.DIVERGED:
+        if health.log_state is State.DIVERGED:
             directory = shlex.quote(str(node.base))
             return StoreFailed(
                 "The catalog of this node has another history than its log, so the node may have "
@@ -115,7 +116,7 @@ class CatalogWatch:
                 "all directories: stop all nodes, move `log` out of each node's directory, start "
                 "the nodes, and run `pyesdb cluster recover`."
             )
-        return system.stop_error
+        return health.stop_error
 
     def _is_stream_deleted(self) -> bool:
         """True if other nodes have ended the period this node follows, and deleted its stream."""

@@ -109,7 +109,7 @@ class ReplicaComparison:
         if incarnation in node.replica_keys.missing:  # it cannot start, and so never stops
             return 0
         runtime = node.running(record.store_id)
-        if runtime is not None and (runtime.is_halted or runtime.problem):
+        if runtime is not None and (runtime.health.is_halted or runtime.health.problem):
             return 0
         if runtime is not None and runtime.applier.newest:
             return runtime.applier.newest

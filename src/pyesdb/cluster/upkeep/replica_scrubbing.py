@@ -97,7 +97,7 @@ class ReplicaScrubber:
     def _scrub_due_replicas(self, replicas: list[StoreRuntime]) -> None:
         for replica in replicas:
             is_due = self._due.get(replica.incarnation, 0.0) <= time.monotonic()
-            if replica.end_error is not None or replica.needs_copy or not is_due:
+            if replica.end_error is not None or replica.health.needs_copy or not is_due:
                 continue
             self._due[replica.incarnation] = time.monotonic() + RETRY_S
             try:
@@ -142,4 +142,4 @@ class ReplicaScrubber:
         elif self._placement.replicas_of(copy.incarnation) == 1:
             logger.error("%s is damaged: %s: restore a backup.", copy.path, damage)
         else:
-            copy.mark_replica_damaged(damage)
+            copy.health.mark_replica_damaged(damage)

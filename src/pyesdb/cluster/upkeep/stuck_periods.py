@@ -123,7 +123,7 @@ class StuckPeriods:
         if incarnation in node.replica_keys.missing or not node.catalog.is_ready(incarnation):
             return True
         runtime = node.running(node.catalog.id_of(incarnation))
-        return runtime is not None and runtime.needs_copy
+        return runtime is not None and runtime.health.needs_copy
 
     def _advance(
         self, store: int, record: LogRecord, hosts: Collection[str], replicas: Replicas

@@ -158,7 +158,7 @@ def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> b
     if cached.sample.reason or content_stamp(cached.path) != cached.seen:
         return False
     runtime = node.running(cached.record.store_id)
-    if runtime is not None and (runtime.failure or runtime.applier.newest > cached.applied):
+    if runtime is not None and (runtime.health.failure or runtime.applier.newest > cached.applied):
         return False
     return cached.seen == cached.stamp or not may_read
 

@@ -208,7 +208,7 @@ class LocalStores:
         for store in {*self._watcher.take(), *self._polled} - self.active:
             self._watch(store)
         for runtime in node.unsettled():  # the file of a stuck replica does not change
-            if runtime.problem and runtime.incarnation in self.all:
+            if runtime.health.problem and runtime.incarnation in self.all:
                 self.active.add(self.all[runtime.incarnation])
 
     def _track(self, record: Record) -> None:
@@ -234,7 +234,7 @@ class LocalStores:
         if not record.ready:
             return self._read_trashed_state(store)
         runtime = node.running(record.store_id)
-        if runtime is not None and (runtime.applier.open or runtime.problem):
+        if runtime is not None and (runtime.applier.open or runtime.health.problem):
             return self._peek_state(store)
         stamp = store.read_stamp()
         if store.closed_state and store.closed_state[0] == stamp:
@@ -256,7 +256,7 @@ class LocalStores:
             return Point(state.seq, state.chain, 0)
 
         runtime = self._runtime(store.record)
-        if problem := runtime.problem:
+        if problem := runtime.health.problem:
             raise Unavailable(f"The replica does not follow its log: {problem}")
         return runtime.peek(read, is_brief=True)
 

@@ -165,7 +165,7 @@ class ClientCommands:
             for call in self._client.calls
             if isinstance(queued := call.pending, _QueuedCommand)
             and (call.forward or is_forwarded)
-            and (queued.store.runtime.is_halted or shared.needs_halted_catalog(call.message))
+            and (queued.store.runtime.health.is_halted or shared.needs_halted_catalog(call.message))
         ]
         waiting.sort(key=lambda command: command.call.message.n)
         # Newest first, because another thread may take commands from the queue meanwhile.

@@ -81,7 +81,7 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
     """True if a request copies or seals a store whose newest events are only on other nodes."""
     replica = request.REPLICA and database.node.running(getattr(request, request.REPLICA[0]))
-    return replica is not None and replica.is_halted
+    return replica is not None and replica.health.is_halted
 
 
 def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> bool:
@@ -95,7 +95,7 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last
     if state == "running":
         return True
     runtime = _find_replica(database, store_id := getattr(request, field))
-    if runtime is None or runtime.is_halted:  # see `needs_newer_replica`
+    if runtime is None or runtime.health.is_halted:  # see `needs_newer_replica`
         return database.node.replication is None
     try:
         runtime.catch_up(CATCH_UP_S)

@@ -116,7 +116,8 @@ class SharedState:
     def is_halted(self, call: Call) -> bool:
         """Whether a call needs entries that this node cannot apply."""
         store = self.cached_store(call.store, call.incarnation)
-        return (store is not None and store.runtime.is_halted) or self.needs_halted_catalog(call)
+        is_halted = store is not None and store.runtime.health.is_halted
+        return is_halted or self.needs_halted_catalog(call)
 
     def reads_halted_replica(self, call: Call) -> bool:
         """Whether a query would read a halted replica, although other nodes host the store."""
@@ -131,7 +132,7 @@ class SharedState:
         False if only this node hosts the store, because no other node could answer.
         """
         node = self.database.node
-        if not node.system.is_halted or call.kind not in ("command", "query"):
+        if not node.system.health.is_halted or call.kind not in ("command", "query"):
             return False
         return not (node.replication and node.replication.hosts_only_replica(call.incarnation or 0))
 

@@ -78,7 +78,7 @@ class ClientWatches:
         reply = call.reply.original if isinstance(call.reply, _RestartReply) else call.reply
 
         def report() -> m.Changed | None:
-            halted = isinstance(store, EmbeddedStore) and store.runtime.is_halted
+            halted = isinstance(store, EmbeddedStore) and store.runtime.health.is_halted
             if self._restart is None or not (halted or is_error_of_one_node(store.end_error)):
                 return watcher.report(client.redact_error)
             if key in self._watchers and self._watchers[key][0] is watcher:

@@ -53,7 +53,7 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
         check_int(as_of, "as_of")
     check_id_free(node, target, context.default)
     replica = node.running(source) if node.replication else None
-    if replica is not None and replica.is_halted and is_outdated(node, replica):
+    if replica is not None and replica.health.is_halted and is_outdated(node, replica):
         raise outdated_error(source)
     with preserve_default(context), staging.new_draft(node) as draft:
         reconcile.hook("draft made")

@@ -71,7 +71,7 @@ class Periods:
         return StorePeriodSource(
             self.records,
             self._replication,
-            catalog.log,
+            catalog.follower.log,
             self._configure,
             self.shares,
             self._shared_waking,
@@ -157,12 +157,12 @@ class Periods:
             end = min([boundary for boundary in ends if boundary >= entry], default=None)
             if end is not None and runtime.peek(progress.last_applied) >= end:
                 return end
-            if error := runtime.end_error or runtime.problem:
+            if error := runtime.end_error or runtime.health.problem:
                 raise error
             if self._catalog.is_erased(runtime.incarnation):
                 raise StoreRemoved(f"Store {runtime.store_id!r} was removed.")
             remaining_s = deadline - time.monotonic()
-            if remaining_s <= 0 or runtime.is_halted:
+            if remaining_s <= 0 or runtime.health.is_halted:
                 raise Unavailable(
                     f"The log of store {runtime.store_id!r} does not answer. Try again later."
                 )
@@ -190,8 +190,8 @@ def log_of(runtime: StoreRuntime) -> PeriodLog:
     """The log of a replicated store."""
     queue = runtime.queue
     assert isinstance(queue, Proposer)
-    assert isinstance(queue.log, PeriodLog)
-    return queue.log
+    assert isinstance(queue.follower.log, PeriodLog)
+    return queue.follower.log
 
 
 class RaftGroupCensus(NamedTuple):

@@ -103,7 +103,7 @@ def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime)
         return None
     outage = node.replication.stale_since(incarnation)
     times = [] if outage is None else [to_datetime(outage)]
-    halted = [r for r in (node.running(store_id), node.system) if r and r.is_halted]
+    halted = [r for r in (node.running(store_id), node.system) if r and r.health.is_halted]
     times += [max(to_datetime(r.applier.clock), created) for r in halted]
     return min(times, default=None)
 

@@ -283,7 +283,8 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
         is_moved = runtime.end_error is not None or not runtime.path.exists()
         if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
             return  # another thread moved it while this call was in flight or opening the file
-        is_stuck = runtime.is_halted and runtime.log_state is not State.SHORT  # that gets repaired
+        health = runtime.health
+        is_stuck = health.is_halted and health.log_state is not State.SHORT  # that gets repaired
         if not (isinstance(error, Corrupt) or is_key_error(error) or is_stuck):
             raise
         # the other nodes seal the store, too, and this replica would never apply the seal
@@ -307,11 +308,11 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
             try:
                 runtime.submit(command, runtime.config.timeout)
             except StoreStarting:  # another thread moves the file out of the trash now
-                if time.monotonic() >= deadline or runtime.needs_copy:
+                if time.monotonic() >= deadline or runtime.health.needs_copy:
                     raise
                 time.sleep(_MOVED_S)
             except (StoreFailed, NewerFormat):
-                if not runtime.is_halted:
+                if not runtime.health.is_halted:
                     raise
                 return  # the store takes no entries anyway, and can still be read and backed up
             else:
@@ -346,11 +347,13 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
     if keyless := _keyless_state(node, record, path):
         if not request.durable:  # the status warns, even if the replica is open or not made yet
             return keyless
-        if runtime is not None and runtime.applier.open and not runtime.is_halted:
+        if runtime is not None and runtime.applier.open and not runtime.health.is_halted:
             state = running_state(node, runtime, request)  # so that its log can still be cut
             return state if state.chain else keyless
         return keyless if path.exists() else None
-    is_idle = runtime is None or not (runtime.open or runtime.is_halted or runtime.problem)
+    is_idle = runtime is None or not (
+        runtime.open or runtime.health.is_halted or runtime.health.problem
+    )
     if is_idle and may_lack_runtime(node, record.incarnation):
         state = idle_state(node, record, durable=request.durable)
         if state is not None:
@@ -409,7 +412,7 @@ def remember_state(node: Context, runtime: StoreRuntime) -> None:
     chain = applier.chain_after(entry)
     # the file of another store, or a new copy, may have taken the place of this one
     is_same_file = applier.is_in_place() and runtime.end_error is None
-    if chain and is_same_file and not (runtime.open or runtime.is_halted):
+    if chain and is_same_file and not (runtime.open or runtime.health.is_halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 
@@ -500,7 +503,7 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
         return _unreadable_state(runtime.store_id, runtime.incarnation, error)
     names = runtime.store_id, runtime.incarnation
     kept = _stays_on_node(node, runtime.incarnation)
-    problem, _ = message_of(runtime.current_failure).split_advice()
+    problem, _ = message_of(runtime.health.current_failure).split_advice()
     cause = _failure_cause(runtime) if problem else ""
     closed = runtime.applier.end.entry if runtime is node.system else 0
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
@@ -517,13 +520,13 @@ def _unreadable_state(store_id: str, incarnation: int, error: PyesdbError) -> Co
 
 def _failure_cause(runtime: StoreRuntime) -> str:
     """The kind of a replica's current failure."""
-    if runtime.damaged:
+    if runtime.health.damaged:
         return Corrupt.code
-    if runtime.log_state is State.SHORT:
+    if runtime.health.log_state is State.SHORT:
         return CopyState.AHEAD
-    if runtime.log_state is State.DIVERGED:
+    if runtime.health.log_state is State.DIVERGED:
         return CopyState.MISFIT
-    return problem.code if (problem := runtime.problem) else ""
+    return problem.code if (problem := runtime.health.problem) else ""
 
 
 def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:

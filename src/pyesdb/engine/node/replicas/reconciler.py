@@ -229,12 +229,13 @@ class Reconciler:
             elif record := self._reconciled.get(store_id):
                 self._settle(record)
         for store_id, runtime in list(self._unsettled.items()):
-            if runtime.end_error is None and runtime.problem and not runtime.is_halted:
+            health = runtime.health
+            if runtime.end_error is None and health.problem and not health.is_halted:
                 runtime.follow()  # the replica's file could not be opened
             record = self._reconciled.get(store_id)
-            if record and runtime.problem and self._has_lost_file(record):
+            if record and runtime.health.problem and self._has_lost_file(record):
                 self._on_missing(record)
-            elif runtime.needs_copy and record and record.ready and not self._stopped:
+            elif runtime.health.needs_copy and record and record.ready and not self._stopped:
                 try:
                     self._renew(record, runtime)
                     self._unsettled[store_id] = self._node.runtime(store_id, replica_files.STEP_S)
@@ -246,7 +247,7 @@ class Reconciler:
         if runtime.incarnation not in self._node.replica_keys.missing:
             return
         record = self._reconciled.get(runtime.store_id)
-        if record and (runtime.needs_copy or is_key_error(runtime.problem)):
+        if record and (runtime.health.needs_copy or is_key_error(runtime.health.problem)):
             self._close(record)
 
     def _close(self, record: c.Record) -> None:
@@ -257,7 +258,7 @@ class Reconciler:
         """Bring a replica up to date with its saved periods, or else replace it."""
         node, entry = self._node, runtime.applier.newest
         periods = node.saved_periods.of(record.incarnation)
-        if not runtime.damaged and any(old.after <= entry < old.last for old in periods):
+        if not runtime.health.damaged and any(old.after <= entry < old.last for old in periods):
             self._close(record)
             if stuck.apply_saved(node, record):
                 return
@@ -304,7 +305,8 @@ class Reconciler:
         if runtime is None:
             state = replica_files.idle_state(self._node, record)
             return state.entry if state is not None and state.is_clean else None
-        if runtime.incarnation != record.incarnation or runtime.is_halted or runtime.problem:
+        health = runtime.health
+        if runtime.incarnation != record.incarnation or health.is_halted or health.problem:
             return None
         entry, cleaned = runtime.applier.newest, runtime.applier.cleaned_count
         return (
@@ -363,7 +365,7 @@ class Reconciler:
                 runtime = node.runtime(record.store_id, replica_files.STEP_S)
             except PyesdbError as error:
                 running = node.running(record.store_id)
-                if not isinstance(error, Corrupt) and not (running and running.needs_copy):
+                if not isinstance(error, Corrupt) and not (running and running.health.needs_copy):
                     raise
                 replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
                 runtime = node.runtime(record.store_id, replica_files.STEP_S)

@@ -207,7 +207,7 @@ class OpenStores:
                 return False
             was_open = runtime in self._open
             self._remove(runtime)
-            if runtime.failure:
+            if runtime.health.failure:
                 self._failed.add(runtime)
             elif was_used and runtime.needs_expiry and not self._read_only:
                 self._closed.add(runtime)

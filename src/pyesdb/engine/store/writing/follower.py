@@ -1,0 +1,256 @@
+"""Follows the shared log of a replicated store, and applies its entries to this node's file.
+
+Invariant: no entry is skipped. If one cannot be applied, the store pauses or stops on this node.
+"""
+
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Literal, NamedTuple
+
+from pyesdb.engine.log.contract import Deliver, Log, NotYetError
+from pyesdb.engine.sqlite.errors import MovedError
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
+from pyesdb.engine.store.writing.batch import internal_error, moved_error
+from pyesdb.engine.store.writing.group_commit import Pause
+from pyesdb.model.calls.commands import (
+    Entry,
+)
+from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.errors import (
+    Corrupt,
+    Fault,
+    NewerFormat,
+    PyesdbError,
+    StoreFailed,
+    Unavailable,
+)
+from pyesdb.platform.mutexes import new_lock
+from pyesdb.runtime.concurrency.threads import run_despite_signals
+from pyesdb.runtime.telemetry.log import logger
+
+_RETRY_S = 0.05
+_RETRY_MAX_S = 1.0
+"""The maximum delay before a failed file is reopened. The delay doubles, starting at _RETRY_S."""
+
+Phase = Literal["starting", "following", "paused", "retrying", "stopped", "closed"]
+Event = Literal["open failed", "opened", "write failed", "written", "stop", "close"]
+
+TRANSITIONS: dict[tuple[Phase, Event], Phase] = {
+    # starting: the file was not opened yet, so the log does not know where to begin
+    ("starting", "open failed"): "starting",
+    ("starting", "opened"): "following",
+    ("starting", "write failed"): "paused",  # an interrupt came between `Log.start` and "opened"
+    ("starting", "stop"): "stopped",
+    ("starting", "close"): "closed",
+    # following: entries are applied, and calls are sent
+    ("following", "write failed"): "paused",
+    ("following", "stop"): "stopped",
+    ("following", "close"): "closed",
+    # paused: an entry could not be written, and the file is closed until the next attempt
+    ("paused", "opened"): "retrying",
+    ("paused", "stop"): "stopped",
+    ("paused", "close"): "closed",
+    # retrying: the file is open again, and the log delivers that entry again
+    ("retrying", "written"): "following",
+    ("retrying", "write failed"): "paused",
+    ("retrying", "stop"): "stopped",
+    ("retrying", "close"): "closed",
+    # closed, stopped: no more entries are applied. The last entry may fail during the close.
+    ("closed", "stop"): "stopped",
+}
+"""The phases of a replica and of its proposer. Any other event leaves the state as it is."""
+
+
+class ReplicaState(NamedTuple):
+    """The state of a replica. It is replaced as a whole, so readers need no lock."""
+
+    phase: Phase
+    error: PyesdbError | None = None
+    """Why no entry is applied. Calls are refused with this error."""
+    entry: int = 0
+    """The number of the entry that could not be written."""
+    open_error: PyesdbError | None = None
+    """While starting: why the last attempt to open the file failed. Each call tries again."""
+
+
+class LogFollower:
+    """Applies the entries of a log. One thread at a time uses the file.
+
+    The log calls `deliver`, which must call `apply`. `on_applied(entry, outcomes)` follows each
+    COMMIT, `on_resume()` precedes each start of the log, `on_error(error)` follows a pause or stop.
+    """
+
+    def __init__(
+        self,
+        applier: Applier,
+        log: Log,
+        deliver: Deliver,
+        on_moved: Callable[[], PyesdbError],
+        on_applied: Callable[[Entry, list[Outcome]], None],
+        on_resume: Callable[[], None],
+        on_error: Callable[[PyesdbError], None],
+    ) -> None:
+        self._applier, self.log, self._deliver = applier, log, deliver
+        self._on_moved, self._on_applied = on_moved, on_applied
+        self._on_resume, self._on_error = on_resume, on_error
+        self.state = ReplicaState("starting")
+        self._retry_s = 0.0
+        self._mutex = new_lock()
+        self._file_released = threading.Condition(self._mutex)
+        self.file_user: Pause | None = None
+        """The thread that is using the file, to apply entries or to run an exclusive action."""
+
+    def change(self, event: Event, error: PyesdbError | None = None, entry: int = 0) -> None:
+        """Make the transition for an event. No other method assigns `state`."""
+        with self._mutex:
+            old = self.state
+            phase = TRANSITIONS.get((old.phase, event))
+            if phase in ("starting", "following"):
+                self.state = ReplicaState(phase, open_error=error)
+            elif phase is not None:
+                self.state = ReplicaState(phase, error or old.error, entry or old.entry)
+
+    @property
+    def stop_error(self) -> PyesdbError | None:
+        """Why this replica applies no more entries until the process starts again."""
+        state = self.state
+        return state.error if state.phase == "stopped" else None
+
+    def apply(self, entries: Sequence[Entry]) -> None:
+        """Apply entries, inside `run_exclusively`. Raises NotYetError."""
+        for entry in entries:
+            phase = self.state.phase
+            if phase in ("stopped", "closed"):
+                return
+            if phase == "paused":
+                self._reopen()
+                return
+            try:
+                with in_sqlite():  # no fork may happen between BEGIN and COMMIT
+                    outcomes = self._applier.deliver(entry)
+            except Exception as error:  # noqa: BLE001  (no entry may be skipped)
+                self._on_apply_error(entry, error)
+                return
+            self._retry_s = 0.0
+            if phase == "retrying":
+                self.change("written")
+            if outcomes is not None:
+                self._on_applied(entry, outcomes)
+
+    def _on_apply_error(self, entry: Entry, error: Exception) -> None:
+        """Pause or stop the store after an entry could not be applied."""
+        match error:
+            case MovedError():
+                reason = moved_error(self._on_moved)
+                if isinstance(reason, Unavailable):  # the file is back, or will be
+                    self._pause(entry, reason)
+                else:
+                    self._stop(reason)
+            case CommitInDoubtError():
+                self._pause(entry, error.error)
+            case PyesdbError() if not isinstance(error, Fault):
+                self._pause(entry, error)
+            case _:
+                self._halt(entry, error)
+
+    def run_exclusively(self, action: Callable[[], object], *, wait: bool = False) -> bool:
+        """Run an action with exclusive use of the file; returns whether the action ran."""
+        user = Pause()
+        try:
+            with self._mutex:
+                while self.file_user is not None:
+                    if not wait:
+                        return False
+                    self._file_released.wait()
+                self.file_user = user
+            action()
+        finally:
+            run_despite_signals(partial(self._release_file, user))
+        return True
+
+    def _release_file(self, user: Pause) -> None:
+        with self._mutex:
+            if self.file_user is user:
+                self.file_user = None
+                self._file_released.notify_all()
+
+    def open(self) -> PyesdbError | None:
+        """Open the file, and follow the log from there; returns the error if that fails."""
+        try:
+            self.run_exclusively(self._follow)
+        except MovedError:
+            failure = moved_error(self._on_moved)
+        except Corrupt as error:  # must be fetched from another node
+            logger.error("The file of a store cannot be opened: %s", error)
+            self._stop(failure := error)
+        except PyesdbError as error:
+            failure = error
+        except Exception as error:  # noqa: BLE001  (the calls must get an answer)
+            failure = internal_error(error)
+        else:
+            return None
+        self.change("open failed", failure)
+        return failure
+
+    def _follow(self) -> None:
+        """Open the file, and follow the log from the file's last entry."""
+        with in_sqlite():
+            applied, clock = self._applier.begin()
+            self._applier.rollback()
+        if self.state.phase in ("starting", "paused"):
+            self._on_resume()
+            self.log.start(applied, clock, self._deliver)
+            self.change("opened")
+        if 0 < self.state.entry <= applied:  # the entry's COMMIT has failed, but took effect
+            self.change("written")
+
+    def _pause(self, entry: Entry, error: PyesdbError) -> None:
+        """After a failed write: close the file, and open it again now or with the next delivery.
+
+        Until the entry is applied, calls are refused with the error. Raises NotYetError.
+        """
+        self.change("write failed", error, entry.seq)
+        self._on_error(error)
+        self._applier.close()
+        if self._retry_s:
+            raise NotYetError(self._retry_s)
+        self._reopen()
+
+    def _reopen(self) -> None:
+        """Open the file after a failed write, and follow the log again. Raises NotYetError."""
+        self._retry_s = min(_RETRY_MAX_S, max(_RETRY_S, self._retry_s * 2))
+        try:
+            self._follow()
+        except MovedError:
+            reason = moved_error(self._on_moved)
+            if not isinstance(reason, Unavailable):
+                self._stop(reason)
+        except Fault as fault:
+            self._stop(fault)
+        except PyesdbError as error:
+            logger.warning("A store's file cannot be opened yet: %s", error)
+        if self.state.phase == "paused":
+            self._applier.close()
+            raise NotYetError(self._retry_s)
+
+    def _halt(self, entry: Entry, error: Exception) -> None:
+        """Stop at an entry that cannot be applied."""
+        if isinstance(error, (Corrupt, NewerFormat)):
+            failure: PyesdbError = error
+        else:
+            failure = StoreFailed(
+                f"Entry {entry.seq} of the store's log cannot be applied on this node "
+                f"({type(error).__name__}: {error}). The store stays at entry {entry.seq - 1} "
+                "here. Please report this with the traceback in the log."
+            )
+            failure.__cause__ = error
+        logger.error("Entry %s cannot be applied: %s", entry.seq, failure, exc_info=error)
+        self._stop(failure)
+
+    def _stop(self, error: PyesdbError) -> None:
+        """Stop applying entries on this node. Reads continue."""
+        self.change("stop", error)
+        self.log.close()
+        self._on_error(error)
