@@ -2,7 +2,7 @@
 
 import click
 
-from pyesdb.cli.failures import report_warning
+from pyesdb.cli.failures import warn
 from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.options.values import EXPIRY
 from pyesdb.cli.output import show
@@ -92,8 +92,7 @@ def list_() -> None:
             for t in tokens
         ]
         show.print_table(("name", "stores", "may", "created", "expires"), rows)
-    for warning in expiry_warnings(tokens):
-        report_warning(warning, RuntimeWarning, as_json=current().json)
+    warn(*expiry_warnings(tokens))
 
 
 @access.command(cls=show.JsonCommand, prints=TokenSecret)

@@ -18,7 +18,7 @@ from pyesdb.cli.commands import (
     cluster_status,
     cluster_upgrade,
 )
-from pyesdb.cli.failures import report_warning
+from pyesdb.cli.failures import warn
 from pyesdb.cli.options.cluster import refuse_nodes_on_windows
 from pyesdb.cli.options.settings import (
     NO_DATABASE,
@@ -91,7 +91,7 @@ def dev(nodes: int | None) -> int:
             )
         show.print_result(f"the cluster is at {local.url}", LocalNode(url=local.url))
         for node in local.iter_exits():
-            report_warning(_exit_message(node), RuntimeWarning, as_json=current().json)
+            warn(_exit_message(node))
     except KeyboardInterrupt:
         return exits.OK  # Ctrl-C is the normal way to stop
     finally:

@@ -4,8 +4,8 @@ import time
 
 import click
 
-from pyesdb.cli.failures import report_warning
-from pyesdb.cli.options.settings import current, database, database_options
+from pyesdb.cli.failures import warn
+from pyesdb.cli.options.settings import database, database_options
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import DrainedNode
 from pyesdb.cli.output.progress import progress
@@ -34,7 +34,7 @@ def drain(nodes: tuple[str, ...], undo: bool) -> None:
             cluster.drain(db, node, drained=not undo)
         state = None if undo else cluster.describe(db, "")
         for warning in state.warnings if state else ():
-            report_warning(warning, RuntimeWarning, as_json=current().json)
+            warn(warning)
         remaining = dict.fromkeys(nodes, 0 if undo else -1)
         peak = 0
         with progress(f"moving the stores of {' and '.join(nodes)}") as bar:

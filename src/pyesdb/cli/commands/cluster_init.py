@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from pyesdb.cli.failures import report_warning
+from pyesdb.cli.failures import warn
 from pyesdb.cli.options.completion import complete_directories
 from pyesdb.cli.options.settings import NO_DATABASE, current, json_option, refuse_url
 from pyesdb.cli.options.values import LIFETIME
@@ -80,8 +80,7 @@ def init(
         valid_for=timedelta(seconds=valid_for),
         renew=renew,
     )
-    for warning in result.warnings:
-        report_warning(warning, RuntimeWarning, as_json=current().json)
+    warn(*result.warnings)
     document = InitializedCluster(
         cluster=result.cluster,
         url=f"{result.url}?tls_ca={quote(bytes(path / node_folders.AUTHORITY))}",

@@ -17,7 +17,7 @@ import click
 
 import pyesdb
 from pyesdb.cli.commands import cluster_init
-from pyesdb.cli.failures import report_warning
+from pyesdb.cli.failures import warn
 from pyesdb.cli.options.completion import complete_directories
 from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
@@ -99,7 +99,7 @@ def _warn_of_single_node(name: str, nodes: str, folder: str | None) -> None:
         f"Give node {name} {settings}, too; it needs no restart. With its old list and an empty "
         "directory, it would begin a second database."
     )
-    report_warning(warning, RuntimeWarning, as_json=current().json)
+    warn(warning)
 
 
 def _print_addition(
@@ -256,7 +256,7 @@ def _warn_of_even_size(members: MemberList) -> None:
     from pyesdb.cluster.members import even_size_warning
 
     if warning := even_size_warning(len(members.nodes)):
-        report_warning(warning, RuntimeWarning, as_json=current().json)
+        warn(warning)
 
 
 def _addresses(members: MemberList) -> "list[Member]":
@@ -292,8 +292,7 @@ def _write_folder(change: "PlannedChange | None") -> None:
             f"The cluster has recorded the change, but the folder is incomplete: {error}. Correct "
             "that, and repeat the command."
         ) from None
-    for warning in change.warnings:
-        report_warning(warning, RuntimeWarning, as_json=current().json)
+    warn(*change.warnings)
 
 
 # -- text

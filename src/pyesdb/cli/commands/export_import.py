@@ -152,17 +152,14 @@ def import_(
         option = "--skip-stream" if skip_stream else "--no-compare"
         raise click.UsageError(f"{option} is only for an import from KurrentDB.")
     incoming: Any = sys.stdin.buffer if file == STD else file
-    settings = current()
     if create:
-        check_store_id(settings.store or "default")
+        check_store_id(current().store or "default")
         if file != STD and Path(file).is_file():
             with _translate_file_errors(file):
                 check_format(file, encoding)
     with database(create=create) as db, _translate_file_errors(file), progress("importing") as bar:
-        if create and settings.store is not None:
-            db.create_store(settings.store, exist_ok=True)
         result = import_events(
-            db.store(settings.store),
+            _target_store(db, create=create),
             incoming,
             source_id=source,
             allow_partial=allow_partial,
@@ -180,6 +177,13 @@ def import_(
     _print_result(result, f"{stored} stored{skipped}{duplicates} (source {result.source})")
 
 
+def _target_store(db: pyesdb.Database, *, create: bool) -> pyesdb.Store:
+    store_id = current().store
+    if create and store_id is not None:
+        db.create_store(store_id, exist_ok=True)
+    return db.store(store_id)
+
+
 def _import_kurrentdb(
     address: str, source: str | None, skip_streams: tuple[str, ...], *, create: bool, compare: bool
 ) -> None:
@@ -192,11 +196,8 @@ def _import_kurrentdb(
         with closing(KurrentSource(address)) as connection:
             connection.head()
     with database(create=create) as db, progress("importing") as bar:
-        if create and settings.store is not None:
-            db.create_store(settings.store, exist_ok=True)
-        store = db.store(settings.store)
         result = import_kurrentdb(
-            store,
+            _target_store(db, create=create),
             address,
             source_id=source,
             skip_streams=skip_streams,

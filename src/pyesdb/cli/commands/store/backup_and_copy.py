@@ -14,7 +14,7 @@ from msgspec import UNSET
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.commands.backup import as_of_suffix, at_option, choose_successor, database_id_option
-from pyesdb.cli.failures import FailureReporter, report_warning, warn_of_near_misses
+from pyesdb.cli.failures import FailureReporter, warn, warn_of_near_misses
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import (
@@ -102,7 +102,7 @@ def backup(
 
 def _warn_of_stale_backup() -> None:
     text = "The backup may lack the last events, because no majority of the nodes has confirmed it."
-    report_warning(text, RuntimeWarning, as_json=current().json)
+    warn(text)
 
 
 @contextmanager
@@ -132,7 +132,7 @@ def _back_up_all(directory: str, keep: int, every: float | None) -> int:
         if any(row.info and row.info.stale and not row.error for row in rows):
             _warn_of_stale_backup()
         if warning:
-            report_warning(warning, RuntimeWarning, as_json=current().json)
+            warn(warning)
         if missing := [row.store_id for row in rows if row.info is None]:
             names = ", ".join(missing[:5]) + (", ..." if len(missing) > 5 else "")
             summary = f"{len(missing):,} of {formats.plural(len(rows), 'store')} without a backup"
@@ -263,9 +263,10 @@ def _restore_from_bucket(
     from pyesdb import operations
     from pyesdb.engine.shipping.databases import choose_database
 
+    if url is not None:
+        source = choose_database(url, source)  # first, so that a wrong URL creates no directory
     if store_id is None:
         assert url is not None
-        source = choose_database(url, source)  # first, so that a wrong URL creates no directory
         with database(create=True) as db, progress("restoring") as bar:
 
             def on_store(restored: RestoredStore) -> None:
@@ -275,11 +276,8 @@ def _restore_from_bucket(
                 db, url, at=at, database=source, on_progress=bar.at, on_store=on_store
             )
         _print_catalog(report.catalog, report.written)
-        for warning in dict.fromkeys(text for store in report.stores for text in store.warnings):
-            report_warning(warning, RuntimeWarning, as_json=current().json)
+        warn(*dict.fromkeys(text for store in report.stores for text in store.warnings))
         return _report_errors(report.errors)
-    if url is not None:
-        source = choose_database(url, source)
     with database(create=url is not None) as db:
         with progress("restoring") as bar:
             restored = operations.restore_store(
@@ -294,8 +292,7 @@ def _restore_from_bucket(
             )
         _print_restored(db.store(restored.store_id), restored)
         _warn_of_workers(db.store(restored.store_id), store_id)
-    for warning in restored.warnings:
-        report_warning(warning, RuntimeWarning, as_json=current().json)
+    warn(*restored.warnings)
     return exits.OK
 
 
@@ -311,7 +308,7 @@ def _warn_of_workers(store: pyesdb.Store, original: str) -> None:
             f"repeat their deadlines and effects. Run `pyesdb store freeze {store.id}` now, and "
             "use --frozen next time."
         )
-        report_warning(warning, RuntimeWarning, as_json=current().json)
+        warn(warning)
 
 
 def _check_has_backups(directory: Path) -> None:
@@ -419,8 +416,7 @@ def _print_plan(plan: "RestorePlan") -> int:
         size = sum(store.bytes for store in plan.stores)
         click.echo(f"Dry run: restoring {stores} reads up to {size:,} bytes. Nothing was changed.")
     warnings = [*plan.warnings, *(text for store in plan.stores for text in store.warnings)]
-    for warning in dict.fromkeys(warnings):
-        report_warning(warning, RuntimeWarning, as_json=current().json)
+    warn(*dict.fromkeys(warnings))
     return _report_errors(plan.errors)
 
 
@@ -447,8 +443,7 @@ def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
             may=token.may,
             expires=token.expires,
         )
-    for warning in outcome.warnings:
-        report_warning(warning, RuntimeWarning, as_json=as_json)
+    warn(*outcome.warnings)
 
 
 def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -> None:

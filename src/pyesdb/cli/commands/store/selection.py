@@ -6,9 +6,9 @@ from dataclasses import dataclass
 import click
 
 import pyesdb
-from pyesdb.cli.failures import FailureReporter, report_warning
+from pyesdb.cli.failures import FailureReporter, warn
 from pyesdb.cli.options.completion import store_ids
-from pyesdb.cli.options.settings import F, current
+from pyesdb.cli.options.settings import F
 
 
 def filter_options(command: F) -> F:
@@ -54,7 +54,7 @@ class StoreSelection:
         ids = self.ids or list(db.list_stores(prefix=self.prefix, tags=self.tags or None))
         if not ids:
             message = "No store matches the filters. `pyesdb store list` shows the stores."
-            report_warning(message, RuntimeWarning, as_json=current().json)
+            warn(message)
         failures = FailureReporter()
         for store_id in ids:
             try:
