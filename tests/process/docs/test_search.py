@@ -1,0 +1,34 @@
+"""The search of the built manual finds the pages that answer a newcomer's words."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.docs.examples import ROOT
+
+BUILT = ROOT / "build" / "docs"
+"""`make docs` has just built the manual there, so Sphinx has nothing to do again."""
+WANTED = {
+    "outbox": "coming-from/postgresql-kafka",
+    "Kafka": "coming-from/postgresql-kafka",
+    "GDPR": "howto/erasure",
+    "restore": "howto/backup",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_index_leads_from_a_word_to_its_guide() -> None:
+    stemmer = pytest.importorskip("sphinx.search.en").SearchEnglish({})
+    command = [sys.executable, "-m", "sphinx", "-q", "-b", "html", ROOT / "docs", BUILT]
+    subprocess.run(command, check=True)
+    script = (BUILT / "searchindex.js").read_text("utf-8")
+    index = json.loads(script.removeprefix("Search.setIndex(").removesuffix(")"))
+    for word, page in WANTED.items():
+        numbers: list[int] = []
+        for terms in index["titleterms"], index["terms"]:
+            hits = terms.get(stemmer.stem(word), [])
+            numbers += hits if isinstance(hits, list) else [hits]
+        assert page in [index["docnames"][number] for number in numbers], word
