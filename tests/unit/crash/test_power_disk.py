@@ -31,7 +31,7 @@ def images(disk: Disk, folder: Path) -> set[frozenset[str]]:
     return found
 
 
-def test_a_gap_is_zeros_and_a_size_cuts() -> None:
+def test_a_gap_reads_as_zeros_and_a_size_change_truncates() -> None:
     assert written(b"abc", [Write(5, b"x")]) == b"abc\0\0x"
     assert written(b"abc", [Size(1), Write(2, b"x")]) == b"a\0x"
     assert written(b"abc", [Size(5)]) == b"abc\0\0"
@@ -46,7 +46,7 @@ def test_synced_content_is_in_every_image() -> None:
     assert content(file, Least(0)) == b"first second"
 
 
-def test_later_writes_may_be_there_without_earlier_ones() -> None:
+def test_later_writes_may_persist_without_earlier_ones() -> None:
     file = File(b"......")
     file.pending += [Write(0, b"a"), Write(2, b"b"), Write(4, b"c")]
     found = {content(file, Random(seed)) for seed in SEEDS}
@@ -72,7 +72,7 @@ def test_a_file_may_have_grown_without_its_bytes() -> None:
     assert bytes(1000) in {content(file, Random(seed)) for seed in SEEDS}
 
 
-def test_a_new_name_is_there_for_sure_when_its_folder_is_synced(disk: Disk, tmp_path: Path) -> None:
+def test_a_new_name_is_durable_once_its_folder_is_synced(disk: Disk, tmp_path: Path) -> None:
     disk.change(File(b"new"), into=(disk.root, "new"))
     assert images(disk, tmp_path / "before") == {frozenset({"old"}), frozenset({"old", "new"})}
     disk.sync(disk.root)
@@ -91,7 +91,7 @@ def test_a_rename_is_atomic_and_durable_with_one_of_its_folders(disk: Disk, tmp_
     assert images(disk, tmp_path / "behind") == {behind}
 
 
-def test_without_a_journal_a_later_change_may_be_there_without_an_earlier_one(
+def test_without_a_journal_a_later_change_may_persist_without_an_earlier_one(
     disk: Disk, tmp_path: Path
 ) -> None:
     disk.change(File(), into=(disk.root, "a"))
@@ -99,7 +99,7 @@ def test_without_a_journal_a_later_change_may_be_there_without_an_earlier_one(
     assert frozenset({"old", "b"}) in images(disk, tmp_path / "images")
 
 
-def test_memory_beside_a_log_may_be_there_as_it_was_or_as_garbage(
+def test_the_shared_memory_of_a_wal_may_persist_intact_or_as_garbage(
     disk: Disk, tmp_path: Path
 ) -> None:
     disk.root.memory["store.db-shm"] = b"x" * 8192
@@ -112,7 +112,7 @@ def test_memory_beside_a_log_may_be_there_as_it_was_or_as_garbage(
     assert not (tmp_path / "least" / "store.db-shm").exists()
 
 
-def test_what_was_written_past_the_vfs_is_pending_until_a_sync() -> None:
+def test_writes_that_bypass_the_vfs_are_pending_until_a_sync() -> None:
     file = File(b"old")
     file.look(b"newer")
     assert content(file, Least(0)) == b"old"

@@ -26,7 +26,7 @@ def types_in(folder: Path) -> list[str]:
         return [row[0] for row in file.execute("SELECT type FROM events ORDER BY position")]
 
 
-def test_a_writer_does_not_go_on_in_a_file_that_was_moved_away(data_dir: Path) -> None:
+def test_a_writer_does_not_continue_in_a_file_that_was_moved_away(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         store = db.create_store("moved")
         store.append("s", NewEvent("Before"))
@@ -37,7 +37,7 @@ def test_a_writer_does_not_go_on_in_a_file_that_was_moved_away(data_dir: Path) -
     assert types_in(folder) == ["Before", "After"]
 
 
-def test_a_reader_notices_that_the_file_is_another_one(data_dir: Path) -> None:
+def test_a_reader_notices_that_the_file_was_replaced(data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         store = db.create_store("moved")
         store.append("s", NewEvent("Before"))
@@ -52,7 +52,7 @@ def test_a_reader_notices_that_the_file_is_another_one(data_dir: Path) -> None:
             store.read("s")
 
 
-def test_a_command_that_was_taken_back_is_not_stored(data_dir: Path) -> None:
+def test_a_withdrawn_command_is_not_stored(data_dir: Path) -> None:
     """Its deadline passes while another thread's commit is under way."""
     import threading
 

@@ -59,7 +59,9 @@ def read_bytes(file: Path) -> None:
 
 
 @pytest.mark.parametrize("look", [look_plainly, read_bytes])
-def test_nothing_is_lost(tmp_path: Path, look: object) -> None:
+def test_opening_the_file_elsewhere_in_the_process_loses_nothing(
+    tmp_path: Path, look: object
+) -> None:
     """Closing a descriptor of the file drops the locks that SQLite has on it in this process."""
     with pyesdb.open(tmp_path) as db:
         store = db.create_store("acme")
@@ -95,7 +97,7 @@ def test_a_file_that_is_opened_while_it_closes_is_locked_again(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("index", [bytes(32768), b"\1" * 32768])
-def test_what_a_power_cut_left_is_read_without_writing(tmp_path: Path, index: bytes) -> None:
+def test_the_files_of_a_power_cut_are_read_without_writing(tmp_path: Path, index: bytes) -> None:
     """The index of the log was never synced; a lock of ours must not call it valid."""
     left = tmp_path / "left"
     with pyesdb.open(tmp_path / "live") as db:
@@ -109,7 +111,7 @@ def test_what_a_power_cut_left_is_read_without_writing(tmp_path: Path, index: by
     assert Path(f"{file}-shm").read_bytes() == index
 
 
-def test_who_closes_last_empties_the_log_and_keeps_no_descriptor(tmp_path: Path) -> None:
+def test_the_last_close_empties_the_wal_and_keeps_no_descriptor(tmp_path: Path) -> None:
     def descriptors() -> list[str]:
         return sorted(
             name

@@ -113,7 +113,7 @@ def test_a_large_call_joins_no_sweep(tenants: Tenants, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("statement", ["BEGIN IMMEDIATE", "COMMIT"])
-def test_a_slow_store_does_not_hold_up_the_others(
+def test_a_slow_store_does_not_delay_the_others(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch, statement: str
 ) -> None:
     resume, stream = threading.Event(), f"slow-{statement[0]}"
@@ -143,7 +143,7 @@ def test_a_sweep_is_unblocked_if_it_stalls_or_takes_too_long(
 
 
 @pytest.mark.usefixtures("patient")
-def test_the_pool_says_while_a_sweep_prepares(
+def test_the_pool_reports_whether_a_sweep_is_preparing(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen: list[bool] = []
@@ -156,7 +156,7 @@ def test_the_pool_says_while_a_sweep_prepares(
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_store_that_is_slow_after_its_commit_does_not_hold_up_the_others(
+def test_a_store_that_is_slow_after_its_commit_does_not_delay_the_others(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stalled, resume = threading.Event(), threading.Event()
@@ -212,7 +212,7 @@ def test_an_error_reaches_only_the_caller_of_its_store(
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_locked_store_does_not_hold_up_the_others(tenants: Tenants) -> None:
+def test_a_locked_store_does_not_delay_the_others(tenants: Tenants) -> None:
     lock, holder = runtime_of(tenants.stores[ODD])._lock, object()
     lock.acquire(holder)
     try:

@@ -12,7 +12,9 @@ from pyesdb.engine.node.directory import Layout
 
 
 @pytest.mark.parametrize("code", [errno.EACCES, errno.EIO])
-def test_an_error_is_raised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+def test_a_failing_stat_raises_instead_of_reporting_a_missing_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
     def fail(*_: object, **__: object) -> None:
         raise OSError(code, os.strerror(code))
 

@@ -36,7 +36,7 @@ def test_a_batch_is_read_only_with_its_key_and_by_its_store() -> None:
             codec.decode(damaged)
 
 
-def test_only_a_close_is_plain() -> None:
+def test_only_a_close_entry_is_unencrypted() -> None:
     codec = EncryptingCodec(KEY, 7)
     assert ends_period(codec.encode(CLOSE))
     assert not ends_period(codec.encode(BATCH))

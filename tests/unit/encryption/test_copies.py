@@ -18,7 +18,7 @@ pytestmark = pytest.mark.encryption
 C = "c3" * 32
 
 
-def test_a_backup_is_encrypted_and_comes_back_with_its_key(
+def test_a_backup_is_encrypted_and_restores_with_its_key(
     open_db: Open, tmp_path: Path, data_dir: Path
 ) -> None:
     backup = tmp_path / "x.backup"
@@ -35,7 +35,7 @@ def test_a_backup_is_encrypted_and_comes_back_with_its_key(
         assert numbers(db.store("x")) == list(range(30))
 
 
-def test_a_backup_without_its_key_is_nothing(
+def test_a_backup_cannot_be_restored_without_its_key(
     open_db: Open, tmp_path: Path, keys: dict[str, Any], data_dir: Path
 ) -> None:
     backup = tmp_path / "x.backup"
@@ -73,7 +73,7 @@ def test_a_backup_restored_under_another_id_gets_the_key_of_that_id(
             db.store("x").version("needle-stream")
 
 
-def test_a_plain_backup_restored_where_there_is_a_key(
+def test_a_plain_backup_is_encrypted_when_restored_under_an_id_with_a_key(
     open_db: Open, tmp_path: Path, keys: dict[str, Any], data_dir: Path
 ) -> None:
     backup = tmp_path / "plain.backup"
@@ -88,7 +88,7 @@ def test_a_plain_backup_restored_where_there_is_a_key(
 
 
 @pytest.mark.parametrize("how", ["clone", "fork", "split"])
-def test_a_copy_is_under_the_key_of_its_own_id(
+def test_a_copy_is_encrypted_with_the_key_of_its_own_id(
     open_db: Open, keys: dict[str, Any], data_dir: Path, how: str
 ) -> None:
     options: dict[str, Any] = {
@@ -111,7 +111,7 @@ def test_a_copy_is_under_the_key_of_its_own_id(
     assert found_in(data_dir, SECRETS) == []
 
 
-def test_without_its_key_everything_that_was_made_of_a_store_is_gone(
+def test_without_its_key_a_store_its_backups_and_its_trash_are_unreadable(
     open_db: Open, tmp_path: Path, keys: dict[str, Any]
 ) -> None:
     """Crypto-shredding: the key is erased, and with it the store, its backups and its trash."""
@@ -138,7 +138,7 @@ def test_without_its_key_everything_that_was_made_of_a_store_is_gone(
         assert numbers(db.store("x")) == list(range(30))
 
 
-def test_recovered_under_another_id_it_needs_its_key_there(
+def test_a_store_recovered_under_another_id_needs_its_key_for_that_id(
     open_db: Open, keys: dict[str, Any]
 ) -> None:
     with open_db() as db:

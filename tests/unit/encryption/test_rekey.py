@@ -51,7 +51,7 @@ def test_a_store_gets_a_new_key_and_the_old_one_opens_nothing(
         db.store("x").read("needle-stream")
 
 
-def test_a_store_with_commits_behind_a_damaged_page_keeps_its_file(
+def test_a_store_with_commits_after_a_damaged_page_keeps_its_file(
     open_db: Open, keys: dict[str, Any], data_dir: Path
 ) -> None:
     """The new file would not have them, and replaces the old one."""
@@ -82,7 +82,7 @@ def test_a_plain_store_gets_its_first_key(
     assert found_in(data_dir, SECRETS) == []
 
 
-def test_the_present_key_must_be_offered_too(open_db: Open, keys: dict[str, Any]) -> None:
+def test_the_current_key_must_be_offered_too(open_db: Open, keys: dict[str, Any]) -> None:
     with open_db() as db:
         fill(db.create_store("x"), 3)
     keys["x"] = B
@@ -98,7 +98,7 @@ def test_the_present_key_must_be_offered_too(open_db: Open, keys: dict[str, Any]
 
 
 @pytest.mark.parametrize("exclusive", [False, True])
-def test_a_new_key_while_threads_write_and_read(
+def test_rekeying_is_safe_while_threads_write_and_read(
     open_db: Open, keys: dict[str, Any], exclusive: bool
 ) -> None:
     with open_db(exclusive=exclusive) as db:
@@ -177,7 +177,7 @@ with pyesdb.open(sys.argv[1], config={"encryption": {"key": keys.get}}) as db:
 """
 
 
-def test_other_processes_go_on_in_the_new_file(
+def test_other_processes_continue_in_the_new_file(
     open_db: Open, keys: dict[str, Any], data_dir: Path
 ) -> None:
     with open_db() as db:

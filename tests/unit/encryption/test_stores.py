@@ -46,7 +46,7 @@ def test_an_encrypted_store_works_and_leaves_nothing_readable_on_disk(
     assert found_in(data_dir, SECRETS) == []
 
 
-def test_what_is_made_of_a_store_is_encrypted_before_it_is_in_place(
+def test_the_files_of_a_store_are_encrypted_before_they_are_moved_into_place(
     open_db: Open, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from pyesdb.engine.node import reconcile
@@ -67,7 +67,7 @@ def test_what_is_made_of_a_store_is_encrypted_before_it_is_in_place(
     assert not [name for name, content in seen.items() if b"CREATE TABLE" in content]
 
 
-def test_what_was_promised_a_key_is_never_made_without_one(
+def test_an_interrupted_encrypted_store_is_never_completed_without_its_key(
     open_db: Open, data_dir: Path, keys: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The process dies behind StoreCreated, and the next one has no key."""
@@ -108,7 +108,7 @@ def test_without_its_key_a_store_is_locked_and_the_others_run(open_db: Open) -> 
         assert db.store("x").version("needle-stream") == 1
 
 
-def test_a_wrong_key_is_called_so(open_db: Open, keys: dict[str, Any]) -> None:
+def test_a_wrong_key_is_reported_as_wrong(open_db: Open, keys: dict[str, Any]) -> None:
     with open_db() as db:
         fill(db.create_store("x"), 2)
     keys["x"] = B
@@ -199,7 +199,7 @@ def test_the_key_is_in_no_file_event_or_repr(
     assert found_in(data_dir, [raw, A.encode()]) == []
 
 
-def test_a_read_only_open_of_an_encrypted_store(open_db: Open) -> None:
+def test_an_encrypted_store_opens_read_only(open_db: Open) -> None:
     with open_db() as db:
         fill(db.create_store("x"), 2)
         with open_db(read_only=True) as reading:
@@ -208,7 +208,7 @@ def test_a_read_only_open_of_an_encrypted_store(open_db: Open) -> None:
         assert len(reading.store("x").read("needle-stream").to_list()) == 2
 
 
-def test_a_memory_database_with_keys(keys: dict[str, Any]) -> None:
+def test_a_memory_database_is_encrypted_too(keys: dict[str, Any]) -> None:
     with pyesdb.open(":memory:", config={"encryption": {"key": keys.get}}) as db:
         store = db.create_store("x")
         fill(store, 3)
@@ -216,13 +216,15 @@ def test_a_memory_database_with_keys(keys: dict[str, Any]) -> None:
         assert store.version("needle-stream") == 2
 
 
-def test_exclusive_and_several_writers(open_db: Open) -> None:
+def test_an_encrypted_store_works_with_exclusive_access(open_db: Open) -> None:
     with open_db(exclusive=True) as db:
         fill(db.create_store("x"), 3)
         assert db.store("x").version("needle-stream") == 2
 
 
-def test_the_key_is_not_taken_for_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_vfs_that_would_ignore_the_key_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Over another VFS `PRAGMA key` answers ok, and the pages are written in plain."""
     from pyesdb.engine.sqlite import files
     from pyesdb.model.keys import Key
@@ -238,7 +240,7 @@ def test_the_key_is_not_taken_for_nothing(tmp_path: Path, monkeypatch: pytest.Mo
         files.create(tmp_path / "store.db", {"store": "x"}, Key(b"k" * 32))
 
 
-def test_a_catalog_made_anew_needs_the_keys_and_is_encrypted(
+def test_a_rebuilt_catalog_needs_the_keys_and_is_encrypted(
     open_db: Open, data_dir: Path, keys: dict[str, Any]
 ) -> None:
     keys["$system"] = B

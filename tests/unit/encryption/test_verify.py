@@ -17,7 +17,7 @@ from tests.support.verify.tools import told
 pytestmark = pytest.mark.encryption
 
 
-def test_an_encrypted_store_verifies_and_damage_is_told(open_db: Open, data_dir: Path) -> None:
+def test_an_encrypted_store_verifies_and_damage_is_reported(open_db: Open, data_dir: Path) -> None:
     with open_db() as db:
         store = db.create_store("x")
         for number in range(60):
@@ -45,9 +45,7 @@ def test_an_encrypted_store_verifies_and_damage_is_told(open_db: Open, data_dir:
     assert unnoticed == []
 
 
-def test_the_doctor_without_the_key_says_so(
-    open_db: Open, data_dir: Path, keys: dict[str, Any]
-) -> None:
+def test_doctor_reports_a_missing_key(open_db: Open, data_dir: Path, keys: dict[str, Any]) -> None:
     with open_db() as db:
         db.create_store("x").append("s", NewEvent("E"))
     found = doctor(data_dir, environ={})

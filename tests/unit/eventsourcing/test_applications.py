@@ -62,7 +62,7 @@ def store_of(application: Any) -> str:
 # -- aggregates, snapshots
 
 
-def test_an_application_after_a_restart(env: dict[str, str]) -> None:
+def test_an_application_continues_after_a_restart(env: dict[str, str]) -> None:
     with Accounts(env) as app:
         account = Account("Ada")
         for n in range(1, 12):
@@ -84,7 +84,7 @@ def test_an_application_after_a_restart(env: dict[str, str]) -> None:
             app.save(stale)
 
 
-def test_aggregates_that_count_from_zero(env: dict[str, str]) -> None:
+def test_aggregates_may_count_from_zero(env: dict[str, str]) -> None:
     with Application[UUID](env) as app:
         aggregate = Zero()
         app.save(aggregate)
@@ -96,7 +96,7 @@ def test_aggregates_that_count_from_zero(env: dict[str, str]) -> None:
         assert app.repository.get(aggregate.id).version == 3
 
 
-def test_compressed_and_encrypted_states(env: dict[str, str]) -> None:
+def test_states_may_be_compressed_and_encrypted(env: dict[str, str]) -> None:
     from eventsourcing.cipher import AESCipher
 
     secret = {"COMPRESSOR_TOPIC": "zlib", "CIPHER_KEY": AESCipher.create_key(16)}
@@ -109,7 +109,7 @@ def test_compressed_and_encrypted_states(env: dict[str, str]) -> None:
         assert app.repository.get(account.id).owner == "Ada Lovelace"
 
 
-def test_recordings_are_a_piece_of_the_log(env: dict[str, str]) -> None:
+def test_recordings_are_a_contiguous_part_of_the_log(env: dict[str, str]) -> None:
     """Also when a policy saved events of two aggregates in turns: runners rely on the order."""
     with Accounts(env) as app:
         one, two = Account("1"), Account("2")
@@ -155,7 +155,7 @@ def test_each_application_has_its_own_store(env: dict[str, str], data_dir: Path)
         ("A" * 100, "a" * 63),
     ],
 )
-def test_the_store_s_id_is_made_of_the_application_s_name(
+def test_the_store_id_is_derived_from_the_applications_name(
     name: str, store_id: str, env: dict[str, str]
 ) -> None:
     assert store_id_of(name) == store_id
@@ -175,7 +175,7 @@ def test_two_applications_do_not_share_a_store_by_accident(env: dict[str, str]) 
     Factory(Environment("BankAccounts", env)).close()
 
 
-def test_many_that_start_at_once_make_one_store(env: dict[str, str]) -> None:
+def test_concurrent_starts_create_one_store(env: dict[str, str]) -> None:
     start = threading.Barrier(8)
 
     def open_one(_: int) -> str:
@@ -192,9 +192,7 @@ def test_many_that_start_at_once_make_one_store(env: dict[str, str]) -> None:
         assert app.recorder.max_notification_id() == 8
 
 
-def test_a_store_made_beforehand_is_used_with_its_settings(
-    env: dict[str, str], data_dir: Path
-) -> None:
+def test_an_existing_store_is_used_with_its_settings(env: dict[str, str], data_dir: Path) -> None:
     with pyesdb.open(data_dir) as db:
         db.create_store("accounts", max_append_events=2)
     with Accounts(env) as app:
@@ -204,7 +202,9 @@ def test_a_store_made_beforehand_is_used_with_its_settings(
         assert app.recorder.store.info().config.max_append_events == 2
 
 
-def test_settings_with_the_application_s_name_go_first(env: dict[str, str], tmp_path: Path) -> None:
+def test_settings_prefixed_with_the_applications_name_take_precedence(
+    env: dict[str, str], tmp_path: Path
+) -> None:
     own = {
         "ACCOUNTS_PYESDB_DATA_DIR": str(tmp_path / "own"),
         "ACCOUNTS_PYESDB_STORE_ID": "ledger",
@@ -276,7 +276,7 @@ def test_without_creation_the_store_must_exist(env: dict[str, str], data_dir: Pa
     Accounts({**env, "CREATE_TABLE": "n"}).close()
 
 
-def test_what_is_no_recorder_of_the_module_is_refused(env: dict[str, str]) -> None:
+def test_a_recorder_of_another_module_is_refused(env: dict[str, str]) -> None:
     for key, make in {
         "APPLICATION_RECORDER_TOPIC": Factory.application_recorder,
         "PROCESS_RECORDER_TOPIC": Factory.process_recorder,
@@ -296,7 +296,7 @@ def test_recorders_are_chosen_by_topic(env: dict[str, str]) -> None:
 # -- closing
 
 
-def test_a_closed_application_says_so(env: dict[str, str]) -> None:
+def test_a_closed_application_raises(env: dict[str, str]) -> None:
     app = Accounts(env)
     app.close()
     app.close()
@@ -304,7 +304,7 @@ def test_a_closed_application_says_so(env: dict[str, str]) -> None:
         app.save(Account("Ada"))
 
 
-def test_a_forgotten_application_is_closed_without_a_warning(
+def test_an_unclosed_application_is_closed_without_a_warning(
     env: dict[str, str], data_dir: Path
 ) -> None:
     """The library forgets the factories of its views; a cycle is what the collector finds."""
@@ -319,9 +319,7 @@ def test_a_forgotten_application_is_closed_without_a_warning(
         assert "default" in db.list_stores()
 
 
-def test_a_store_that_was_removed_is_not_made_anew_by_a_save(
-    env: dict[str, str], data_dir: Path
-) -> None:
+def test_a_save_does_not_recreate_a_removed_store(env: dict[str, str], data_dir: Path) -> None:
     with Accounts(env) as app, pyesdb.open(data_dir) as db:
         app.save(Account("Ada"))
         db.remove_store("accounts")
@@ -356,7 +354,7 @@ def test_a_system_processes_each_event_once(runner: Runner[UUID]) -> None:
     assert mirror.recorder.max_tracking_id("Source") == 40
 
 
-def test_a_projection_goes_on_where_it_was(env: dict[str, str]) -> None:
+def test_a_projection_resumes_at_its_position(env: dict[str, str]) -> None:
     def run(events: int) -> int:
         with ProjectionRunner(
             application_class=Application[UUID],
@@ -394,7 +392,7 @@ def test_two_runners_of_one_projection_count_each_event_once(env: dict[str, str]
         assert counters.recorder.max_tracking_id("Source") == 40
 
 
-def test_dcb_applications_have_their_store(env: dict[str, str]) -> None:
+def test_a_dcb_application_has_its_own_store(env: dict[str, str]) -> None:
     class Courses(DCBApplication):
         pass
 
@@ -411,7 +409,7 @@ def test_a_view_of_another_module_is_refused(env: dict[str, str]) -> None:
     factory.close()
 
 
-def test_without_the_library_the_module_says_what_to_install() -> None:
+def test_without_the_library_the_error_says_what_to_install() -> None:
     code = (
         "import sys\n"
         "sys.modules['eventsourcing'] = None\n"

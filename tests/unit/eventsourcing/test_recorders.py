@@ -78,7 +78,9 @@ def stranger(opened: Callable[..., PyesdbDatastore]) -> PyesdbProcessRecorder:
 # -- where things stand in the store
 
 
-def test_what_pyesdb_shows_of_an_aggregate(recorder: PyesdbProcessRecorder) -> None:
+def test_the_events_of_an_aggregate_are_readable_through_pyesdb(
+    recorder: PyesdbProcessRecorder,
+) -> None:
     recorder.insert_events([event(A, 1, "app:Dog.Registered", b'{"name":"Fido"}')])
     (found,) = recorder.store.read(str(A))
     assert (found.type, found.json(), found.content_type) == (
@@ -89,7 +91,7 @@ def test_what_pyesdb_shows_of_an_aggregate(recorder: PyesdbProcessRecorder) -> N
 
 
 @pytest.mark.parametrize("state", [b"", b"{", b"{'a': 1}", b"[1", b"\x00\x01", b"{} {}", b'{"\xff'])
-def test_a_state_that_is_no_json_is_not_called_json(
+def test_a_state_that_is_not_json_is_not_labelled_json(
     recorder: PyesdbProcessRecorder, state: bytes
 ) -> None:
     recorder.insert_events([event(A, 1, state=state)])
@@ -98,7 +100,7 @@ def test_a_state_that_is_no_json_is_not_called_json(
     assert recorder.select_events(A)[0].state == state
 
 
-def test_the_library_s_ids_come_back_as_what_they_were(
+def test_originator_ids_keep_their_type(
     opened: Callable[..., PyesdbDatastore],
 ) -> None:
     text = PyesdbApplicationRecorder(opened("text", originator_id_type="text"))
@@ -116,7 +118,7 @@ def test_the_library_s_ids_come_back_as_what_they_were(
 
 
 @pytest.mark.parametrize("first", [0, 1])
-def test_versions_start_with_one_or_zero_and_go_on(
+def test_versions_start_at_one_or_zero_and_are_consecutive(
     recorder: PyesdbProcessRecorder, stranger: PyesdbProcessRecorder, first: int
 ) -> None:
     """Also for somebody who does not know yet how an aggregate counts."""
@@ -165,7 +167,7 @@ def test_a_gap_is_refused_and_nothing_stored(
     assert recorder.max_notification_id() == 2
 
 
-def test_an_aggregate_that_was_deleted_begins_anew(
+def test_a_deleted_aggregate_can_start_again(
     recorder: PyesdbProcessRecorder, stranger: PyesdbProcessRecorder
 ) -> None:
     """The stream goes on where it was, the library starts again; also for who has not noticed."""
@@ -185,7 +187,7 @@ def test_an_aggregate_that_was_deleted_begins_anew(
             one.insert_events([event(A, 3)])
 
 
-def test_who_knew_a_deleted_aggregate_is_refused_what_does_not_follow(
+def test_a_stale_writer_cannot_continue_a_deleted_aggregate(
     recorder: PyesdbProcessRecorder, stranger: PyesdbProcessRecorder
 ) -> None:
     stranger.insert_events([event(A, 1), event(A, 2), event(A, 3)])
@@ -195,7 +197,7 @@ def test_who_knew_a_deleted_aggregate_is_refused_what_does_not_follow(
     assert stranger.select_events(A) == []
 
 
-def test_more_aggregates_than_are_remembered(
+def test_versions_stay_correct_for_more_aggregates_than_are_cached(
     recorder: PyesdbProcessRecorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(streams, "_BASES_MAX", 2)
@@ -206,7 +208,7 @@ def test_more_aggregates_than_are_remembered(
     assert all(versions(recorder.select_events(id_, gt=0, lte=2)) == [1, 2] for id_ in ids)
 
 
-def test_who_knew_the_deleted_aggregate_writes_behind_the_new_one(
+def test_a_stale_writer_can_append_after_the_recreated_aggregate(
     recorder: PyesdbProcessRecorder, stranger: PyesdbProcessRecorder
 ) -> None:
     stranger.insert_events([event(A, 1), event(A, 2)])
@@ -216,7 +218,7 @@ def test_who_knew_the_deleted_aggregate_writes_behind_the_new_one(
     assert versions(recorder.select_events(A)) == [1, 2]
 
 
-def test_an_aggregate_whose_events_are_truncated_goes_on(
+def test_a_truncated_aggregate_continues(
     recorder: PyesdbProcessRecorder, stranger: PyesdbProcessRecorder
 ) -> None:
     recorder.insert_events([event(A, 1), event(A, 2), event(A, 3)])
@@ -261,7 +263,7 @@ def test_a_save_of_several_is_all_or_nothing(recorder: PyesdbProcessRecorder) ->
 # -- tracking
 
 
-def test_events_and_tracking_stand_or_fall_together(recorder: PyesdbProcessRecorder) -> None:
+def test_events_and_tracking_are_stored_atomically(recorder: PyesdbProcessRecorder) -> None:
     recorder.insert_events([event(A, 1)], tracking=Tracking("up", 5))
     with pytest.raises(IntegrityError, match="up"):
         recorder.insert_events([event(A, 2)], tracking=Tracking("up", 5))
@@ -336,14 +338,14 @@ def test_topics_are_a_filter(recorder: PyesdbProcessRecorder) -> None:
     ],
     ids=str,
 )  # fmt: skip
-def test_edges_of_the_log(
+def test_notifications_are_selected_correctly_at_the_ends_of_the_log(
     recorder: PyesdbProcessRecorder, asked: dict[str, Any], found: list[int]
 ) -> None:
     recorder.insert_events([event(A, 1), event(A, 2), event(A, 3)])
     assert [n.id for n in recorder.select_notifications(**asked)] == found
 
 
-def test_a_subscription_that_waits_is_stopped_from_elsewhere(
+def test_a_waiting_subscription_can_be_stopped_from_another_thread(
     recorder: PyesdbProcessRecorder,
 ) -> None:
     recorder.insert_events([event(A, 1)])
@@ -369,7 +371,7 @@ def test_a_subscription_that_waits_is_stopped_from_elsewhere(
     assert list(subscriptions[0]) == []
 
 
-def test_a_subscription_passes_over_nothing_that_it_cannot_show(
+def test_a_subscription_raises_for_an_event_that_it_cannot_convert(
     recorder: PyesdbProcessRecorder,
 ) -> None:
     """Who asks again gets the error again, until it is stopped."""
@@ -437,7 +439,7 @@ def test_snapshots_are_selected_as_events_are(
     assert snapshots.insert_events([]) is None
 
 
-def test_what_no_snapshot_can_be_taken_of(
+def test_impossible_snapshots_are_refused(
     datastore: PyesdbDatastore, recorder: PyesdbProcessRecorder
 ) -> None:
     snapshots = PyesdbSnapshotRecorder(datastore)
@@ -457,7 +459,7 @@ def test_what_no_snapshot_can_be_taken_of(
 
 
 @pytest.mark.parametrize("erase", [pyesdb.Store.delete_stream, pyesdb.Store.tombstone_stream])
-def test_a_deletion_takes_the_snapshots_along(
+def test_a_deletion_removes_the_snapshots(
     datastore: PyesdbDatastore, recorder: PyesdbProcessRecorder, erase: Callable[..., Any]
 ) -> None:
     """Else what was erased would still be there, and who begins anew would be the old one."""
@@ -468,7 +470,7 @@ def test_a_deletion_takes_the_snapshots_along(
     assert snapshots.select_events(A) == snapshots.select_events(A, desc=True, limit=1) == []
 
 
-def test_snapshots_of_an_aggregate_that_began_anew(
+def test_a_recreated_aggregate_has_its_own_snapshots(
     datastore: PyesdbDatastore, recorder: PyesdbProcessRecorder
 ) -> None:
     snapshots = PyesdbSnapshotRecorder(datastore)
@@ -480,7 +482,7 @@ def test_snapshots_of_an_aggregate_that_began_anew(
     assert versions(snapshots.select_events(A, lte=1)) == []
 
 
-def test_recorders_of_other_purposes_have_a_store_beside(datastore: PyesdbDatastore) -> None:
+def test_recorders_for_other_purposes_get_a_separate_store(datastore: PyesdbDatastore) -> None:
     application = PyesdbApplicationRecorder(datastore)
     drafts = PyesdbAggregateRecorder(datastore, "drafts")
     drafts.insert_events([event(A, 1)])
@@ -503,7 +505,7 @@ def test_recorders_of_other_purposes_have_a_store_beside(datastore: PyesdbDatast
     ],
     ids=range(6),
 )
-def test_what_cannot_be_stored_is_a_data_error(
+def test_an_event_that_cannot_be_stored_is_a_data_error(
     recorder: PyesdbProcessRecorder, given: StoredEvent, text: str
 ) -> None:
     with pytest.raises(DataError, match=text):
@@ -511,20 +513,22 @@ def test_what_cannot_be_stored_is_a_data_error(
     assert recorder.max_notification_id() is None
 
 
-def test_text_ids_that_are_no_stream_names(opened: Callable[..., PyesdbDatastore]) -> None:
+def test_text_ids_that_are_invalid_stream_names_are_refused(
+    opened: Callable[..., PyesdbDatastore],
+) -> None:
     recorder = PyesdbApplicationRecorder(opened(originator_id_type="text"))
     for name in ("", "$dog", "dog\n", "x" * 513):
         with pytest.raises(DataError):
             recorder.insert_events([event(name, 1)])
 
 
-def test_a_stream_of_somebody_else_is_named(recorder: PyesdbProcessRecorder) -> None:
+def test_the_error_names_a_stream_that_is_not_an_aggregate(recorder: PyesdbProcessRecorder) -> None:
     recorder.store.append("order-1", NewEvent("Placed"))
     with pytest.raises(DataError, match="order-1"):
         recorder.select_notifications(None, 9)
 
 
-def test_a_closed_datastore_says_so(
+def test_a_closed_datastore_raises(
     datastore: PyesdbDatastore, recorder: PyesdbProcessRecorder
 ) -> None:
     datastore.close()
@@ -548,7 +552,7 @@ def test_a_frozen_store_is_unavailable(recorder: PyesdbProcessRecorder) -> None:
     assert versions(recorder.select_events(A)) == [1]
 
 
-def test_every_error_has_one_of_the_library() -> None:
+def test_every_error_maps_to_an_error_of_the_library() -> None:
     """Conflicts, and nothing else, are what the library's users try again."""
     conflicts = (pyesdb.ConflictError, pyesdb.StreamDeleted, pyesdb.StreamTombstoned)
     for kind in pyesdb.PyesdbError.by_code.values():
@@ -560,7 +564,7 @@ def test_every_error_has_one_of_the_library() -> None:
 # -- DCB
 
 
-def test_dcb_conditions_and_what_they_refuse(datastore: PyesdbDatastore) -> None:
+def test_dcb_conditions_refuse_conflicting_appends(datastore: PyesdbDatastore) -> None:
     recorder = PyesdbDCBRecorder(datastore)
     query = DCBQuery(items=[DCBQueryItem(types=["A"], tags=["x"])])
     head = recorder.append([DCBEvent("A", b"{}", ["x", "y"]), DCBEvent("B", b"1", ["x"])])

@@ -31,7 +31,7 @@ UNRELEASED: list[int] = [5]
 """A format that may still change. Its last change writes its fixture, and empties this list."""
 
 
-def test_every_released_format_is_among_them() -> None:
+def test_every_released_format_has_a_fixture() -> None:
     assert list(range(1, directory.FORMAT + 1)) == FORMATS + UNRELEASED
 
 
@@ -47,7 +47,7 @@ def golden(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Pat
     set_source(None)
 
 
-def test_everything_is_as_it_was_seen(golden: tuple[Path, dict[str, Any]]) -> None:
+def test_each_fixture_reads_as_recorded(golden: tuple[Path, dict[str, Any]]) -> None:
     base, seen = golden
     found = json.loads(json.dumps(look(base)))
     seen.pop("continued", None)
@@ -56,7 +56,7 @@ def test_everything_is_as_it_was_seen(golden: tuple[Path, dict[str, Any]]) -> No
     assert look(base) == look(base)
 
 
-def test_every_file_of_it_verifies(golden: tuple[Path, dict[str, Any]]) -> None:
+def test_every_file_of_a_fixture_verifies(golden: tuple[Path, dict[str, Any]]) -> None:
     base, seen = golden
     paths = sorted(base.rglob("store.db"))
     assert len(paths) > len(seen["stores"])
@@ -68,7 +68,7 @@ def test_every_file_of_it_verifies(golden: tuple[Path, dict[str, Any]]) -> None:
             assert db.store(name).verify().ok
 
 
-def test_it_can_be_read_without_writing(golden: tuple[Path, dict[str, Any]]) -> None:
+def test_each_fixture_opens_read_only(golden: tuple[Path, dict[str, Any]]) -> None:
     base, seen = golden
     with pyesdb.open(base, read_only=True) as db:
         for name, content in seen["content"].items():
@@ -77,7 +77,7 @@ def test_it_can_be_read_without_writing(golden: tuple[Path, dict[str, Any]]) -> 
             ]
 
 
-def test_it_takes_persistent_subscriptions(golden: tuple[Path, dict[str, Any]]) -> None:
+def test_each_fixture_accepts_persistent_subscriptions(golden: tuple[Path, dict[str, Any]]) -> None:
     """Its file may lack the indexes of deliveries."""
     base, seen = golden
     with pyesdb.open(base) as db:
@@ -95,7 +95,7 @@ def test_it_takes_persistent_subscriptions(golden: tuple[Path, dict[str, Any]]) 
             assert store.verify().ok
 
 
-def test_it_takes_deferred_events(golden: tuple[Path, dict[str, Any]]) -> None:
+def test_each_fixture_accepts_deferred_events(golden: tuple[Path, dict[str, Any]]) -> None:
     """Its file lacks their index until its machine version is raised."""
     with pyesdb.open(golden[0], read_only=True) as db:
         assert all(info.deferred == 0 for info in db.store().subscriptions())
@@ -108,7 +108,7 @@ def test_it_takes_deferred_events(golden: tuple[Path, dict[str, Any]]) -> None:
         assert store.verify().ok
 
 
-def test_appends_go_on_where_it_ended(golden: tuple[Path, dict[str, Any]]) -> None:
+def test_appends_continue_at_the_end_of_each_fixture(golden: tuple[Path, dict[str, Any]]) -> None:
     base, seen = golden
     with pyesdb.open(base) as db:
         for name, content in seen["content"].items():
@@ -149,7 +149,7 @@ def test_keys_redactions_and_replacements_still_count(golden: tuple[Path, dict[s
         assert store.verify().ok
 
 
-def test_the_machine_decides_as_it_did_and_the_chain_goes_on(
+def test_the_machine_decides_as_recorded_and_continues_the_chain(
     golden: tuple[Path, dict[str, Any]],
 ) -> None:
     base, seen = golden

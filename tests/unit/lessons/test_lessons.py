@@ -95,7 +95,7 @@ def test_lesson_2_the_catalog_is_the_same_everywhere_and_after_a_restart(data_di
 # -- 3: removal deleted nothing, and making the store again brought old data back
 
 
-def test_lesson_3_a_store_made_again_is_empty_and_another_one(data_dir: Path) -> None:
+def test_lesson_3_a_recreated_store_is_empty_and_has_a_new_incarnation(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         old = db.create_store("x").append("s", NewEvent("E", "old data"))
         folder = data_dir / "stores" / "x"
@@ -115,7 +115,7 @@ def test_lesson_3_a_store_made_again_is_empty_and_another_one(data_dir: Path) ->
 # -- 4: the expected version was checked outside the transaction, on a stale copy
 
 
-def test_lesson_4_a_version_seen_before_is_not_a_version_now(data_dir: Path) -> None:
+def test_lesson_4_a_cached_version_is_not_trusted(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("x")
         assert store.append("s", NewEvent("E", "here")).version == 0
@@ -127,7 +127,7 @@ def test_lesson_4_a_version_seen_before_is_not_a_version_now(data_dir: Path) -> 
         assert [row[3] for row in contents(store)] == ["here", "far", "fresh"]
 
 
-def test_lesson_4_the_version_is_judged_in_the_transaction(
+def test_lesson_4_the_version_is_checked_in_the_transaction(
     plain: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever decides has the file's write lock: nobody can come between check and write."""
@@ -199,7 +199,9 @@ def test_lesson_6_versions_survive_scavenging(plain: Any) -> None:
 # -- 7: retries of appends that had timed out stored the events again
 
 
-def test_lesson_7_every_answer_lost_once(plain: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lesson_7_a_lost_answer_stores_nothing_twice(
+    plain: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     store = plain.create_store("x")
     lose = [False]
     real = group_commit.WaitingCalls._answer_of
@@ -228,7 +230,7 @@ def test_lesson_7_every_answer_lost_once(plain: Any, monkeypatch: pytest.MonkeyP
 # -- 15: events that could not be decoded were dropped, missing streams were empty
 
 
-def test_lesson_15_what_is_missing_is_not_empty(plain: Any) -> None:
+def test_lesson_15_a_missing_stream_is_not_empty(plain: Any) -> None:
     store = plain.create_store("x")
     store.append("gone", NewEvent("E"))
     store.delete_stream("gone")

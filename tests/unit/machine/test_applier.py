@@ -17,7 +17,7 @@ from pyesdb.model.versions import ANY, NO_STREAM
 from tests.support.machine.lab import START, Lab, event, events, refused, stored
 
 
-def test_an_entry_that_is_applied_already_is_ignored(lab: Lab) -> None:
+def test_an_entry_that_is_already_applied_is_ignored(lab: Lab) -> None:
     for _ in range(3):
         lab.append("s")
     end = lab.end()
@@ -85,9 +85,7 @@ def broken(tx: Any, entry: c.Entry) -> Any:
     raise BrokenError
 
 
-def test_after_a_rollback_nothing_provisional_is_remembered(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_rollback_clears_all_provisional_state(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """Streams, types, tags, ids, versions, positions, settings: all as the file says."""
     lab.append("s", [event("A", tags=["x"])])
     end = lab.end()
@@ -112,7 +110,7 @@ def test_after_a_rollback_nothing_provisional_is_remembered(
     assert isinstance(lab.send(commands[0])[0], Appended)  # nothing was recorded of it
 
 
-def test_a_rollback_that_ends_half_way_leaves_nothing_behind(
+def test_an_interrupted_rollback_leaves_nothing_behind(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lab.append("s", 1)
@@ -130,7 +128,7 @@ def test_a_rollback_that_ends_half_way_leaves_nothing_behind(
     assert lab.tx.state.seq == entries + 1
 
 
-def test_what_is_remembered_changes_no_outcome(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_changes_no_outcome(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """A cache of almost nothing, dropped all the time, gives the same chain."""
     for number in range(60):
         lab.append(f"s{number % 7}", [event(f"T{number % 5}", tags=[f"x{number % 11}", "y"])])
@@ -143,7 +141,7 @@ def test_what_is_remembered_changes_no_outcome(lab: Lab, monkeypatch: pytest.Mon
     other.close()
 
 
-def test_a_full_disk_stores_nothing_and_the_store_goes_on(lab: Lab) -> None:
+def test_a_full_disk_stores_nothing_and_the_store_stays_usable(lab: Lab) -> None:
     from pyesdb import DiskFull
 
     lab.append("s")
@@ -175,7 +173,7 @@ class FailingCommit:
 
 
 @pytest.mark.parametrize("after", [False, True], ids=["lost", "done"])
-def test_a_commit_that_fails_is_resolved_by_what_is_recorded(lab: Lab, after: bool) -> None:
+def test_a_failed_commit_is_resolved_from_the_recorded_state(lab: Lab, after: bool) -> None:
     from pyesdb.engine.store.writing.applier import CommitInDoubtError
 
     lab.append("s")
@@ -192,7 +190,7 @@ def test_a_commit_that_fails_is_resolved_by_what_is_recorded(lab: Lab, after: bo
     assert lab.tx.state.seq == (3 if after else 2)  # an entry stands behind it
 
 
-def test_two_writers_take_notice_of_each_other(lab: Lab) -> None:
+def test_two_writers_see_each_others_commits(lab: Lab) -> None:
     other = Applier(lab.path, "os")
     for number in range(6):
         writer = other if number % 2 else lab.applier

@@ -45,7 +45,7 @@ def state(lab: Lab) -> tuple[int, list[Any]]:
     return cursor, lab.rows("SELECT position, state, consumer, attempt FROM delivery ORDER BY 1")
 
 
-def test_it_claims_the_events_of_its_entry_and_names_the_held_ones(lab: Lab) -> None:
+def test_the_command_claims_the_events_of_its_entry_and_names_the_held_ones(lab: Lab) -> None:
     subscribe(lab)
     claim = append(lab, "s", [event("A", id=7, tags=["x"], metadata=b'{"m":1}'), event("B")])
     assert claim is not None
@@ -55,7 +55,7 @@ def test_it_claims_the_events_of_its_entry_and_names_the_held_ones(lab: Lab) -> 
     assert state(lab) == (3, [(2, 1, FEED, 1), (3, 1, FEED, 1)])
 
 
-def test_it_claims_a_short_backlog_without_an_append(lab: Lab) -> None:
+def test_the_command_claims_a_short_backlog_without_an_append(lab: Lab) -> None:
     subscribe(lab)
     lab.append("s", 2)
     claim = claiming(lab)
@@ -74,13 +74,15 @@ def test_it_claims_a_short_backlog_without_an_append(lab: Lab) -> None:
         (select.event_type("A") | (select.tags("x") & select.payload({"n": 1})), None),
     ],
 )
-def test_it_selects_unless_the_data_decides(lab: Lab, selector: Selector, expected: Any) -> None:
+def test_the_command_selects_unless_the_selector_needs_the_data(
+    lab: Lab, selector: Selector, expected: Any
+) -> None:
     subscribe(lab, selector)
     claim = append(lab, "s", [event("A"), event("B", tags=["x"]), event("A", tags=["x"])])
     assert (claim and claim.positions, state(lab)[0]) == (expected, 0 if expected is None else 3)
 
 
-def test_it_skips_system_events(lab: Lab) -> None:
+def test_the_command_skips_system_events(lab: Lab) -> None:
     subscribe(lab)
     claim = append(lab, "$internal")
     assert claim is not None
@@ -99,7 +101,7 @@ def test_it_skips_system_events(lab: Lab) -> None:
     ],
     ids=["many", "data", "metadata", "window", "limit", "epoch"],
 )
-def test_it_claims_all_or_nothing(lab: Lab, settings: Any, new: Any, fields: Any) -> None:
+def test_the_command_claims_all_or_nothing(lab: Lab, settings: Any, new: Any, fields: Any) -> None:
     subscribe(lab, **settings)
     assert (append(lab, "s", new, **fields), state(lab)) == (None, (0, []))
 
@@ -134,14 +136,14 @@ def test_a_hidden_event_goes_only_to_a_consumer_that_wants_it(lab: Lab) -> None:
     assert positions(append(lab, "t", hidden=True)) == ([], [1, 2, 3])
 
 
-def test_a_replaced_subscription_takes_acks_but_gives_no_events(lab: Lab) -> None:
+def test_a_replaced_subscription_takes_acks_but_delivers_no_events(lab: Lab) -> None:
     subscribe(lab)
     append(lab, "s")
     lab.do(c.SaveSubscription, "next", select.everything.clauses, 0, {}, replaces=("sub",))
     assert (append(lab, "t", acks=(1,)), state(lab)) == (None, (1, []))
 
 
-def test_it_is_refused_like_any_command(lab: Lab) -> None:
+def test_the_command_is_refused_like_any_other(lab: Lab) -> None:
     assert refused(lab.send(claiming(lab))[0]) == "subscription_removed"
     subscribe(lab)
     lab.append("s")
@@ -151,7 +153,7 @@ def test_it_is_refused_like_any_command(lab: Lab) -> None:
     assert (refused(lab.send(claiming(lab))[0]), state(lab)) == ("store_frozen", (0, []))
 
 
-def test_it_leaves_no_record(lab: Lab) -> None:
+def test_the_command_leaves_no_record(lab: Lab) -> None:
     subscribe(lab)
     records = lab.rows("SELECT count(*) FROM command")
     append(lab, "s")

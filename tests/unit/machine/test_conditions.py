@@ -40,7 +40,7 @@ CASES = {
 
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.parametrize("known", ["remembered", "reopened"])
-def test_what_a_condition_finds(filled: Lab, name: str, known: str) -> None:
+def test_a_condition_finds_the_matching_events(filled: Lab, name: str, known: str) -> None:
     selector, after, wanted = CASES[name]
     if known == "reopened":
         filled.reopen()
@@ -54,7 +54,7 @@ def test_what_a_condition_finds(filled: Lab, name: str, known: str) -> None:
         assert outcome.fields["position"] in found
 
 
-def test_a_condition_is_judged_by_the_head_before_its_own_command(filled: Lab) -> None:
+def test_a_condition_is_checked_at_the_head_before_its_own_command(filled: Lab) -> None:
     new = [event("New", tags=["z"])]
     assert stored(filled.append("c", new, condition=select.event_type("New")))[0] == 1
 
@@ -68,7 +68,7 @@ def test_a_condition_is_judged_by_the_head_before_its_own_command(filled: Lab) -
         ("stream", select.stream("s") & select.event_type("Rare")),
     ],
 )
-def test_a_condition_that_would_look_too_long_is_refused_the_same_everywhere(
+def test_a_condition_that_scans_too_much_is_refused_deterministically(
     lab: Lab, monkeypatch: pytest.MonkeyPatch, what: str, selector: Selector
 ) -> None:
     monkeypatch.setattr(limits, "CONDITION_SCAN_MAX", 2000)
@@ -91,12 +91,12 @@ def test_a_condition_that_would_look_too_long_is_refused_the_same_everywhere(
         assert refused(near) == "condition_failed"
 
 
-def test_the_limit_is_200_000() -> None:
+def test_the_scan_limit_is_200_000() -> None:
     assert limits.CONDITION_SCAN_MAX == 200_000
 
 
 @pytest.mark.usefixtures("unrecorded")
-def test_one_budget_for_all_clauses(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_clauses_share_one_scan_budget(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "CONDITION_SCAN_MAX", 1500)
     lab.append("s", events(1000, "Common", tags=["a"]))
     lab.append("s", events(1000, "Common", tags=["b"]))
@@ -107,7 +107,7 @@ def test_one_budget_for_all_clauses(lab: Lab, monkeypatch: pytest.MonkeyPatch) -
     assert refused(lab.append("u", 1, condition=both)) == "limit_exceeded"
 
 
-def test_a_condition_passes_over_what_was_scavenged(lab: Lab) -> None:
+def test_a_condition_skips_scavenged_events(lab: Lab) -> None:
     from pyesdb.model.calls import commands as c
 
     lab.append("s", [event("A", tags=["x"]), event("A")])
@@ -139,9 +139,7 @@ def test_a_tag_without_later_events_answers_a_condition_early(crowded: Lab) -> N
 
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.parametrize("known", ["remembered", "reopened"])
-def test_what_was_scavenged_answers_early_as_well_for_whoever_remembers_it(
-    crowded: Lab, known: str
-) -> None:
+def test_a_scavenged_tag_answers_early_with_or_without_the_cache(crowded: Lab, known: str) -> None:
     from pyesdb.model.calls import commands as c
 
     crowded.append("gone", [event("Common", tags=["rare"])])

@@ -37,7 +37,7 @@ def limited(
     assert not isinstance(lab.send(within)[0], Refused)
 
 
-def test_max_event_bytes(lab: Lab) -> None:
+def test_max_event_bytes_is_enforced(lab: Lab) -> None:
     big, small = (event(data=b"x" * size, kind="text/plain") for size in (2000, 500))
     over = lab.appending(("s", ANY, [small, big]))
     limited(lab, "max_event_bytes", 1000, over, lab.appending(("s", ANY, [small, small, small])))
@@ -49,12 +49,12 @@ def test_max_append_events_counts_all_streams(lab: Lab) -> None:
     limited(lab, "max_append_events", 3, over, within)
 
 
-def test_max_append_bytes(lab: Lab) -> None:
+def test_max_append_bytes_is_enforced(lab: Lab) -> None:
     over, within = (lab.appending(("s", ANY, events(n))) for n in (40, 39))
     limited(lab, "max_append_bytes", over.appends[0].size - 1, over, within)
 
 
-def test_max_events_and_what_scavenge_gives_back(lab: Lab) -> None:
+def test_max_events_counts_hidden_events_until_a_scavenge(lab: Lab) -> None:
     lab.append("s", 3)
     over, within = (lab.appending(("s", ANY, events(n))) for n in (3, 2))
     limited(lab, "max_events", 5, over, within)
@@ -65,7 +65,7 @@ def test_max_events_and_what_scavenge_gives_back(lab: Lab) -> None:
     assert stored(lab.append("s", 2))[1] == 6
 
 
-def test_max_bytes(lab: Lab) -> None:
+def test_max_bytes_is_enforced(lab: Lab) -> None:
     size = lab.appending(("s", ANY, events(1))).appends[0].size
     over, within = (lab.appending(("s", ANY, events(n))) for n in (4, 2))
     limited(lab, "max_bytes", size * 3, over, within)
@@ -88,7 +88,7 @@ def test_an_older_or_equal_revision_changes_nothing(lab: Lab) -> None:
     assert stored(lab.append("s", 2))[0] == 2
 
 
-def test_settings_hold_from_the_next_command_on_and_after_reopening(lab: Lab) -> None:
+def test_settings_apply_from_the_next_command_and_after_reopening(lab: Lab) -> None:
     outcomes = lab.send(
         lab.appending(("s", ANY, events(2))),
         lab.make(c.Configure, 1, {"max_events": 2}),
@@ -108,7 +108,7 @@ def test_settings_of_a_later_release_apply_nothing(lab: Lab, settings: dict[str,
     assert lab.end() == end
 
 
-def test_default_max_count_holds_at_the_next_append(lab: Lab) -> None:
+def test_the_default_max_count_applies_at_the_next_append(lab: Lab) -> None:
     lab.append("s", 5)
     lab.configure(max_count=3)
     assert lab.stream("s")[1] == 0
@@ -124,7 +124,7 @@ def test_default_max_count_holds_at_the_next_append(lab: Lab) -> None:
     assert lab.stream("s")[1] == 7  # what is hidden stays hidden, nothing more is
 
 
-def test_snapshots_keep(lab: Lab) -> None:
+def test_snapshots_keep_retains_the_newest_of_each_source(lab: Lab) -> None:
     lab.append("s", 6)
     lab.configure(snapshots_keep=2)
     for version in (0, 4, 2):
@@ -134,7 +134,7 @@ def test_snapshots_keep(lab: Lab) -> None:
     assert found == [("a", 2), ("a", 4), ("b", 1)]
 
 
-def test_snapshots_in_the_machine(lab: Lab) -> None:
+def test_snapshots_are_checked_and_deleted_with_their_stream(lab: Lab) -> None:
     lab.append("s", 3)
     made = ("a", "s", 1, b"1", "text/plain", b"")
     when = value(lab.do(c.RecordSnapshot, *made))
@@ -152,7 +152,7 @@ def test_snapshots_in_the_machine(lab: Lab) -> None:
 # -- the window of recorded outcomes
 
 
-def test_records_are_pruned_behind_the_window_and_not_before(lab: Lab) -> None:
+def test_records_are_pruned_only_after_the_window(lab: Lab) -> None:
     lab.configure(dedup_window=600 * SECOND)
     old = lab.appending(("s", ANY, events(1)))
     lab.send(old, lab.appending(("s", ANY, events(1))))
@@ -171,7 +171,7 @@ def test_records_are_pruned_behind_the_window_and_not_before(lab: Lab) -> None:
 # -- indexed payload
 
 
-def test_indexed_payload_indexes_what_is_there_what_comes_and_drops(lab: Lab) -> None:
+def test_indexed_payload_indexes_old_and_new_events_and_can_be_dropped(lab: Lab) -> None:
     def indexed() -> list[tuple[object, ...]]:
         return lab.rows("SELECT path, value, position FROM event_payload ORDER BY 1, 3")
 
@@ -194,7 +194,7 @@ def test_indexed_payload_indexes_what_is_there_what_comes_and_drops(lab: Lab) ->
 # -- frozen, sealed
 
 
-def test_frozen_refuses_changes_and_thaws(lab: Lab) -> None:
+def test_a_frozen_store_refuses_changes_until_it_is_thawed(lab: Lab) -> None:
     lab.append("s")
     known = lab.appending(("s", ANY, events(1)))
     lab.send(known)
@@ -214,7 +214,7 @@ def test_frozen_refuses_changes_and_thaws(lab: Lab) -> None:
     assert stored(lab.append("s"))[1] == 2
 
 
-def test_a_copy_of_a_refused_call_stays_refused_and_a_new_call_is_decided(lab: Lab) -> None:
+def test_a_duplicate_of_a_refused_call_stays_refused_and_a_new_call_is_decided(lab: Lab) -> None:
     """A copy has the same expiry. The caller was told that nothing is stored."""
     call = lab.appending(("s", ANY, events(1)))
     lab.freeze(True)
@@ -231,7 +231,7 @@ def test_a_copy_of_a_refused_call_stays_refused_and_a_new_call_is_decided(lab: L
     assert stored(lab.send(late)[0]) == (1, 1, 2)
 
 
-def test_commands_of_the_catalog_cause_one_effect_whoever_proposes_them(lab: Lab) -> None:
+def test_catalog_commands_take_effect_once_regardless_of_the_proposer(lab: Lab) -> None:
     """Three nodes propose them, at any time; a late copy does not undo what came after it."""
     store = ("lab", 1)
     freeze = c.catalog_command(c.Configure, store, 7, 7, {"max_events": 5}, frozen=True)
@@ -274,7 +274,7 @@ def test_a_command_of_a_later_release_fails_only_its_own_call(data_dir: Path) ->
         assert db.store().append("s", pyesdb.NewEvent("E")).version == 1
 
 
-def test_nothing_is_accepted_behind_a_seal_in_the_same_entry_too(lab: Lab) -> None:
+def test_nothing_is_accepted_after_a_seal_even_in_the_same_entry(lab: Lab) -> None:
     outcomes = lab.send(
         lab.appending(("s", ANY, events(1))),
         lab.make(c.Seal, True, 1),
@@ -332,7 +332,7 @@ def test_a_file_of_a_newer_format_is_refused(lab: Lab) -> None:
         lab.append("s")
 
 
-def test_the_machine_moved_on_while_this_process_had_the_file_open(lab: Lab) -> None:
+def test_the_machine_notices_entries_applied_by_another_process(lab: Lab) -> None:
     lab.append("s")
     other = Lab(lab.path)
     other.now = lab.now

@@ -41,7 +41,7 @@ class Loop:
             timer.call()
 
 
-def test_each_slot_is_called_at_its_moment_and_again_when_it_says_so() -> None:
+def test_each_pending_call_is_handled_at_its_deadline_and_at_a_new_one() -> None:
     loop: Any = Loop()
     called: list[tuple[Any, float]] = []
 
@@ -60,7 +60,7 @@ def test_each_slot_is_called_at_its_moment_and_again_when_it_says_so() -> None:
     assert [timer for timer in loop.timers if timer.live] == []
 
 
-def test_an_interrupt_in_the_middle_leaves_the_others_watched() -> None:
+def test_an_interrupt_leaves_the_other_calls_watched() -> None:
     loop: Any = Loop()
     called: list[Any] = []
 
@@ -78,7 +78,7 @@ def test_an_interrupt_in_the_middle_leaves_the_others_watched() -> None:
     assert called == ["first", "first", "second"]
 
 
-def test_an_interrupt_while_the_timer_is_set_leaves_one() -> None:
+def test_an_interrupt_while_the_timer_is_set_leaves_a_timer() -> None:
     loop: Any = Loop()
     called: list[Any] = []
     deadlines = LoopDeadlines(loop, called.append)

@@ -33,7 +33,9 @@ def prepare(lab: Lab, state: str) -> None:
 @pytest.mark.parametrize(
     ("state", "expected"), [(s, e) for s, cells in TABLE.items() for e in cells]
 )
-def test_the_table_of_expected_versions(lab: Lab, state: str, expected: int, known: str) -> None:
+def test_each_expected_version_gets_its_outcome_in_each_stream_state(
+    lab: Lab, state: str, expected: int, known: str
+) -> None:
     prepare(lab, state)
     if known == "reopened":
         lab.reopen()
@@ -74,7 +76,7 @@ def test_a_refusal_leaves_no_stream_type_tag_or_position(lab: Lab) -> None:
     assert lab.rows("SELECT name FROM type ORDER BY id") == [("A",), ("Happened",)]
 
 
-def test_an_outcome_has_no_text_but_names(lab: Lab) -> None:
+def test_an_outcome_contains_no_text_except_names(lab: Lab) -> None:
     """Another interpreter or release would make another text, and the chain covers outcomes."""
     name = "new-\u0378-\U0001fae8"  # `repr` of it depends on the version of Python
     lab.append(name)
@@ -92,7 +94,7 @@ def test_an_outcome_has_no_text_but_names(lab: Lab) -> None:
         assert set(texts) == {name}
 
 
-def test_one_refusal_does_not_disturb_its_group(lab: Lab) -> None:
+def test_one_refusal_does_not_affect_its_batch(lab: Lab) -> None:
     outcomes = lab.send(
         lab.appending(("a", NO_STREAM, events(2))),
         lab.appending(("a", NO_STREAM, events(2))),
@@ -105,7 +107,7 @@ def test_one_refusal_does_not_disturb_its_group(lab: Lab) -> None:
     assert lab.rows("SELECT position FROM event ORDER BY position") == [(1,), (2,), (3,)]
 
 
-def test_a_condition_sees_what_stands_before_it_in_its_own_group(lab: Lab) -> None:
+def test_a_condition_sees_earlier_commands_of_its_own_batch(lab: Lab) -> None:
     rule = select.tags("seat-1")
     first, second = (
         lab.appending((name, ANY, [event("Booked", tags=["seat-1"])]), condition=rule)
@@ -131,7 +133,7 @@ CODES = {
 
 
 @pytest.mark.parametrize("first", ORDER)
-def test_the_order_of_the_checks(lab: Lab, first: str) -> None:
+def test_the_checks_run_in_a_fixed_order(lab: Lab, first: str) -> None:
     """A command that is wrong in every way from `first` on is refused for `first`."""
     wrong = ORDER[ORDER.index(first) :]
     used = lab.id()
@@ -159,7 +161,7 @@ def test_the_order_of_the_checks(lab: Lab, first: str) -> None:
     assert lab.content() == before
 
 
-def test_quotas_are_judged_last(lab: Lab) -> None:
+def test_quotas_are_checked_last(lab: Lab) -> None:
     lab.append("s", [event(tags=["x"])])
     lab.configure(max_events=2)
     over = lab.appending(("s", ANY, events(3)), condition=select.tags("x"))
@@ -171,7 +173,7 @@ def test_quotas_are_judged_last(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("how", ["same group", "next entry", "reopened"])
-def test_a_success_comes_again_as_a_duplicate_and_stores_nothing(lab: Lab, how: str) -> None:
+def test_a_repeated_success_is_a_duplicate_and_stores_nothing(lab: Lab, how: str) -> None:
     command = lab.appending(("s", ANY, events(2)))
     if how == "same group":
         first, again = lab.send(command, command)
@@ -204,7 +206,7 @@ def test_a_refusal_binds_only_this_content(lab: Lab) -> None:
     assert refused(lab.send(late)[0]) == "command_mismatch"
 
 
-def test_a_late_copy_meets_its_recorded_refusal_though_it_would_succeed_now(lab: Lab) -> None:
+def test_a_late_duplicate_gets_its_recorded_refusal_although_it_would_succeed_now(lab: Lab) -> None:
     late = lab.appending(("s", 0, events(1)))
     refused(lab.send(late)[0])
     lab.append("s")
@@ -254,7 +256,7 @@ def test_an_expired_known_command_gets_its_outcome(lab: Lab) -> None:
 # -- comparing event ids
 
 
-def test_a_repeat_with_the_same_events_is_the_first_result(lab: Lab) -> None:
+def test_a_repeat_with_the_same_events_gets_the_first_result(lab: Lab) -> None:
     new = events(2)
     first = lab.append("s", new, NO_STREAM)
     lab.append("s", 3)
@@ -283,7 +285,7 @@ def test_a_repeat_of_append_many_is_found_with_an_empty_part(lab: Lab) -> None:
     assert again.results[0] == first.results[0]
 
 
-def test_a_repeat_is_judged_before_tracking_and_condition(lab: Lab) -> None:
+def test_a_repeat_is_detected_before_tracking_and_condition(lab: Lab) -> None:
     new = [event("T", tags=["x"])]
     first = lab.append("s", new, NO_STREAM, tracking=("src", 1), condition=select.tags("x"))
     again = lab.append("s", new, NO_STREAM, tracking=("src", 1), condition=select.tags("x"))

@@ -44,7 +44,7 @@ def states(lab: Lab) -> dict[int, int]:
 
 
 @pytest.mark.parametrize("many", [1500, pytest.param(100_000, marks=pytest.mark.slow)])
-def test_they_cost_a_poll_a_claim_and_an_ack_nothing(tmp_path: Path, many: int) -> None:
+def test_deferred_events_add_no_cost_to_a_poll_a_claim_or_an_ack(tmp_path: Path, many: int) -> None:
     costs = []
     for count in 0, many:
         lab = Lab(tmp_path / f"{count}.db")
@@ -64,7 +64,7 @@ def test_they_cost_a_poll_a_claim_and_an_ack_nothing(tmp_path: Path, many: int) 
     assert costs[1] < costs[0] * 1.2
 
 
-def test_a_claim_wakes_a_bounded_number_of_them(lab: Lab) -> None:
+def test_a_claim_wakes_a_bounded_number_of_deferred_events(lab: Lab) -> None:
     count = WAKE_ROWS + 10
     deferring(lab, count)
     lab.now += 2 * LATER
@@ -77,7 +77,7 @@ def test_a_claim_wakes_a_bounded_number_of_them(lab: Lab) -> None:
     assert len(claim(lab, count)[3]) == 10
 
 
-def test_a_deletion_drops_them_in_steps_and_none_is_delivered_meanwhile(
+def test_a_deletion_drops_deferred_events_in_steps_and_delivers_none_meanwhile(
     lab: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tidy, "STEP", 4)
@@ -90,7 +90,7 @@ def test_a_deletion_drops_them_in_steps_and_none_is_delivered_meanwhile(
     assert states(lab) == {}
 
 
-def test_an_older_file_gets_their_index_with_the_machine_version(lab: Lab) -> None:
+def test_an_older_file_gets_the_deferral_index_with_the_machine_version(lab: Lab) -> None:
     lab.do(c.SaveSubscription, "sub", (), 0, {})
     lab.rows("DROP INDEX delivery_deferred")
     assert claim(lab, 0)[3] == []

@@ -34,14 +34,14 @@ def names(lab: Lab) -> set[str]:
     return {name for t in tables for (name,) in lab.rows(f"SELECT name FROM {t}") if name >= " "}
 
 
-def test_only_what_nothing_uses_is_forgotten(gone: Lab) -> None:
+def test_only_unused_names_are_forgotten(gone: Lab) -> None:
     assert value(gone.send(forget(gone))[0]) == 3
     assert names(gone) == {"kept", "T", "both"}
     assert value(gone.send(forget(gone))[0]) == 0
 
 
 @pytest.mark.parametrize("known", ["in one entry", "remembered", "reopened"])
-def test_a_stream_goes_on_behind_its_numbers(gone: Lab, known: str) -> None:
+def test_a_forgotten_stream_continues_its_versions(gone: Lab, known: str) -> None:
     back: Any = gone.appending(("gone", ANY, [event("Mine", tags=["mine"])]))
     if known == "in one entry":
         outcome = gone.send(forget(gone), back)[1]
@@ -55,7 +55,7 @@ def test_a_stream_goes_on_behind_its_numbers(gone: Lab, known: str) -> None:
     assert gone.rows("SELECT count(*) FROM stream") == [(2,)]
 
 
-def test_ids_are_never_given_twice(gone: Lab) -> None:
+def test_ids_are_never_reused(gone: Lab) -> None:
     """Readers in every process remember the names of ids."""
     before = gone.rows("SELECT max(id) FROM type UNION ALL SELECT max(id) FROM tag")
     gone.send(forget(gone))
@@ -75,7 +75,7 @@ def test_a_tombstone_outlives_its_name(gone: Lab) -> None:
 
 
 @pytest.mark.usefixtures("unrecorded")  # a row that no entry has made
-def test_a_stream_that_an_older_version_made_again_keeps_its_tombstone(gone: Lab) -> None:
+def test_a_stream_that_an_older_version_recreated_keeps_its_tombstone(gone: Lab) -> None:
     """It looks for names only, and does not find an erased one."""
     gone.do(c.DeleteStream, "gone", ANY, True)
     gone.send(forget(gone))

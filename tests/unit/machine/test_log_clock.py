@@ -14,7 +14,7 @@ class Machine:
         return self.now
 
 
-def test_it_is_the_machines_time() -> None:
+def test_the_log_clock_follows_the_system_clock() -> None:
     machine = Machine()
     clock = LogClock(machine)
     assert clock.after(0) == machine.now
@@ -23,7 +23,7 @@ def test_it_is_the_machines_time() -> None:
     assert clock.wait_us(machine.now, machine.now + 7) == 7
 
 
-def test_behind_a_clock_that_was_set_back_it_goes_on_at_half_speed() -> None:
+def test_after_the_clock_is_set_back_the_log_clock_runs_at_half_speed() -> None:
     machine = Machine()
     clock = LogClock(machine)
     last = clock.after(0)
@@ -38,7 +38,7 @@ def test_behind_a_clock_that_was_set_back_it_goes_on_at_half_speed() -> None:
     assert clock.after(last) == machine.now
 
 
-def test_a_clock_that_is_set_back_again_and_again() -> None:
+def test_the_log_clock_advances_although_the_clock_is_set_back_repeatedly() -> None:
     machine = Machine()
     clock = LogClock(machine)
     last = clock.after(0)
@@ -49,7 +49,7 @@ def test_a_clock_that_is_set_back_again_and_again() -> None:
         assert clock.after(last) == last + 500
 
 
-def test_entries_of_others_are_never_in_its_future() -> None:
+def test_the_log_clock_is_never_earlier_than_the_entries_of_others() -> None:
     machine = Machine()
     clock = LogClock(machine)
     machine.now -= HOUR
@@ -59,7 +59,7 @@ def test_entries_of_others_are_never_in_its_future() -> None:
     assert clock.after(20 * HOUR) == 20 * HOUR + 500
 
 
-def test_how_long_to_wait_for_a_moment() -> None:
+def test_the_wait_for_a_log_time_accounts_for_the_half_speed() -> None:
     machine = Machine()
     clock = LogClock(machine)
     machine.now -= HOUR

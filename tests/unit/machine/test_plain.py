@@ -78,7 +78,7 @@ SETTINGS: tuple[dict[str, Any], ...] = (
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_both_paths_decide_the_same(
+def test_the_fast_path_and_the_general_path_decide_alike(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     random = Random(seed)

@@ -153,7 +153,7 @@ def test_an_old_recent_record_can_be_erased(new: Lab) -> None:
 
 
 @pytest.mark.usefixtures("unrecorded")  # a fork rewrites the state of an earlier chain
-def test_a_fork_among_recent_events(new: Lab) -> None:
+def test_a_fork_can_end_among_recent_events(new: Lab) -> None:
     for _ in range(3):
         new.append("s", events(1, tags=["a"]))
     new.close()

@@ -151,7 +151,7 @@ def test_the_limits_of_the_store_hide_a_part(new: Lab) -> None:
     assert new.stream("s") == (0, 3, 0)
 
 
-def test_what_retention_has_hidden_stays_hidden(new: Lab) -> None:
+def test_events_that_retention_has_hidden_stay_hidden(new: Lab) -> None:
     new.append("s", 5)
     new.do(c.TruncateStream, "s", 2)
     for count in 1, None:
@@ -178,7 +178,7 @@ def test_snapshots_that_may_lack_the_events_are_dropped(new: Lab, first: int, ke
     assert snapshots(new) == kept
 
 
-def test_a_state_that_was_loaded_before_the_recovery_is_no_snapshot(new: Lab) -> None:
+def test_a_state_loaded_before_the_recovery_is_not_stored_as_a_snapshot(new: Lab) -> None:
     new.append("s", 3)
     new.do(c.TruncateStream, "s", 2)
     recover(new)
@@ -205,7 +205,7 @@ def test_a_recovery_during_a_decision_leaves_no_wrong_snapshot(before_version: i
 
 
 @pytest.mark.parametrize("is_in_flight", [False, True])
-def test_the_result_names_what_the_deletion_dropped(new: Lab, is_in_flight: bool) -> None:
+def test_the_result_names_the_data_that_the_deletion_dropped(new: Lab, is_in_flight: bool) -> None:
     new.append("s", 2)
     snapshot(new, "sum", 1)
     positions = claim_all(new)

@@ -39,7 +39,7 @@ def change_runs(folder: Path, change: Callable[[dict[str, Any]], Any]) -> None:
     (folder / "runs").write_bytes(msgspec.msgpack.encode(runs))
 
 
-def test_what_is_equal_passes(recorded: Path) -> None:
+def test_equal_replays_pass(recorded: Path) -> None:
     done = replay(recorded)
     assert done.returncode == 0, done.stderr
     assert "2 runs replayed, 0 differ" in done.stdout
@@ -89,7 +89,7 @@ def test_a_catalog_is_replayed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_another_chain_is_noticed(recorded: Path) -> None:
+def test_a_differing_chain_is_detected(recorded: Path) -> None:
     change_runs(recorded, lambda run: run.update(chain=b"\1" * 16))
     done = replay(recorded)
     assert done.returncode == 1
@@ -97,14 +97,14 @@ def test_another_chain_is_noticed(recorded: Path) -> None:
     assert "the chain differs" in done.stdout
 
 
-def test_another_table_is_noticed_and_named(recorded: Path) -> None:
+def test_a_differing_table_is_detected_and_named(recorded: Path) -> None:
     change_runs(recorded, lambda run: run["digest"].update(event_tag="something else"))
     done = replay(recorded)
     assert done.returncode == 1
     assert "['event_tag'] differ" in done.stdout
 
 
-def test_another_entry_is_noticed(recorded: Path) -> None:
+def test_a_differing_entry_is_detected(recorded: Path) -> None:
     entries = (recorded / "entries").read_bytes()
     runs = msgspec.msgpack.decode((recorded / "runs").read_bytes())
     offset, size = runs[0]["path"][4]

@@ -90,7 +90,9 @@ def filled(lab: Lab) -> Lab:
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 1000])
 @pytest.mark.parametrize("cut", range(9))
-def test_every_cut_in_every_step_is_verifiable(filled: Lab, cut: int, limit: int) -> None:
+def test_the_file_verifies_after_every_step_of_every_truncation(
+    filled: Lab, cut: int, limit: int
+) -> None:
     appended = digests(filled)
     others = filled.rows("SELECT * FROM event WHERE stream = 2 ORDER BY position")
     filled.do(c.TruncateStream, "s", cut)
@@ -127,7 +129,7 @@ def test_a_step_has_few_events_in_memory_at_once(
     assert lab.versions("s") == list(range(cut, 120))
 
 
-def test_cut_after_cut_keeps_the_first_digest(filled: Lab) -> None:
+def test_repeated_truncations_keep_the_first_digest(filled: Lab) -> None:
     appended = digests(filled)
     for cut in (1, 2, 5, 6, 7, 8):
         filled.do(c.TruncateStream, "s", cut)
@@ -137,7 +139,7 @@ def test_cut_after_cut_keeps_the_first_digest(filled: Lab) -> None:
     assert filled.rows("SELECT first, last FROM pruned ORDER BY last") == [(0, 2), (3, 3), (4, 7)]
 
 
-def test_tag_rows_go_and_kept_ones_stay(filled: Lab) -> None:
+def test_only_the_tag_rows_of_removed_events_are_deleted(filled: Lab) -> None:
     filled.do(c.TruncateStream, "s", 4)
     sweep(filled)
     positions = [row[0] for row in filled.rows("SELECT position FROM event WHERE stream = 1")]
@@ -166,7 +168,7 @@ def test_tombstoned_streams_are_reclaimed_and_stay_tombstoned(filled: Lab) -> No
 
 
 @pytest.mark.parametrize("known", ["remembered", "reopened"])
-def test_what_is_remembered_of_a_swept_stream_changes_no_outcome(lab: Lab, known: str) -> None:
+def test_the_cache_of_a_scavenged_stream_changes_no_outcome(lab: Lab, known: str) -> None:
     """The answer of an append without events names the last event, if there is one."""
     new = events(2)
     lab.append("s", new)
@@ -180,7 +182,7 @@ def test_what_is_remembered_of_a_swept_stream_changes_no_outcome(lab: Lab, known
     assert stored(lab.append("s", new)) == (2, 3, 4)  # these events are gone: no repeat
 
 
-def test_the_quotas_counters_follow(filled: Lab) -> None:
+def test_the_quota_counters_reflect_a_scavenge(filled: Lab) -> None:
     assert filled.tx.state.events == 14
     filled.do(c.TruncateStream, "s", 5)
     sweep(filled, 2)
@@ -190,7 +192,7 @@ def test_the_quotas_counters_follow(filled: Lab) -> None:
     assert filled.tx.state.bytes > 0
 
 
-def test_a_step_does_not_reclaim_more_than_it_says(filled: Lab) -> None:
+def test_a_step_reclaims_no_more_than_its_limit(filled: Lab) -> None:
     filled.do(c.TruncateStream, "s", 8)
     filled.do(c.TruncateStream, "other", 6)
     assert value(filled.do(c.Scavenge, 0, 5))[0] == 5
@@ -198,7 +200,7 @@ def test_a_step_does_not_reclaim_more_than_it_says(filled: Lab) -> None:
     assert sweep(filled, 5) == 9
 
 
-def test_more_streams_than_one_step_looks_at(lab: Lab) -> None:
+def test_a_scavenge_covers_more_streams_than_one_step_examines(lab: Lab) -> None:
     lab.send(*[lab.appending((f"s{n}", ANY, events(2))) for n in range(250)])
     for number in range(250):
         lab.do(c.TruncateStream, f"s{number}", 1)
@@ -206,7 +208,7 @@ def test_more_streams_than_one_step_looks_at(lab: Lab) -> None:
     assert lab.rows("SELECT count(*) FROM event") == [(250,)]
 
 
-def test_what_a_subscription_still_owes_is_kept(filled: Lab) -> None:
+def test_events_that_a_subscription_has_not_handled_are_kept(filled: Lab) -> None:
     number = value(filled.do(c.SaveSubscription, "sub", (), 2, {}))
     filled.do(c.TruncateStream, "s", 8)
     appended = digests(filled)

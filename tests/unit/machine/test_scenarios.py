@@ -10,13 +10,13 @@ from tests.support.machine.scenario import FOLDER, played
 
 
 @pytest.mark.parametrize("file", sorted(FOLDER.glob("*.txt")), ids=lambda file: file.stem)
-def test_a_scenario_comes_out_as_written(file: Path, tmp_path: Path) -> None:
+def test_each_scenario_has_its_written_outcome(file: Path, tmp_path: Path) -> None:
     wanted = file.read_text("utf-8")
     assert played(wanted, tmp_path / "store.db") == wanted
 
 
 @pytest.mark.parametrize("file", sorted(FOLDER.glob("*.txt")), ids=lambda file: file.stem)
-def test_it_comes_out_the_same_when_everything_is_forgotten_before_each_line(
+def test_outcomes_are_the_same_with_caches_cleared_before_each_line(
     file: Path, tmp_path: Path
 ) -> None:
     wanted = file.read_text("utf-8")

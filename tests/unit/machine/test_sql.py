@@ -122,7 +122,7 @@ def complete(name: str) -> bool:
 
 
 @pytest.mark.parametrize("name", [name for name in texts() if complete(name)])
-def test_no_statement_walks_through_a_large_table(planned: Any, name: str) -> None:
+def test_no_statement_scans_a_large_table(planned: Any, name: str) -> None:
     plan = planned(statement(name))
     large = [
         line
@@ -137,7 +137,7 @@ def test_repeated_rows_are_searched_too(planned: Any) -> None:
         assert not scans(planned(repeat_rows(name, 5))), name
 
 
-def test_walks_named_here_exist_and_walk() -> None:
+def test_every_listed_scan_names_an_existing_statement() -> None:
     assert set(WALKS) <= set(texts())
 
 
@@ -192,7 +192,7 @@ INDEXES = {
 
 
 @pytest.mark.parametrize("name", INDEXES)
-def test_each_statement_uses_the_index_that_is_meant(planned: Any, name: str) -> None:
+def test_each_statement_uses_the_intended_index(planned: Any, name: str) -> None:
     plan = planned(statement(name))
     assert any(INDEXES[name] in line for line in plan), plan
 
@@ -217,7 +217,7 @@ def test_each_of_several_rows_is_looked_up(planned: Any, name: str) -> None:
     assert any(SEVERAL[name] in line for line in plan), plan
 
 
-def test_the_queue_of_a_stream_is_three_look_ups(planned: Any) -> None:
+def test_the_queue_of_a_stream_takes_three_lookups(planned: Any) -> None:
     wanted = "COVERING INDEX delivery_behind (subscription=? AND stream=? AND state=?)"
     assert sum(wanted in line for line in planned(statement("stream_queue"))) == 2 * 3
 

@@ -152,7 +152,7 @@ def test_streams_cannot_be_parked_without_an_order(lab: Lab) -> None:
     assert refused(lab.do(c.UpdateSubscription, "sub", settings)) == "invalid_config"
 
 
-def test_the_end_is_that_of_the_moment_it_is_applied(lab: Lab) -> None:
+def test_the_end_is_the_head_when_the_command_is_applied(lab: Lab) -> None:
     saving = lab.make(c.SaveSubscription, "sub", (), c.AT_END, {})
     lab.send(lab.appending(("s", ANY, events(3))), saving)
     assert lab.rows("SELECT cursor FROM subscription") == [(3,)]
@@ -180,7 +180,7 @@ def test_without_a_subscription_everything_is_refused(lab: Lab, command: tuple[A
     assert refused(lab.do(*command)) == wanted
 
 
-def test_a_number_is_never_given_again(lab: Lab) -> None:
+def test_a_subscription_number_is_never_reused(lab: Lab) -> None:
     desk = Desk(lab)
     assert desk.claim(A, 1) == [(1, 1)]
     value(lab.do(c.RemoveSubscription, "sub"))
@@ -190,7 +190,7 @@ def test_a_number_is_never_given_again(lab: Lab) -> None:
     assert refused(late) == "subscription_removed"
 
 
-def test_a_claim_moves_the_cursor_and_only_from_where_it_is(lab: Lab) -> None:
+def test_a_claim_moves_the_cursor_only_from_its_current_position(lab: Lab) -> None:
     desk = Desk(lab)
     assert desk.claim(A, 1, 2, to=3) == [(1, 1), (2, 1)]
     assert desk.cursor == 3
@@ -217,7 +217,7 @@ def test_a_cursor_beyond_the_head_does_not_come_back(lab: Lab) -> None:
     assert desk.cursor == 100
 
 
-def test_positions_outside_what_was_scanned_are_not_given(lab: Lab) -> None:
+def test_positions_outside_the_scanned_range_are_not_delivered(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2)
     assert desk.claim(A, 1, 2, 3, 8, 99, to=5) == [(3, 1)]
@@ -234,7 +234,7 @@ def test_the_window_counts_all_consumers(lab: Lab) -> None:
     assert desk.claim(B, 4, 5) == [(4, 1)]
 
 
-def test_order_of_a_stream_over_consumers(lab: Lab) -> None:
+def test_the_order_of_a_stream_is_kept_across_consumers(lab: Lab) -> None:
     desk = Desk(lab)
     assert desk.claim(A, 1) == [(1, 1)]
     assert desk.claim(B, 2, 3, 4) == [(2, 1), (4, 1)]
@@ -244,7 +244,7 @@ def test_order_of_a_stream_over_consumers(lab: Lab) -> None:
     assert desk.claim(B) == [(3, 1)]
 
 
-def test_who_holds_a_stream_goes_on_in_it(lab: Lab) -> None:
+def test_only_the_holder_of_a_stream_gets_its_next_events(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1)
     assert desk.claim(B, 3, 5, 7) == []
@@ -256,7 +256,7 @@ def test_who_holds_a_stream_goes_on_in_it(lab: Lab) -> None:
     assert desk.claim(B) == [(7, 1)]
 
 
-def test_what_waits_behind_a_retry_comes_with_it_in_one_claim(lab: Lab) -> None:
+def test_events_that_wait_after_a_retry_are_claimed_with_it(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1)
     desk.claim(B, 3, 5, 7)
@@ -264,7 +264,7 @@ def test_what_waits_behind_a_retry_comes_with_it_in_one_claim(lab: Lab) -> None:
     assert desk.claim(B) == [(1, 2), (3, 1), (5, 1), (7, 1)]
 
 
-def test_what_waits_comes_only_up_to_the_next_parked_one(lab: Lab) -> None:
+def test_waiting_events_are_claimed_only_up_to_the_next_parked_one(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 3, 5, 7)
     desk.settle(A, (), park(5))
@@ -285,7 +285,7 @@ def test_without_order_nothing_waits(lab: Lab) -> None:
     assert desk.states() == {1: DUE, 2: IN_FLIGHT, 3: IN_FLIGHT}
 
 
-def test_a_claim_settles_first_what_its_consumer_says(lab: Lab) -> None:
+def test_a_claim_first_applies_its_consumers_acks_and_nacks(lab: Lab) -> None:
     desk = Desk(lab, window=2)
     desk.claim(A, 1, 2)
     assert desk.claim(A, 3) == []
@@ -294,7 +294,7 @@ def test_a_claim_settles_first_what_its_consumer_says(lab: Lab) -> None:
     assert desk.states() == {2: DUE, 3: IN_FLIGHT, 4: WAITING}
 
 
-def test_an_ack_counts_only_from_who_holds_the_event(lab: Lab) -> None:
+def test_an_ack_counts_only_from_the_holder_of_the_event(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2)
     assert desk.settle(B, (1, 2)) == 0
@@ -312,7 +312,7 @@ def test_nacks_of_one_stream_all_count(lab: Lab) -> None:
     assert desk.claim(B) == [(1, 2), (3, 2), (5, 1)]
 
 
-def test_what_was_not_handed_out_is_returned_and_not_counted(lab: Lab) -> None:
+def test_undelivered_events_are_returned_without_an_attempt(lab: Lab) -> None:
     desk = Desk(lab, max_retries=0)
     desk.claim(A, 1, 2, 3)
     given_back = [c.Nack(position, "return", "", 0) for position in (2, 3)]
@@ -321,7 +321,7 @@ def test_what_was_not_handed_out_is_returned_and_not_counted(lab: Lab) -> None:
     assert desk.claim(B) == [(2, 1), (3, 1)]
 
 
-def test_a_retry_counts_waits_for_its_delay_and_holds_back_what_follows(lab: Lab) -> None:
+def test_a_retry_counts_waits_for_its_delay_and_blocks_later_events(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2, 3, 5)
     desk.settle(A, (), retry(1, 10 * SECOND))
@@ -335,7 +335,7 @@ def test_a_retry_counts_waits_for_its_delay_and_holds_back_what_follows(lab: Lab
     assert desk.claim(A) == [(3, 1), (5, 1)]
 
 
-def test_skip_lets_the_stream_go_on(lab: Lab) -> None:
+def test_skip_unblocks_the_stream(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1)
     desk.claim(B, 3)
@@ -360,7 +360,7 @@ def test_poison_is_parked_after_max_retries(lab: Lab, max_retries: int) -> None:
     assert desk.claim(B, 5) == []
 
 
-def test_with_park_event_the_stream_goes_on(lab: Lab) -> None:
+def test_with_park_event_the_stream_continues(lab: Lab) -> None:
     desk = Desk(lab, on_poison="park_event")
     desk.claim(A, 1)
     desk.claim(B, 3)
@@ -374,7 +374,7 @@ def test_with_park_event_the_stream_goes_on(lab: Lab) -> None:
     assert desk.claim(A) == [(1, 1)]
 
 
-def test_lost_consumers_are_counted_and_good_leavers_are_not(lab: Lab) -> None:
+def test_only_a_lost_consumer_costs_its_events_an_attempt(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1)
     assert desk.gone(A, well=False) == 1
@@ -384,7 +384,7 @@ def test_lost_consumers_are_counted_and_good_leavers_are_not(lab: Lab) -> None:
     assert desk.gone(B, well=False) == 0
 
 
-def test_a_consumer_that_is_killed_by_an_event_every_time_gets_it_parked(lab: Lab) -> None:
+def test_an_event_that_always_kills_its_consumer_is_parked(lab: Lab) -> None:
     desk = Desk(lab, max_retries=2)
     desk.claim(A, 1)
     for _ in range(3):
@@ -394,7 +394,7 @@ def test_a_consumer_that_is_killed_by_an_event_every_time_gets_it_parked(lab: La
     assert lab.rows("SELECT attempt, reason FROM delivery") == [(3, "the consumer was lost")]
 
 
-def test_what_was_lost_comes_alone_until_it_is_settled(lab: Lab) -> None:
+def test_an_event_of_a_lost_consumer_is_redelivered_alone(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2, 4)
     assert desk.gone(A, well=False) == 3
@@ -409,7 +409,7 @@ def test_what_was_lost_comes_alone_until_it_is_settled(lab: Lab) -> None:
     assert desk.claim(A, 5, 6) == [(5, 1), (6, 1)]
 
 
-def test_who_wants_them_together_gets_them_together(lab: Lab) -> None:
+def test_events_of_a_lost_consumer_are_redelivered_together_on_request(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2, 3)
     desk.gone(A, well=False)
@@ -417,9 +417,7 @@ def test_who_wants_them_together_gets_them_together(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("max_retries", [0, 2])
-def test_only_the_event_that_kills_is_parked_of_all_that_were_in_hand(
-    lab: Lab, max_retries: int
-) -> None:
+def test_only_the_fatal_event_of_a_batch_in_flight_is_parked(lab: Lab, max_retries: int) -> None:
     desk = Desk(lab, max_retries=max_retries)
     desk.claim(A, 1, 2, 3, 4)  # 2 kills whoever handles it
     handled: list[int] = []
@@ -439,7 +437,7 @@ def test_only_the_event_that_kills_is_parked_of_all_that_were_in_hand(
     assert [p for p in dict.fromkeys(handled) if p % 2] == [1, 3, 5, 7]
 
 
-def test_leases_run_out_by_the_logs_clock(lab: Lab) -> None:
+def test_leases_expire_by_the_log_clock(lab: Lab) -> None:
     desk = Desk(lab, ack_timeout=30 * SECOND)
     desk.claim(A, 1, 2, 3)
     given = lab.now
@@ -459,7 +457,7 @@ def lost(lab: Lab, *claims: tuple[bytes, int], **settings: Any) -> Desk:
     return desk
 
 
-def test_a_late_ack_settles_what_nobody_holds(lab: Lab) -> None:
+def test_a_late_ack_settles_an_event_that_no_consumer_holds(lab: Lab) -> None:
     desk = Desk(lab, ack_timeout=30 * SECOND)
     desk.claim(A, 1, 2, 3)
     assert desk.tick(lab.now + 31 * SECOND) == 3
@@ -476,7 +474,7 @@ def test_a_late_ack_settles_what_nobody_holds(lab: Lab) -> None:
 
 @pytest.mark.parametrize("who", [A, B])
 @pytest.mark.parametrize("with_claim", [False, True])
-def test_a_late_ack_takes_a_parked_event_back(lab: Lab, who: bytes, with_claim: bool) -> None:
+def test_a_late_ack_settles_a_parked_event(lab: Lab, who: bytes, with_claim: bool) -> None:
     desk = lost(lab, (A, 1), (B, 1), max_retries=1)
     desk.claim(C, 3)
     assert desk.states() == {1: PARKED, 3: WAITING}
@@ -499,7 +497,7 @@ ENDS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_what_another_holds_stays_with_it_until_it_ends(lab: Lab, end: str) -> None:
+def test_after_a_late_ack_the_new_holder_keeps_the_event_until_it_ends(lab: Lab, end: str) -> None:
     desk = lost(lab, (A, 1), max_retries=1)
     assert desk.claim(B) == [(1, 2)]
     desk.settle(A, (1,))
@@ -512,7 +510,7 @@ def test_what_another_holds_stays_with_it_until_it_ends(lab: Lab, end: str) -> N
     assert desk.claim(C) == [(3, 1)]
 
 
-def test_what_follows_a_late_one_is_taken_back_and_not_counted(lab: Lab) -> None:
+def test_events_after_an_expired_one_are_revoked_without_an_attempt(lab: Lab) -> None:
     desk = Desk(lab, ack_timeout=30 * SECOND)
     desk.claim(A, 1)
     lab.now += 20 * SECOND
@@ -521,7 +519,7 @@ def test_what_follows_a_late_one_is_taken_back_and_not_counted(lab: Lab) -> None
     assert desk.deliveries() == {1: (DUE, 1), 3: (WAITING, 0)}
 
 
-def test_parked_events_are_tried_again_or_dropped(lab: Lab) -> None:
+def test_parked_events_are_replayed_or_discarded(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2, 3)
     desk.settle(A, (), park(1), park(2))
@@ -532,7 +530,7 @@ def test_parked_events_are_tried_again_or_dropped(lab: Lab) -> None:
     assert desk.unpark() == 0
 
 
-def test_discarding_lets_the_stream_go_on(lab: Lab) -> None:
+def test_discarding_unblocks_the_stream(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 3)
     desk.settle(A, (), park(1))
@@ -563,7 +561,7 @@ def test_replayed_events_of_one_stream_are_not_given_to_two_consumers(lab: Lab) 
     assert desk.claim(B) == [(3, 1)]
 
 
-def test_reset_forgets_and_starts_anew(lab: Lab) -> None:
+def test_a_reset_drops_all_deliveries_and_starts_again(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2, 3)
     desk.settle(A, (), park(1))
@@ -580,7 +578,7 @@ def test_reset_forgets_and_starts_anew(lab: Lab) -> None:
     assert lab.rows("SELECT count(*) FROM delivery") == [(0,)]
 
 
-def test_another_ack_timeout_holds_for_what_is_in_flight(lab: Lab) -> None:
+def test_a_new_ack_timeout_applies_to_events_in_flight(lab: Lab) -> None:
     desk = Desk(lab, ack_timeout=30 * SECOND)
     desk.claim(A, 1)
     given = lab.now
@@ -590,7 +588,7 @@ def test_another_ack_timeout_holds_for_what_is_in_flight(lab: Lab) -> None:
     assert desk.tick() == 1
 
 
-def test_order_can_be_given_up_and_asked_for_while_events_wait(lab: Lab) -> None:
+def test_the_order_setting_can_change_while_events_wait(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1)
     desk.claim(B, 3, 5)
@@ -604,7 +602,7 @@ def test_order_can_be_given_up_and_asked_for_while_events_wait(lab: Lab) -> None
     assert desk.claim(B) == [(3, 2), (5, 2)]
 
 
-def test_streams_go_on_when_events_are_to_park_without_them(lab: Lab) -> None:
+def test_switching_to_park_event_unblocks_parked_streams(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 3)
     desk.settle(A, (), park(1))
@@ -613,7 +611,7 @@ def test_streams_go_on_when_events_are_to_park_without_them(lab: Lab) -> None:
     assert desk.claim(B) == [(3, 1)]
 
 
-def test_reclaimed_events_are_passed_over(lab: Lab) -> None:
+def test_reclaimed_events_are_skipped(lab: Lab) -> None:
     desk = Desk(lab)
     value(lab.do(c.ResetSubscription, "sub", 8))
     lab.do(c.TruncateStream, "s", 2)
@@ -631,13 +629,13 @@ def test_a_claim_sent_twice_gives_the_same_answer_and_counts_once(lab: Lab) -> N
 
 
 @pytest.mark.parametrize("positions", [(1, 1), (2, 1), tuple(range(1, 1002))], ids=len)
-def test_claims_that_are_no_page_are_refused(lab: Lab, positions: tuple[int, ...]) -> None:
+def test_claims_with_invalid_positions_are_refused(lab: Lab, positions: tuple[int, ...]) -> None:
     desk = Desk(lab)
     refused(lab.send(desk.claiming(A, *positions))[0])
     assert desk.deliveries() == {}
 
 
-def test_the_cost_of_a_claim_and_of_acks_does_not_grow_with_what_waits(lab: Lab) -> None:
+def test_the_cost_of_claims_and_acks_does_not_grow_with_waiting_events(lab: Lab) -> None:
     """Neither statements nor the rows that they step through."""
     costs = []
     for waiting in (10, 500):
@@ -670,7 +668,7 @@ def test_a_claim_for_a_replaced_subscription_only_settles(lab: Lab) -> None:
     assert desk.gone(A, well=True) == 1
 
 
-def test_a_selector_is_widened_only_by_types_and_ends_the_claims_of_the_old_one(lab: Lab) -> None:
+def test_a_selector_is_widened_only_by_types_and_that_ends_the_old_claims(lab: Lab) -> None:
     def widen(selector: Selector) -> Outcome:
         return lab.do(c.WidenSubscription, "sub", selector.clauses)
 

@@ -77,7 +77,7 @@ def test_an_index_that_is_being_dropped_keeps_nothing_of_removed_events(lab: Lab
     assert payloads(lab) == []
 
 
-def test_little_work_is_done_at_once(lab: Lab) -> None:
+def test_small_work_is_done_at_once(lab: Lab) -> None:
     lab.append("s", numbered(0, 100))
     lab.configure(indexed_payload=["a", "b"])
     assert not left(lab)
@@ -86,7 +86,7 @@ def test_little_work_is_done_at_once(lab: Lab) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.slow
-def test_settings_that_change_halfway_and_events_that_come_and_go(lab: Lab, seed: int) -> None:
+def test_the_index_stays_correct_while_settings_and_events_change(lab: Lab, seed: int) -> None:
     random = Random(seed)
     paths: list[str] = []
     lab.append("s", numbered(0, 2000))
@@ -138,7 +138,7 @@ def claim(lab: Lab, epoch: int, cursor: int, *positions: int) -> list[Any]:
     return value(lab.do(c.Claim, 1, epoch, b"d" * 16, *place))
 
 
-def test_a_reset_of_many_deliveries(owing: Lab) -> None:
+def test_a_reset_removes_many_deliveries_in_steps(owing: Lab) -> None:
     assert states(owing) == {2: 2, 3: MANY - 2}
     value(owing.do(c.ResetSubscription, "sub", 0))
     assert sum(states(owing).values()) > 1000
@@ -151,7 +151,7 @@ def test_a_reset_of_many_deliveries(owing: Lab) -> None:
     assert states(owing) == {1: 3}
 
 
-def test_a_subscription_that_is_removed_and_made_again(owing: Lab) -> None:
+def test_a_subscription_can_be_recreated_while_its_deliveries_are_removed(owing: Lab) -> None:
     value(owing.do(c.RemoveSubscription, "sub"))
     assert value(owing.do(c.SaveSubscription, "sub", (), 0, {})) == 2
     assert left(owing)
@@ -162,7 +162,7 @@ def test_a_subscription_that_is_removed_and_made_again(owing: Lab) -> None:
 
 
 @pytest.mark.parametrize("halfway", [0, 1, 2])
-def test_another_order_of_many_deliveries(owing: Lab, halfway: int) -> None:
+def test_a_change_of_order_updates_many_deliveries_in_steps(owing: Lab, halfway: int) -> None:
     value(owing.do(c.UpdateSubscription, "sub", {"order": "none"}))
     assert left(owing) == ["tidy order 1"]
     assert claim(owing, 0, MANY)[3] == []
@@ -181,7 +181,7 @@ def test_another_order_of_many_deliveries(owing: Lab, halfway: int) -> None:
     assert states(owing) == {0: MANY - 2, 2: 2}
 
 
-def test_a_store_finishes_by_itself_and_answers_right_in_the_meantime(data_dir: Path) -> None:
+def test_a_store_finishes_pending_work_and_answers_correctly_meanwhile(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.store()
         for _ in range(3):
@@ -202,7 +202,9 @@ def test_a_store_finishes_by_itself_and_answers_right_in_the_meantime(data_dir: 
             assert applier.open
 
 
-def test_the_next_process_goes_on(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_next_process_finishes_pending_work(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from pyesdb.engine.store.runtime import StoreRuntime
 
     with pyesdb.open(data_dir, durability="os") as db:
@@ -231,7 +233,7 @@ def test_a_step_is_bounded_by_bytes_too(lab: Lab) -> None:
     assert len(payloads(lab)) == 6
 
 
-def test_it_does_not_matter_what_a_process_remembers(lab: Lab) -> None:
+def test_the_steps_do_not_depend_on_the_cache_of_a_process(lab: Lab) -> None:
     lab.append("s", numbered(0, MANY))
     lab.configure(indexed_payload=["b"])
     lab.configure(indexed_payload=["b", "a"])

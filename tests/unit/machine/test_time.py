@@ -41,7 +41,7 @@ def expire(lab: Lab, own: int, log: int) -> int:
     return lab.stream("s")[1]
 
 
-def test_expiry_hides_what_is_older(aged: Lab) -> None:
+def test_expiry_hides_older_events(aged: Lab) -> None:
     now = START + 4 * HOUR
     assert expire(aged, now, now) == 2
     assert expire(aged, now, now) == 2  # doing it twice changes nothing
@@ -64,14 +64,14 @@ def test_a_clock_set_back_deletes_nothing(aged: Lab) -> None:
     assert expire(aged, START - YEAR, START + 4 * HOUR) == 0
 
 
-def test_all_expired_is_an_empty_stream_that_goes_on(aged: Lab) -> None:
+def test_a_fully_expired_stream_is_empty_and_continues(aged: Lab) -> None:
     assert expire(aged, START + YEAR, START + YEAR) == 4
     aged.append("s")
     assert aged.stream("s")[1] == 4
     assert aged.versions("s")[-1] == 4
 
 
-def test_default_max_age_and_the_streams_own(lab: Lab) -> None:
+def test_the_max_age_of_a_stream_overrides_the_default(lab: Lab) -> None:
     lab.configure(max_age=HOUR)
     lab.append("default")
     lab.append("own")
@@ -85,7 +85,7 @@ def test_default_max_age_and_the_streams_own(lab: Lab) -> None:
     assert lab.stream("deleted")[0] == 1
 
 
-def test_expiry_goes_on_behind_its_limit(lab: Lab) -> None:
+def test_expiry_continues_past_its_limit_in_further_steps(lab: Lab) -> None:
     lab.configure(max_age=HOUR)
     for number in range(5):
         lab.append(f"s{number}")

@@ -56,7 +56,7 @@ def test_an_event_is_stored_once_also_within_one_entry(new: Lab, rules: str) -> 
 
 
 @both_rules
-def test_other_content_is_no_duplicate(new: Lab, rules: str) -> None:
+def test_other_content_is_not_a_duplicate(new: Lab, rules: str) -> None:
     send(new, rules, 1)
     assert refused(send(new, rules, 2, 1, data=b"7")) == "command_mismatch"
     assert not is_duplicate(send(new, rules, 2))
@@ -69,7 +69,7 @@ def test_kurrent_refuses_an_append_that_only_begins_as_a_repetition(new: Lab) ->
     assert stored(send(new, "cloudevents", 2, 3)) == (1, 2, 3)
 
 
-def test_an_expected_version_says_where_the_repeated_events_are(new: Lab) -> None:
+def test_an_expected_version_locates_the_repeated_events(new: Lab) -> None:
     send(new, "kurrent", 1, 2)
     assert refused(send(new, "kurrent", 1, expected=0)) == "wrong_expected_version"
     assert stored(send(new, "kurrent", 1, expected=1)) == (1, 2, 3)
@@ -121,7 +121,9 @@ def test_malformed_keys_are_not_admitted(lab: Lab, digests: Any) -> None:
 
 @pytest.mark.parametrize("setting", ["max_events", "max_bytes", "max_streams", "max_event_bytes"])
 @pytest.mark.parametrize("version", [3, 4])
-def test_a_raised_limit_admits_a_new_call_but_no_copy(lab: Lab, setting: str, version: int) -> None:
+def test_a_raised_limit_admits_a_new_call_but_no_duplicate(
+    lab: Lab, setting: str, version: int
+) -> None:
     lab.do(c.RaiseMachine, version)
     lab.append("first")
     lab.configure(**{setting: 1})

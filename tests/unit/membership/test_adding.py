@@ -92,7 +92,7 @@ def test_no_erasure_is_confirmed_while_the_group_of_servers_is_not_known(
     assert not world.erase("a")
 
 
-def test_all_is_not_well_while_a_former_server_endangers_the_majority(
+def test_the_status_warns_while_an_old_server_endangers_the_majority(
     make_world: MakeWorld,
 ) -> None:
     world = make_world("abcde")
@@ -273,7 +273,7 @@ def test_new_nodes_may_start_while_the_single_node_is_down(make_world: MakeWorld
     world.settle()
 
 
-def test_a_growth_never_gives_up_its_new_logs(make_world: MakeWorld) -> None:
+def test_a_growth_never_abandons_its_new_logs(make_world: MakeWorld) -> None:
     world = make_world("a")
     world["a"].plan = lambda: SimpleNamespace(all_anew=True)
     begin_growth(world)

@@ -43,7 +43,7 @@ def test_a_running_node_hands_over_its_stores_and_stops(make_world: MakeWorld) -
     world.remove(name)
 
 
-def test_a_removed_node_does_not_advise_to_add_it(
+def test_a_removed_node_does_not_advise_adding_it_again(
     make_world: MakeWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
     world = make_world("abcd")
@@ -154,7 +154,7 @@ def test_most_of_the_remaining_nodes_must_run(make_world: MakeWorld) -> None:
         world.remove("c")
 
 
-def test_the_last_replica_of_a_store_is_not_given_up(make_world: MakeWorld) -> None:
+def test_the_last_replica_of_a_store_is_not_removed(make_world: MakeWorld) -> None:
     world = make_world("abcde")
     world.stop(name := only_host(world))
     with pytest.raises(ConflictError, match="No running node has a current copy of store"):
@@ -188,7 +188,7 @@ def test_a_list_that_the_catalog_has_lost_is_recorded_again(make_world: MakeWorl
     assert world.catalog[-1].drained == {"d"}
 
 
-def test_a_member_without_a_catalog_does_not_hold_up_a_removal(make_world: MakeWorld) -> None:
+def test_a_member_without_a_catalog_does_not_delay_a_removal(make_world: MakeWorld) -> None:
     world = make_world("abcde")
     for name in "ae":
         world["b"].drain(name, drained=True)

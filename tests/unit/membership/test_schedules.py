@@ -37,11 +37,15 @@ def test_every_change_is_safe_and_finishes(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-def test_in_more_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_change_is_safe_in_more_schedules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run(tmp_path, monkeypatch, range(SEED + 5, SEED + 30))
 
 
 @pytest.mark.release
 @pytest.mark.timeout(600)
-def test_in_a_hundred_schedules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_change_is_safe_in_a_hundred_schedules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     run(tmp_path, monkeypatch, range(SEED + 100, SEED + 200))

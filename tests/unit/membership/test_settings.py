@@ -187,7 +187,7 @@ def test_the_newer_of_two_addresses_is_used() -> None:
     assert longer.in_effect()[2].host == "recorded"
 
 
-def test_an_older_list_or_that_of_another_database_is_ignored() -> None:
+def test_an_older_list_or_a_list_of_another_database_is_ignored() -> None:
     foreign = MemberList("shop", "another", 9, FIRST.nodes[1:])
     assert view_after(THREE, MOVED, FIRST, foreign).saved.members == MOVED
     view = MemberView("a", at_start(None, THREE, is_new=True))
@@ -214,7 +214,7 @@ def test_the_saved_file_is_read_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b'{"option": [["a"', b'{"option": 7}', b'["\xff"]'])
-def test_a_damaged_file_is_named(tmp_path: Path, content: bytes) -> None:
+def test_the_error_names_a_damaged_file(tmp_path: Path, content: bytes) -> None:
     (tmp_path / MEMBERS_FILE).write_bytes(content)
     with pytest.raises(Corrupt, match=f"{MEMBERS_FILE} is damaged"):
         read_saved(tmp_path)

@@ -135,7 +135,7 @@ def whole(command: c.Command) -> c.Command | None:
 
 
 @pytest.mark.usefixtures("unrecorded")
-def test_nothing_that_is_admitted_makes_the_machine_raise(lab: Lab) -> None:
+def test_no_admitted_command_makes_the_machine_raise(lab: Lab) -> None:
     lab.do(c.RaiseMachine, 3)
     lab.append("s", [event("T", tags=["x"]), event("U")])
     lab.do(c.SaveSubscription, "sub", (), 0, {})
@@ -159,7 +159,7 @@ def test_nothing_that_is_admitted_makes_the_machine_raise(lab: Lab) -> None:
     assert refused > 600
 
 
-def test_sizes_and_digests_of_a_client_are_not_believed() -> None:
+def test_sizes_and_digests_of_a_client_are_not_trusted() -> None:
     good = append()
     part = good.appends[0]
     lies = [

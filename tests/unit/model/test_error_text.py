@@ -42,7 +42,7 @@ def test_only_advice_for_python_is_omitted() -> None:
     assert message.split_advice() == ("a: f(x)", "wait, or call g()")
 
 
-def test_a_later_client_learns_that_the_server_is_too_old() -> None:
+def test_a_newer_client_learns_that_the_server_is_too_old() -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         codec.decode_query(msgspec.msgpack.encode({"type": "Later"}))
     error = send(pyesdb.RequestError(message_of(caught.value).map(str.upper)))

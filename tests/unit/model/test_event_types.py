@@ -66,12 +66,12 @@ def problems(db: pyesdb.Database, types: EventTypes) -> str:
     [None, 5, "Placed", Placed(1), dict, str, type, RecordedEvent, list[int], lambda: None],
     ids=named,
 )
-def test_what_is_no_class_of_events_is_refused_at_once(bad: Any) -> None:
+def test_an_object_that_is_not_an_event_class_is_refused_at_once(bad: Any) -> None:
     with pytest.raises(RequestError, match="dataclass"):
         EventTypes().add(bad)
 
 
-def test_a_class_that_was_made_again_needs_types_that_are_made_again(db: pyesdb.Database) -> None:
+def test_a_redefined_class_needs_a_new_registry(db: pyesdb.Database) -> None:
     types = EventTypes()
     for _ in range(2):  # a cell of a notebook, run twice
         types.add(dataclass(type("Again", (), {"__annotations__": {"total": int}})), name="Again")
@@ -105,7 +105,7 @@ def test_an_upcaster_must_be_a_function_and_stays_one() -> None:
     assert types.upcast("Placed", from_version=1)(same) is same
 
 
-def test_the_same_again_changes_nothing(db: pyesdb.Database) -> None:
+def test_registering_the_same_class_again_changes_nothing(db: pyesdb.Database) -> None:
     def to_cents(data: dict[str, Any]) -> dict[str, Any]:
         return {"total": data["total"] * 100}
 
@@ -120,7 +120,7 @@ def test_the_same_again_changes_nothing(db: pyesdb.Database) -> None:
     assert [event.body for event in store.read("again")] == [Placed(100), Placed(2)]
 
 
-def test_nothing_registered_is_no_error(db: pyesdb.Database) -> None:
+def test_an_empty_registry_is_valid(db: pyesdb.Database) -> None:
     store = db.store(types=EventTypes())
     store.append("empty", pyesdb.NewEvent("E"))
     assert store.read("empty").first().body is None
@@ -132,7 +132,7 @@ def test_types_must_be_event_types(db: pyesdb.Database, types: Any) -> None:
         db.store(types=types)
 
 
-def test_two_classes_of_one_name(db: pyesdb.Database) -> None:
+def test_two_classes_of_one_name_are_refused(db: pyesdb.Database) -> None:
     types = EventTypes()
     types.add(Placed)
     types.add(Other, name="Placed")
@@ -141,7 +141,7 @@ def test_two_classes_of_one_name(db: pyesdb.Database) -> None:
     assert "Other at version 1" in said
 
 
-def test_two_versions_of_one_class(db: pyesdb.Database) -> None:
+def test_two_versions_of_one_class_are_refused(db: pyesdb.Database) -> None:
     types = EventTypes()
     types.add(Placed)
     types.add(Placed, version=2)
@@ -151,7 +151,9 @@ def test_two_versions_of_one_class(db: pyesdb.Database) -> None:
 @pytest.mark.parametrize(
     ("chain", "missing"), [([], "1, 2, 3"), ([1, 3], "2"), ([2, 3], "1"), ([1, 2], "3")]
 )
-def test_a_gap_between_versions(db: pyesdb.Database, chain: list[int], missing: str) -> None:
+def test_a_gap_between_versions_is_refused(
+    db: pyesdb.Database, chain: list[int], missing: str
+) -> None:
     types = EventTypes()
     types.add(Placed, version=4)
     for start in chain:
@@ -159,7 +161,7 @@ def test_a_gap_between_versions(db: pyesdb.Database, chain: list[int], missing: 
     assert f"no upcaster from version {missing}" in problems(db, types)
 
 
-def test_two_upcasters_from_one_version(db: pyesdb.Database) -> None:
+def test_two_upcasters_from_one_version_are_refused(db: pyesdb.Database) -> None:
     types = EventTypes()
     types.add(Placed, version=2)
     types.upcast("Placed", from_version=1)(same)
@@ -168,7 +170,7 @@ def test_two_upcasters_from_one_version(db: pyesdb.Database) -> None:
 
 
 @pytest.mark.parametrize("start", [2, 3, 9])
-def test_an_upcaster_that_leads_beyond_the_registered_version(
+def test_an_upcaster_past_the_registered_version_is_refused(
     db: pyesdb.Database, start: int
 ) -> None:
     types = EventTypes()
@@ -178,7 +180,7 @@ def test_an_upcaster_that_leads_beyond_the_registered_version(
     assert f"register the class at version {start + 1}" in problems(db, types)
 
 
-def test_an_upcaster_of_an_unknown_name(db: pyesdb.Database) -> None:
+def test_an_upcaster_of_an_unknown_name_is_refused_with_a_suggestion(db: pyesdb.Database) -> None:
     types = EventTypes()
     types.add(Placed)
     types.upcast("Plaecd", from_version=1)(same)
@@ -229,7 +231,9 @@ class Excludes(pydantic.BaseModel):
     ("cls", "said"),
     [(WithOdd, "Odd"), (WithUnknown, "Nowhere"), (Forbids, "double"), (Excludes, "left_out")],
 )
-def test_a_class_that_could_not_be_read_back(db: pyesdb.Database, cls: Any, said: str) -> None:
+def test_a_class_that_cannot_be_decoded_is_refused(
+    db: pyesdb.Database, cls: Any, said: str
+) -> None:
     types = EventTypes()
     types.add(cls)
     assert said in problems(db, types)
@@ -275,7 +279,7 @@ class Boxed(msgspec.Struct, Generic[T]):
     value: T
 
 
-def test_kinds_inside_each_other(db: pyesdb.Database) -> None:
+def test_classes_of_different_libraries_can_be_nested(db: pyesdb.Database) -> None:
     types = EventTypes()
     types.add(Outer)
     types.add(Boxed)
@@ -284,7 +288,7 @@ def test_kinds_inside_each_other(db: pyesdb.Database) -> None:
     assert [event.body for event in store.read("inside")] == [Outer(Inner(n=1)), Boxed([1])]
 
 
-def test_what_is_registered_while_a_handle_is_made_reaches_the_next(
+def test_a_class_registered_while_a_handle_is_created_reaches_the_next_handle(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     types = EventTypes()

@@ -77,7 +77,7 @@ def test_snapshots_of_0_1_0_are_found_by_their_names() -> None:
     assert tuple(found) == FORMER[sys.version_info[:2]]
 
 
-def test_the_schema_in_those_names_is_that_of_msgspec_0_22() -> None:
+def test_the_schema_in_those_names_matches_msgspec_0_22() -> None:
     written = msgspec.json.encode(legacy_schema(states.Order))
     assert sha256(written).hexdigest()[:16] == "0f520fa456b18c27", written
 
@@ -119,29 +119,29 @@ def text_of(source: str) -> str:
 
 
 @pytest.mark.parametrize("change", SAME)
-def test_what_changes_nothing_is_not_seen(change: str) -> None:
+def test_irrelevant_changes_keep_the_fingerprint(change: str) -> None:
     assert text_of(SAME[change]) == text_of(ONE)
 
 
 @pytest.mark.parametrize("change", OTHER)
-def test_what_changes_a_result_is_seen(change: str) -> None:
+def test_changes_that_affect_a_result_change_the_fingerprint(change: str) -> None:
     assert text_of(OTHER[change]) != text_of(ONE)
 
 
-def test_a_file_that_was_replaced_under_the_program_is_not_believed() -> None:
+def test_a_source_file_that_was_replaced_at_run_time_is_not_trusted() -> None:
     running = made(ONE)
     known = text_of(ONE)
     made(OTHER["its own code"])
     assert of_value(running, code=True) not in (known, text_of(OTHER["its own code"]))
 
 
-def test_functions_of_one_line_are_told_apart() -> None:
+def test_functions_on_one_line_are_distinguished() -> None:
     one, two, three = (lambda x: x, lambda x: x + 1, lambda x: lambda: x)
     texts = {of_value(function, code=True) for function in (one, two, three, three(1))}
     assert len(texts) == 4
 
 
-def test_a_function_that_leads_to_itself_and_a_cached_one() -> None:
+def test_a_recursive_cached_function_has_a_stable_fingerprint() -> None:
     @lru_cache
     def fib(n: int) -> int:
         return n if n < 2 else fib(n - 1) + fib(n - 2)
@@ -159,7 +159,7 @@ class Wider(accounts.Account):
     limit: float = 0.5
 
 
-def test_the_shape_of_classes() -> None:
+def test_the_shape_of_a_class_lists_its_fields_and_defaults() -> None:
     assert of_shape(Wider) == (
         "Wider{balance: int = int 0, notes: list[str], limit: float = float 0.5}"
     )
@@ -168,7 +168,7 @@ def test_the_shape_of_classes() -> None:
     )
 
 
-def test_what_changes_the_values_of_a_new_state_is_seen() -> None:
+def test_a_changed_converter_changes_the_fingerprint() -> None:
     def converting(factor: int) -> type:
         @attrs.define
         class State:

@@ -71,19 +71,19 @@ PLACES: dict[str, Any] = {
 
 
 @pytest.mark.parametrize(("one", "other"), KEYS)
-def test_keys_with_one_text_are_refused(one: object, other: object) -> None:
+def test_keys_that_encode_to_the_same_text_are_refused(one: object, other: object) -> None:
     with pytest.raises(pyesdb.InvalidEvent, match=f"become the text '{other}'"):
         NewEvent("T", {one: "a", other: "b"})
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_they_are_found_in_every_place(place: str) -> None:
+def test_colliding_keys_are_found_at_any_depth(place: str) -> None:
     with pytest.raises(pyesdb.InvalidEvent, match="become the text '7'"):
         NewEvent("T", PLACES[place]({7: "a", "7": "b"}))
     assert b'{"7":"a","8":"b"}' in NewEvent("T", PLACES[place]({7: "a", "8": "b"})).data
 
 
-def test_they_are_found_in_metadata() -> None:
+def test_colliding_keys_are_found_in_metadata() -> None:
     with pytest.raises(pyesdb.InvalidEvent, match="metadata cannot be encoded: two keys"):
         NewEvent("T", metadata={"by": {7: "a", "7": "b"}})
 

@@ -90,7 +90,9 @@ def test_a_near_miss_gets_the_form_that_works(
         pyesdb.Query(payload("customer.id", number) for number in range(100, 300)),
     ],
 )
-def test_a_literal_match_and_a_clear_miss_get_none(shop: pyesdb.Store, selector: Selector) -> None:
+def test_a_literal_match_and_a_clear_miss_get_no_warning(
+    shop: pyesdb.Store, selector: Selector
+) -> None:
     assert warnings_of(shop, selector, data={"*": 0}) == ()
 
 
@@ -112,12 +114,14 @@ def test_a_filter_with_matches_needs_no_scan(shop: pyesdb.Store) -> None:
         ("gests", "Check its spelling."),
     ],
 )
-def test_a_new_value_without_a_place(shop: pyesdb.Store, path: str, advice: str) -> None:
+def test_a_path_that_no_event_has_gets_a_warning(
+    shop: pyesdb.Store, path: str, advice: str
+) -> None:
     assert warnings_of(shop, 3, data={path: 0}, metadata={"ip": 0}) == (
         f"No selected event has the path {path} in its data. {advice}",
         "No selected event has the path ip in its metadata. Write it as IP.",
     )
 
 
-def test_a_value_that_is_already_replaced_gets_none(shop: pyesdb.Store) -> None:
+def test_a_value_that_is_already_replaced_gets_no_warning(shop: pyesdb.Store) -> None:
     assert warnings_of(shop, select.everything, data={"a": 1, "guests.*.name": "Ada"}) == ()

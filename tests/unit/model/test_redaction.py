@@ -36,7 +36,7 @@ def test_all_other_bytes_stay(path: str, template: bytes) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b'"a"', b'{"a":1', b'{"a":[1', b'{"\xff":1}', b'{"a":0}'])
-def test_nothing_to_replace(data: bytes) -> None:
+def test_data_without_the_path_is_unchanged(data: bytes) -> None:
     assert redact(data, b"", {"data.a": b"0"}) is None
 
 

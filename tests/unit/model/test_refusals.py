@@ -54,7 +54,7 @@ def test_every_refusal_has_a_text_with_its_facts() -> None:
 
 
 @pytest.mark.parametrize("code", ["wrong_expected_version", "stream_deleted"])
-def test_a_refusal_that_the_first_release_recorded(code: str) -> None:
+def test_a_refusal_that_the_first_release_recorded_is_decoded(code: str) -> None:
     """It has a text, which is not used, and may lack fields."""
     fields = FIELDS[code] if code == "wrong_expected_version" else {}
     recorded = msgspec.msgpack.encode(["r", code, "its text", fields])

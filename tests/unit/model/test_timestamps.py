@@ -58,7 +58,7 @@ def time_options(command: click.Command, name: str) -> Iterator[tuple[str, click
             yield from time_options(inner, f"{name} {word}".strip()) if inner else ()
 
 
-def test_every_option() -> None:
+def test_every_time_option_parses_times_correctly() -> None:
     options = dict(time_options(main, ""))
     assert options.keys() >= {
         "access add --expires", "access rotate --expires", "append --time", "backup test --at",
@@ -69,7 +69,7 @@ def test_every_option() -> None:
             assert misread(option.type, EXPIRIES if "expires" in name else times.TYPED) == {}, name
 
 
-def test_every_kind_of_field_in_the_console() -> None:
+def test_every_time_field_of_the_console_parses_times_correctly() -> None:
     with frozen_clock(times.NOW):
         for field in (InputValues.time, InputValues.position_or_time):
             read = lambda text, field=field: field(InputValues({"at": text}, UTC), "at")  # noqa: E731
@@ -100,7 +100,7 @@ FILES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
-def test_every_import(store: pyesdb.Store, name: str) -> None:
+def test_every_import_format_parses_times_correctly(store: pyesdb.Store, name: str) -> None:
     def read(text: str) -> datetime:
         import_events(store, io.BytesIO(FILES[name](text).encode()))
         return list(store.read("a"))[-1].time
@@ -108,7 +108,7 @@ def test_every_import(store: pyesdb.Store, name: str) -> None:
     assert misread(read, IMPORTED | (times.WITHOUT_ZONE if name == "Message DB" else {})) == {}
 
 
-def test_a_cloudevent() -> None:
+def test_the_time_of_a_cloudevent_is_parsed_correctly() -> None:
     def read(text: str) -> object:
         event = {"specversion": "1.0", "id": str(uuid4()), "source": "s", "type": "T"}
         return pyesdb.NewEvent.from_cloudevent(event | {"time": text}).time
@@ -117,7 +117,7 @@ def test_a_cloudevent() -> None:
 
 
 @pytest.mark.slow
-def test_events_on_standard_input(shell: Shell) -> None:
+def test_times_of_events_on_standard_input_are_parsed_correctly(shell: Shell) -> None:
     def read(text: str) -> datetime | str:
         line = json.dumps({"type": "T", "time": text})
         answer = run_here("append", "a", "-", "--data", str(shell.data), stdin=line)
@@ -144,7 +144,7 @@ def test_a_form_reads_a_time_in_the_users_zone() -> None:
         ("999999999999d ago", "years 1 to 9999"),
     ],
 )
-def test_a_local_time_without_one_meaning_is_refused(text: str, cause: str) -> None:
+def test_an_ambiguous_local_time_is_refused(text: str, cause: str) -> None:
     with pytest.raises(pyesdb.RequestError, match=cause):
         parse_time(text, BERLIN)
 
@@ -159,7 +159,9 @@ def test_a_printed_time_is_read_back(zone: str, hour: int) -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.datetimes(), st.integers(-57_599, 57_599), st.sampled_from("T _"))
-def test_what_python_writes_is_read(local: datetime, offset_s: int, separator: str) -> None:
+def test_times_that_python_prints_are_parsed(
+    local: datetime, offset_s: int, separator: str
+) -> None:
     moment = local.replace(tzinfo=timezone(timedelta(seconds=offset_s)))
     assert parse_timestamp(moment.isoformat(separator)).isoformat() == moment.isoformat()
     assert parse_timestamp(local.isoformat(separator)) == local

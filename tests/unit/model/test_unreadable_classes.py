@@ -50,7 +50,7 @@ def test_a_default_that_takes_the_object_is_named_with_the_other_problems(cls: t
 
 
 @lazy_annotations
-def test_an_annotation_that_only_type_checkers_know() -> None:
+def test_an_annotation_that_only_type_checkers_know_is_reported() -> None:
     @dataclass
     class Paid:
         amount: Decimal

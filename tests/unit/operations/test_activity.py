@@ -26,7 +26,7 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return found
 
 
-def test_figures_are_those_of_the_stores(tmp_path: Path) -> None:
+def test_the_statistics_match_the_stores(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data") as db:
         store = db.create_store("a")
         store.save_subscription("billing", pyesdb.select.everything)
@@ -58,7 +58,7 @@ def test_only_changed_stores_are_read(tmp_path: Path, monkeypatch: pytest.Monkey
         assert (read, events["b"]) == (["b"], 1)
 
 
-def test_figures_keep_no_store_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statistics_keep_no_store_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They would keep every store of a server open otherwise, for as long as it is monitored."""
     with pyesdb.open(tmp_path / "data") as db:
         runtime = db._backend.find("default", None, None).runtime  # type: ignore[attr-defined]

@@ -64,7 +64,9 @@ def test_only_backups_of_this_store_are_deleted(two: Any, tmp_path: Path) -> Non
     assert len(names) == len(foreign) + 1
 
 
-def test_one_failing_store_leaves_the_others(two: Any, data_dir: Path, tmp_path: Path) -> None:
+def test_one_failing_store_does_not_stop_the_others(
+    two: Any, data_dir: Path, tmp_path: Path
+) -> None:
     target = tmp_path / "backups"
     back_up(two, target, keep=1)
     [old] = backups_in(target, "a")
@@ -104,7 +106,7 @@ def test_an_address_does_not_become_a_directory(
     assert not Path("s3:").exists()
 
 
-def test_a_schedule_ends_when_it_is_told_to() -> None:
+def test_a_schedule_ends_when_it_is_stopped() -> None:
     stop, done = threading.Event(), []
 
     def duty() -> None:
@@ -116,7 +118,7 @@ def test_a_schedule_ends_when_it_is_told_to() -> None:
     assert done == [0, 1, 2]
 
 
-def test_what_a_duty_raises_ends_the_schedule() -> None:
+def test_an_exception_in_a_task_ends_the_schedule() -> None:
     def duty() -> None:
         raise pyesdb.DatabaseClosed
 
@@ -141,7 +143,7 @@ def test_another_history_under_the_same_id_is_left_alone(two: Any, tmp_path: Pat
     assert kept == [good, Path(row.info.path)]
 
 
-def test_nights_after_a_restore_older_backups_go(two: Any, tmp_path: Path) -> None:
+def test_older_backups_are_rotated_out_after_a_restore(two: Any, tmp_path: Path) -> None:
     """A store that comes back from its own backup, twice, is the same store."""
     target = tmp_path / "backups"
     for _ in range(2):
@@ -167,7 +169,7 @@ def test_a_backup_dated_in_the_future_does_not_push_out_the_new_one(
     assert backups_in(target, "a") == [Path(row.info.path), later]
 
 
-def test_a_damaged_backup_takes_nobody_s_place(two: Any, tmp_path: Path) -> None:
+def test_a_damaged_backup_does_not_displace_a_good_one(two: Any, tmp_path: Path) -> None:
     target = tmp_path / "backups"
     back_up(two, target, stores=["a"])
     [good] = backups_in(target, "a")
@@ -196,14 +198,14 @@ class Busy:
         return self.db.backup_store(store_id, path, **options)
 
 
-def test_stores_in_use_are_tried_again_and_late_ones_are_in(two: Any, tmp_path: Path) -> None:
+def test_busy_stores_are_retried_and_new_stores_are_included(two: Any, tmp_path: Path) -> None:
     busy: Any = Busy(two, 3, pyesdb.Unavailable("in use"))
     rows = back_up(busy, tmp_path / "backups")
     assert sorted(row.store_id for row in rows if row.info) == ["a", "default", "late"]
     assert all(backups_in(tmp_path / "backups", row.store_id) for row in rows)
 
 
-def test_a_disk_that_is_full_is_not_waited_for(two: Any, tmp_path: Path) -> None:
+def test_a_full_disk_is_not_retried(two: Any, tmp_path: Path) -> None:
     busy: Any = Busy(two, 1, pyesdb.DiskFull("full"))
     [failed] = [row for row in back_up(busy, tmp_path / "backups") if row.info is None]
     assert (failed.store_id, failed.error) == ("a", "full")

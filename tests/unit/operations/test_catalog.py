@@ -91,7 +91,9 @@ def seen(base: Path) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("breaking", BREAKING)
-def test_all_that_stores_know_comes_back(data: Path, breaking: Break) -> None:
+def test_a_rebuild_restores_all_settings_that_the_stores_record(
+    data: Path, breaking: Break
+) -> None:
     before = seen(data)
     with pyesdb.open(data) as db:
         token = db.store("acme").append("s", NewEvent("Last")).token
@@ -126,7 +128,7 @@ def test_all_that_stores_know_comes_back(data: Path, breaking: Break) -> None:
     assert [finding.what[:10] for finding in found] == (["set aside,"] if made.kept else [])
 
 
-def test_what_a_damaged_one_still_says_is_kept(data: Path) -> None:
+def test_a_rebuild_keeps_the_readable_part_of_a_damaged_catalog(data: Path) -> None:
     def told() -> list[Any]:
         with pyesdb.open(data) as db:
             infos = db.list_stores().values()
@@ -153,7 +155,7 @@ def test_what_a_damaged_one_still_says_is_kept(data: Path) -> None:
     assert after[2] == before[2]
 
 
-def test_a_good_one_is_never_replaced(data: Path) -> None:
+def test_an_intact_catalog_is_never_replaced(data: Path) -> None:
     before = catalog(data).read_bytes()
     with pytest.raises(pyesdb.RequestError, match="is intact"):
         rebuild_catalog(data)
@@ -174,7 +176,9 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def test_one_whose_log_is_damaged_is_replaced_though_it_knows_every_store(data_dir: Path) -> None:
+def test_a_catalog_with_a_damaged_wal_is_replaced_although_it_knows_every_store(
+    data_dir: Path,
+) -> None:
     """It cannot be opened, because commits follow the damage: only a new one helps."""
     run = [sys.executable, "-c", KILLED, str(data_dir)]
     assert subprocess.run(run, check=False).returncode == -signal.SIGKILL
@@ -186,7 +190,7 @@ def test_one_whose_log_is_damaged_is_replaced_though_it_knows_every_store(data_d
         assert [event.type for event in db.store("acme").read("s")] == ["E"]
 
 
-def test_nobody_may_have_it_open(data: Path) -> None:
+def test_a_rebuild_is_refused_while_the_database_is_open(data: Path) -> None:
     for read_only in (False, True):
         with pyesdb.open(data, read_only=read_only), pytest.raises(pyesdb.DatabaseLocked):
             rebuild_catalog(data)
@@ -196,7 +200,7 @@ def test_nobody_may_have_it_open(data: Path) -> None:
             rebuild_catalog(data)
 
 
-def test_what_is_no_store_of_it_stays_where_it_is(data: Path) -> None:
+def test_a_rebuild_leaves_foreign_folders_in_place(data: Path) -> None:
     stores = data / "stores"
     shutil.copytree(stores / "acme", stores / "copy")
     shutil.copytree(stores / "acme", stores / "No Id")
@@ -219,7 +223,7 @@ def test_what_is_no_store_of_it_stays_where_it_is(data: Path) -> None:
     assert all((stores / name).exists() for name in left)
 
 
-def test_a_store_whose_key_is_not_there_is_waited_for(data: Path) -> None:
+def test_a_rebuild_is_refused_while_the_key_of_a_store_is_missing(data: Path) -> None:
     """Else the catalog would be whole without it, and never be made anew."""
     check = cipher.key_check_path(data / "stores" / "acme" / "store.db")
     cipher.write_key_check(check.with_name("store.db"), cipher.new_key_check(Key(bytes(32))))
@@ -232,7 +236,7 @@ def test_a_store_whose_key_is_not_there_is_waited_for(data: Path) -> None:
 
 
 @pytest.mark.parametrize("step", [1, 2])
-def test_one_that_is_interrupted_is_done_again(
+def test_an_interrupted_rebuild_can_be_repeated(
     data: Path, monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
     before = seen(data)
@@ -257,7 +261,9 @@ def test_one_that_is_interrupted_is_done_again(
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize("breaking", [lost, unreadable, damaged])
-def test_errors_say_what_to_do(data: Path, breaking: Break, *, read_only: bool) -> None:
+def test_the_error_for_a_broken_catalog_names_the_rebuild_command(
+    data: Path, breaking: Break, *, read_only: bool
+) -> None:
     breaking(data)
     with (
         pytest.raises(pyesdb.Fault, match=COMMAND),
@@ -266,7 +272,7 @@ def test_errors_say_what_to_do(data: Path, breaking: Break, *, read_only: bool) 
         db.list_stores()
 
 
-def test_the_commands(data: Path) -> None:
+def test_the_commands_verify_and_rebuild_the_catalog(data: Path) -> None:
     assert run_here("store", "verify", "$system", "--data", str(data)).out.startswith("$system: ok")
     with pyesdb.open(data) as db:
         checkpoint(catalog(data))
@@ -297,7 +303,7 @@ def break_at(base: Path, what: bytes) -> None:
 
 
 @catalogs_beginning_after(0)
-def test_a_catalog_of_another_database_says_nothing_of_our_stores(tmp_path: Path) -> None:
+def test_a_catalog_of_another_database_contributes_no_settings(tmp_path: Path) -> None:
     """Machines that are set up alike give the same incarnations to different stores."""
     for name, max_count in (("ours", None), ("theirs", 2)):
         with pyesdb.open(tmp_path / name, durability="os") as db:
@@ -314,7 +320,7 @@ def test_a_catalog_of_another_database_says_nothing_of_our_stores(tmp_path: Path
         assert len(db.store("orders").read("s").to_list()) == 9
 
 
-def test_what_a_file_knows_is_newer_than_what_is_left_of_the_catalog(data_dir: Path) -> None:
+def test_the_settings_in_a_file_win_over_the_remains_of_the_catalog(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.save_template("small", max_events=50, max_streams=7)
         db.create_store("a", max_count=2, timeout=7, max_age=60, template="small")
@@ -339,7 +345,7 @@ def test_what_a_file_knows_is_newer_than_what_is_left_of_the_catalog(data_dir: P
         assert (config.max_events, config.max_streams) == (80, 8)
 
 
-def test_a_freeze_that_had_not_reached_the_file_holds(
+def test_a_freeze_that_had_not_reached_the_file_is_kept(
     data: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The catalog is the newer one."""
@@ -363,7 +369,7 @@ def test_a_freeze_that_had_not_reached_the_file_holds(
         db.store("acme").append("s", NewEvent("E"))
 
 
-def test_one_that_is_mended_is_taken_in_by_the_next_rebuild(data: Path) -> None:
+def test_a_repaired_store_is_included_by_the_next_rebuild(data: Path) -> None:
     before = seen(data)
     file = data / "stores" / "default" / "store.db"
     good = file.read_bytes()
@@ -378,7 +384,7 @@ def test_one_that_is_mended_is_taken_in_by_the_next_rebuild(data: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["acme", "$system"])
-def test_what_cannot_be_read_at_this_moment_ends_it(
+def test_a_temporarily_unreadable_file_aborts_the_rebuild(
     data: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As when the key is not offered: nobody can say whether it is damaged."""
@@ -401,7 +407,7 @@ def test_what_cannot_be_read_at_this_moment_ends_it(
     assert rebuild_catalog(data).left == ()
 
 
-def test_the_marker_of_another_database_costs_no_catalog(data: Path) -> None:
+def test_the_marker_of_another_database_does_not_cause_a_rebuild(data: Path) -> None:
     with pyesdb.open(data.parent / "another", durability="os"):
         pass
     marker, own = data / "pyesdb.json", (data / "pyesdb.json").read_bytes()
@@ -416,7 +422,7 @@ def test_the_marker_of_another_database_costs_no_catalog(data: Path) -> None:
     assert seen(data) == before
 
 
-def test_stores_of_which_none_can_be_read_are_not_forgotten(data: Path) -> None:
+def test_a_rebuild_is_refused_if_no_store_can_be_read(data: Path) -> None:
     for file in data.glob("*/*/store.db"):
         file.write_bytes(b"damage" * 1000)
     with pytest.raises(pyesdb.RequestError, match=r"No store in .* can be read"):
@@ -424,7 +430,7 @@ def test_stores_of_which_none_can_be_read_are_not_forgotten(data: Path) -> None:
 
 
 @pytest.mark.parametrize("step", ["noted StoreRemoved", "in the trash", "noted StoreErased"])
-def test_an_erasure_that_was_cut_short_is_done(
+def test_an_interrupted_erasure_is_completed(
     data: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     class Died(BaseException):
@@ -453,7 +459,7 @@ def test_an_erasure_that_was_cut_short_is_done(
         db.create_store("acme")
 
 
-def test_a_change_of_key_that_was_cut_short_is_settled_first(data: Path) -> None:
+def test_an_interrupted_key_change_is_resolved_first(data: Path) -> None:
     """The directory is not in its place."""
     before = seen(data)
     (data / "swap").mkdir(exist_ok=True)

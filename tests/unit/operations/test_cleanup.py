@@ -34,7 +34,7 @@ def ids(rows: list[Any]) -> list[str]:
     return [row.store_id for row in rows]
 
 
-def test_a_dry_run_says_and_does_nothing(aged: Any) -> None:
+def test_a_dry_run_reports_and_changes_nothing(aged: Any) -> None:
     policy = CleanUp(action="remove", idle_for=30 * DAY)
     before = [e.position for e in aged.audit()]
     rows = clean_up(aged, policy, dry_run=True, now=aged.now)
@@ -43,7 +43,7 @@ def test_a_dry_run_says_and_does_nothing(aged: Any) -> None:
     assert [e.position for e in aged.audit()] == before
 
 
-def test_idle_stores_go_to_the_trash_and_come_back(aged: Any) -> None:
+def test_idle_stores_move_to_the_trash_and_can_be_recovered(aged: Any) -> None:
     rows = clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY), now=aged.now)
     assert [(row.store_id, row.done, row.error) for row in rows] == [
         ("empty", True, ""),
@@ -59,14 +59,14 @@ def test_idle_stores_go_to_the_trash_and_come_back(aged: Any) -> None:
     assert reasons == {"policy: remove what is idle for 30 days, 0:00:00"}
 
 
-def test_freezing_leaves_what_is_frozen(aged: Any) -> None:
+def test_freezing_skips_frozen_stores(aged: Any) -> None:
     policy = CleanUp(action="freeze", older_than=30 * DAY, keep=frozenset({"default"}))
     assert ids(clean_up(aged, policy, now=aged.now)) == ["busy", "empty", "old"]
     assert aged.get_store_status("busy") == "frozen"
     assert clean_up(aged, policy, now=aged.now) == []
 
 
-def test_what_is_asked_for_must_all_be_true(aged: Any) -> None:
+def test_a_store_must_meet_all_conditions(aged: Any) -> None:
     both = CleanUp(action="remove", idle_for=30 * DAY, older_than=30 * DAY, tags=("eu",))
     assert ids(clean_up(aged, both, now=aged.now, dry_run=True)) == ["old"]
     prefix = CleanUp(action="remove", idle_for=30 * DAY, prefix="em")
@@ -94,7 +94,7 @@ def test_a_store_written_to_meanwhile_stays(aged: Any, monkeypatch: pytest.Monke
     assert aged.store("old").append("s", NewEvent("E")).position == 3
 
 
-def test_one_broken_store_is_a_row_and_the_others_go_on(aged: Any, data_dir: Path) -> None:
+def test_a_broken_store_is_reported_and_the_others_are_processed(aged: Any, data_dir: Path) -> None:
     aged.close()
     (data_dir / "stores" / "empty" / "store.db").unlink()
     with pyesdb.open(data_dir) as db:
@@ -112,13 +112,13 @@ def test_one_broken_store_is_a_row_and_the_others_go_on(aged: Any, data_dir: Pat
         {"action": "remove", "idle_for": 30},
     ],
 )
-def test_a_policy_that_means_nothing_is_refused(wrong: dict[str, Any]) -> None:
+def test_an_invalid_policy_is_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(pyesdb.InvalidConfig):
         CleanUp(**wrong)
 
 
 @pytest.mark.parametrize("hide", ["truncate", "delete"])
-def test_a_store_whose_events_are_scavenged_was_written_to(aged: Any, hide: str) -> None:
+def test_a_store_whose_recent_events_were_scavenged_is_not_idle(aged: Any, hide: str) -> None:
     """No event is left of what was written today: it is not idle since its creation."""
     busy = aged.store("busy")
     if hide == "truncate":
@@ -151,13 +151,13 @@ def test_a_frozen_store_that_was_thawed_and_written_to_stays(
     assert aged.get_store_status("old") == "running"
 
 
-def test_a_frozen_store_that_nobody_writes_to_is_removed(aged: Any) -> None:
+def test_an_idle_frozen_store_is_removed(aged: Any) -> None:
     aged.freeze_store("old")
     rows = clean_up(aged, CleanUp(action="remove", idle_for=30 * DAY), now=aged.now)
     assert [(row.store_id, row.done) for row in rows] == [("empty", True), ("old", True)]
 
 
-def test_now_is_a_moment(aged: Any) -> None:
+def test_now_must_have_a_time_zone(aged: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="time zone"):
         clean_up(aged, CleanUp(action="freeze", older_than=DAY), now=aged.now.replace(tzinfo=None))
 

@@ -52,7 +52,7 @@ def everything(base: Path) -> dict[str, tuple[int, int, int]]:
     }
 
 
-def test_a_healthy_database_has_no_finding_and_is_left_as_it_was(data: Path) -> None:
+def test_a_healthy_database_has_no_finding_and_is_unchanged(data: Path) -> None:
     before = everything(data)
     assert found(data) == []
     assert everything(data) == before
@@ -81,7 +81,7 @@ def test_a_folder_named_log_is_foreign_outside_a_cluster(data: Path) -> None:
     assert found(data) == ["hint database: these files do not belong to pyesdb: log"]
 
 
-def test_what_a_new_key_leaves_is_ours(data: Path, tmp_path: Path) -> None:
+def test_the_folders_of_a_key_change_belong_to_the_database(data: Path, tmp_path: Path) -> None:
     (data / "swap").mkdir(mode=0o700)
     assert found(data) == []
     with pyesdb.open(data) as db:
@@ -93,13 +93,15 @@ def test_what_a_new_key_leaves_is_ours(data: Path, tmp_path: Path) -> None:
                 db.backup_store("acme", data / own / "x")
 
 
-def test_folders_that_are_not_made_yet(data: Path) -> None:
+def test_folders_that_do_not_exist_yet_are_no_finding(data: Path) -> None:
     for name in ("trash", "drafts"):
         shutil.rmtree(data / name)
     assert found(data) == []
 
 
-def test_stores_that_come_and_go_meanwhile(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stores_that_are_created_or_removed_meanwhile_are_no_problem(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def removed(*_: Any) -> Any:
         raise pyesdb.StoreNotFound("gone")
 
@@ -118,7 +120,7 @@ def test_stores_that_come_and_go_meanwhile(data: Path, monkeypatch: pytest.Monke
     assert found(data) == ["hint stores: acme is starting: being created"]
 
 
-def test_a_database_in_use_here(data: Path) -> None:
+def test_doctor_examines_an_open_database_without_dropping_its_locks(data: Path) -> None:
     with pyesdb.open(data) as db:
         assert found(data) == []
         db.store("acme").append("s", NewEvent("E"))
@@ -127,7 +129,7 @@ def test_a_database_in_use_here(data: Path) -> None:
         assert "DatabaseLocked" in python(alone, str(data)).stderr  # no lock was dropped
 
 
-def test_a_database_that_somebody_has_alone(data: Path) -> None:
+def test_doctor_names_the_process_with_exclusive_access(data: Path) -> None:
     with pyesdb.open(data, exclusive=True):
         code = "from pyesdb.operations import doctor; import sys; print(doctor(sys.argv[1]))"
         said = python(code, str(data)).stdout
@@ -136,7 +138,7 @@ def test_a_database_that_somebody_has_alone(data: Path) -> None:
     assert "level='problem'" not in said
 
 
-def test_no_database_at_all(tmp_path: Path) -> None:
+def test_doctor_reports_a_missing_database(tmp_path: Path) -> None:
     assert found(None) == ["hint database: no database was checked"]
     (line,) = found(tmp_path / "never")
     assert line.startswith("problem database: it cannot be opened")
@@ -228,7 +230,9 @@ BROKEN: dict[Callable[[Path], None], str] = {
 
 
 @pytest.mark.parametrize("breaking", BROKEN, ids=lambda one: one.__name__)
-def test_what_is_wrong_with_a_directory(data: Path, breaking: Callable[[Path], None]) -> None:
+def test_doctor_reports_each_defect_of_a_directory(
+    data: Path, breaking: Callable[[Path], None]
+) -> None:
     import re
 
     breaking(data)
@@ -238,7 +242,7 @@ def test_what_is_wrong_with_a_directory(data: Path, breaking: Callable[[Path], N
     assert everything(data).keys() == before.keys()
 
 
-def test_a_large_log(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_a_large_wal(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(DOCTOR, "WAL_LARGE", 1)
     with pyesdb.open(data) as db:
         db.store("acme").append("s", NewEvent("E"))
@@ -251,7 +255,7 @@ def test_every_variable_that_pyesdb_reads_is_known() -> None:
     assert [one for one in findings if one.area == "settings"] == []
 
 
-def test_variables_that_mean_nothing(data: Path) -> None:
+def test_doctor_reports_unknown_variables(data: Path) -> None:
     environ = {"PYESDB_TIMEOT": "3", "PYESDB_TIMEOUT": "3", "PYESDB_XYZ": "", "OTHER": ""}
     hints = [one for one in examine(data, environ=environ).findings if one.area == "settings"]
     assert [(one.what.split()[0], one.advice) for one in hints] == [
@@ -260,7 +264,9 @@ def test_variables_that_mean_nothing(data: Path) -> None:
     ]
 
 
-def test_what_it_stands_on(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_problems_of_the_environment(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     usage = shutil.disk_usage(data)
     cases: list[tuple[Any, str, Any, str]] = [
         (metadata, "version", lambda name: "3.46.1.0", "problem environment: apsw-sqlite3mc 3.46"),
@@ -277,7 +283,7 @@ def test_what_it_stands_on(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert [line[: len(said)] for line in lines] == [said]
 
 
-def test_files_that_cannot_be_written(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_unwritable_files(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Root may write all of them, so the system's answer is played."""
     locked = data / "stores" / "acme" / "store.db"
     monkeypatch.setattr(os, "access", lambda path, *_, **__: Path(path) != locked)
@@ -293,7 +299,9 @@ def failing(*_: Any, **__: Any) -> Any:
     raise OSError(5, "Input/output error")
 
 
-def test_what_cannot_be_told(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_doctor_reports_checks_that_it_could_not_run(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(metadata, "version", no_version)
         assert found(data) == ["hint environment: the version of apsw is unknown"]
@@ -311,13 +319,15 @@ def test_what_cannot_be_told(data: Path, monkeypatch: pytest.MonkeyPatch) -> Non
         assert "hint disk: fsync was not tried: Input/output error" in found(data)
 
 
-def test_progress_is_stores(data: Path) -> None:
+def test_progress_counts_stores(data: Path) -> None:
     told: list[tuple[int, int]] = []
     examine(data, environ={}, on_progress=lambda done, total: told.append((done, total)))
     assert told == [(1, 3), (2, 3), (3, 3)]
 
 
-def test_the_command(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_command_prints_findings_and_exits_1_on_a_problem(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PYESDB_DATA_DIR", str(data))
     answer = run_here("doctor")
     assert answer.code == 0

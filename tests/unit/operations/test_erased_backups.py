@@ -41,7 +41,9 @@ def rounds(db: Any, folder: Path, count: int, keep: int = 2) -> list[int]:
     return left
 
 
-def test_they_go_when_rotation_would_have_deleted_them(shop: Any, folder: Path) -> None:
+def test_backups_of_an_erased_store_are_deleted_at_the_pace_of_rotation(
+    shop: Any, folder: Path
+) -> None:
     rounds(shop, folder, 3, keep=3)
     shop.remove_store("acme", purge=True)
     assert rounds(shop, folder, 1, keep=3) == [2]
@@ -63,7 +65,7 @@ def test_a_restore_of_everything_names_the_file_that_it_leaves_out(
     assert run_here(*remedy, *new).out.startswith("acme is running: 1 event")
 
 
-def test_their_own_database_leaves_them_out_before_the_next_round(
+def test_the_original_database_omits_erased_stores_before_the_next_round(
     shop: Any, folder: Path, data_dir: Path
 ) -> None:
     rounds(shop, folder, 1)
@@ -90,7 +92,9 @@ def test_a_store_whose_time_in_the_trash_is_over_keeps_its_backups(shop: Any, fo
 
 
 @pytest.mark.parametrize("is_created_again", [False, True])
-def test_a_purge_of_the_trash_counts(shop: Any, folder: Path, is_created_again: bool) -> None:
+def test_a_purge_from_the_trash_marks_the_backups(
+    shop: Any, folder: Path, is_created_again: bool
+) -> None:
     rounds(shop, folder, 1)
     shop.remove_store("acme")
     if is_created_again:
@@ -99,7 +103,7 @@ def test_a_purge_of_the_trash_counts(shop: Any, folder: Path, is_created_again: 
     assert rounds(shop, folder, 2) == [1, 0]
 
 
-def test_a_purge_by_an_earlier_release_counts(
+def test_a_purge_by_an_earlier_release_marks_the_backups(
     shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -130,7 +134,7 @@ def test_an_erasure_in_another_database_marks_nothing(shop: Any, folder: Path) -
     assert "acme" in newest_backups(folder)
 
 
-def test_a_new_store_with_the_id_keeps_its_own(shop: Any, folder: Path) -> None:
+def test_a_new_store_with_the_same_id_keeps_its_own_backups(shop: Any, folder: Path) -> None:
     rounds(shop, folder, 1)
     shop.remove_store("acme", purge=True)
     shop.create_store("acme")
@@ -152,7 +156,7 @@ def test_erasing_from_the_trash_marks_only_the_removed_store(shop: Any, folder: 
     assert (erased_backups.is_erased(old), erased_backups.is_erased(new)) == (True, False)
 
 
-def test_backups_under_a_former_id_go_too(shop: Any, folder: Path) -> None:
+def test_backups_under_a_previous_id_are_deleted_too(shop: Any, folder: Path) -> None:
     rounds(shop, folder, 1)
     shop.remove_store("acme")
     shop.recover_store("acme", as_="renamed")
@@ -175,7 +179,7 @@ def test_older_backups_of_another_database_stay_and_are_left_out(
     assert "acme" not in newest_backups(folder)
 
 
-def test_they_stay_while_a_store_restored_from_them_has_no_backup(
+def test_backups_stay_while_a_store_restored_from_them_has_none(
     shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> None:

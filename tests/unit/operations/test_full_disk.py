@@ -66,7 +66,7 @@ def full(disk: Path) -> Iterator[pyesdb.Database]:
         yield db
 
 
-def test_what_frees_space_works(full: pyesdb.Database) -> None:
+def test_operations_that_free_space_work_on_a_full_disk(full: pyesdb.Database) -> None:
     full.remove_store("t-1", purge=True)
     full.remove_store("t-2")
     store = full.store("t-3")
@@ -78,7 +78,7 @@ def test_what_frees_space_works(full: pyesdb.Database) -> None:
     assert all(full.store(store_id).verify().ok for store_id in ("t-3", "t-4", "t-5"))
 
 
-def test_a_store_that_was_never_used_says_that_the_disk_is_full(full: pyesdb.Database) -> None:
+def test_a_store_that_was_never_used_reports_the_full_disk(full: pyesdb.Database) -> None:
     store = full.store("never-used")
     with pytest.raises(pyesdb.DiskFull):
         store.append("s", NewEvent("X"))
@@ -100,7 +100,7 @@ def test_asynchronous_calls_free_space_too(disk: Path) -> None:
     asyncio.run(work())
 
 
-def test_without_a_reserve_the_logs_of_others_give_room(disk: Path) -> None:
+def test_without_a_reserve_the_wals_of_other_stores_free_space(disk: Path) -> None:
     """As in a directory of an older version, on a disk that is not full to the last byte."""
     with pyesdb.open(disk / "db") as db:
         for store_id in STORES:
@@ -116,7 +116,7 @@ def test_without_a_reserve_the_logs_of_others_give_room(disk: Path) -> None:
         assert db.store("t-1").append("s", NewEvent("X", {"p": "x" * 300_000})).version == 20
 
 
-def test_a_disk_that_others_fill_again_after_each_step(disk: Path) -> None:
+def test_space_can_be_freed_although_others_refill_the_disk_after_each_step(disk: Path) -> None:
     """Each step by another process, as from a shell: none has logs that it could empty."""
     with pyesdb.open(disk / "db") as db:
         for store_id in STORES:
@@ -140,7 +140,7 @@ def test_a_disk_that_others_fill_again_after_each_step(disk: Path) -> None:
         step(number)
 
 
-def test_the_reserve_is_made_again(disk: Path) -> None:
+def test_the_reserve_is_recreated(disk: Path) -> None:
     with pyesdb.open(disk / "db") as db:
         db.create_store("t").append("s", NewEvent("X"))
         reserve = disk / "db" / full_disk.RESERVE

@@ -49,7 +49,9 @@ def opening(data_dir: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.mark.parametrize("before", [0, 1])
-def test_a_read_waits_for_it(data_dir: Path, monkeypatch: pytest.MonkeyPatch, before: int) -> None:
+def test_a_read_waits_for_the_writer(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch, before: int
+) -> None:
     """`before`: how many events the read has returned by then."""
     with pyesdb.open(data_dir, read_only=True) as db:
         versions = (event.version for event in db.store("shop").read("s")) if before else None
@@ -62,7 +64,7 @@ def test_a_read_waits_for_it(data_dir: Path, monkeypatch: pytest.MonkeyPatch, be
     assert found == list(range(EVENTS))
 
 
-def test_a_connection_that_has_just_opened_waits_for_it(
+def test_a_newly_opened_connection_waits_for_the_writer(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     open_reader, writers = files.open_reader, list[subprocess.Popen[bytes]]()
@@ -94,7 +96,7 @@ def test_a_read_waits_while_the_log_has_only_its_header(
     assert log.stat().st_size == 0
 
 
-def test_a_backup_tries_again(
+def test_a_backup_is_retried(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(files, "_WRITER_S", 0.0)

@@ -30,7 +30,7 @@ def with_hidden_event(db: pyesdb.Database, store_id: str) -> pyesdb.Store:
     return store
 
 
-def test_a_round_takes_the_stores_that_need_it(clock: Clock, tmp_path: Path) -> None:
+def test_a_round_scavenges_only_the_stores_that_need_it(clock: Clock, tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         deleted = with_hidden_event(db, "deleted")
         expired = db.create_store("expired", max_age=60)

@@ -60,7 +60,7 @@ def test_setup_runs_in_each_read_model(workers: Workers) -> None:
 
 
 @on(*POSTGRES)
-def test_a_workers_setup_gives_way_to_a_long_transaction(
+def test_a_workers_setup_yields_to_a_long_transaction(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kit, calls = workers.kit, list[int]()
@@ -81,7 +81,7 @@ def test_a_workers_setup_gives_way_to_a_long_transaction(
 
 @on("psycopg", "async-psycopg-pool", "alchemy-postgres")
 @pytest.mark.parametrize("call", ["catch_up", "rebuild"])
-def test_a_projectors_setup_gives_way_to_a_long_transaction(
+def test_a_projectors_setup_yields_to_a_long_transaction(
     workers: Workers, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     kit, calls = workers.kit, list[int]()

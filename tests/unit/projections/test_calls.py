@@ -56,23 +56,23 @@ class Waiting:
 
 
 @pytest.mark.parametrize("name", ["", "x" * 201, "a\nb", 5, None])
-def test_names_that_are_none(name: Any) -> None:
+def test_invalid_names_are_refused(name: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="name"):
         Projection(name)
 
 
 @pytest.mark.parametrize("batch", [0, -1, 10_001, True, 1.5, "1"])
-def test_batches_that_are_none(batch: Any) -> None:
+def test_invalid_batch_sizes_are_refused(batch: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="batch"):
         Projection("p", batch=batch)
 
 
-def test_a_selector_is_a_selector() -> None:
+def test_select_must_be_a_selector() -> None:
     with pytest.raises(pyesdb.InvalidSelector, match="str"):
         Projection("p", "OrderPlaced")  # type: ignore[arg-type]
 
 
-def test_what_cannot_be_registered() -> None:
+def test_invalid_handlers_are_refused() -> None:
     made = Projection("p")
     with pytest.raises(pyesdb.RequestError, match="parentheses"):
         made.on(nothing)  # type: ignore[arg-type]
@@ -102,14 +102,14 @@ def test_generator_functions_are_refused(half: Any) -> None:
                 register(function)
 
 
-def test_decorators_give_the_function_back() -> None:
+def test_decorators_return_the_function() -> None:
     made = Projection("p")
     assert made.on("A")(nothing) is nothing
     assert made.setup(nothing) is nothing
     assert made.reset(nothing) is nothing
 
 
-def test_without_handler_there_is_nothing_to_run(lite: Kit) -> None:
+def test_a_projection_without_a_handler_is_refused(lite: Kit) -> None:
     with pytest.raises(pyesdb.RequestError, match="no handler"):
         Projection("p").run(lite.store, lite.target)
     assert not lite.file.exists()
@@ -126,12 +126,12 @@ def test_a_rebuild_needs_a_reset(lite: Kit) -> None:
 @pytest.mark.parametrize(
     "target", ["", ":memory:", "a\0b", "sqlite:///x.db", "mysql://h/d", b"x.db", 5, None, object()]
 )
-def test_what_is_no_read_model(lite: Kit, target: Any) -> None:
+def test_an_invalid_read_model_is_refused(lite: Kit, target: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="read model"):
         lite.projection().catch_up(lite.store, target)
 
 
-def test_what_is_no_store(lite: Kit) -> None:
+def test_an_invalid_store_is_refused(lite: Kit) -> None:
     with pytest.raises(pyesdb.RequestError, match="AsyncProjection"):
         lite.projection().catch_up("s", lite.target)  # type: ignore[arg-type]
     made = AsyncProjection("p")
@@ -140,7 +140,7 @@ def test_what_is_no_store(lite: Kit) -> None:
         asyncio.run(made.catch_up(lite.store, lite.target))  # type: ignore[arg-type]
 
 
-def test_read_models_of_the_other_half(lite: Kit) -> None:
+def test_sync_and_async_read_models_cannot_be_mixed(lite: Kit) -> None:
     import sqlalchemy
     from sqlalchemy.ext.asyncio import create_async_engine
 
@@ -163,7 +163,7 @@ def test_read_models_of_the_other_half(lite: Kit) -> None:
     asyncio.run(other_half())
 
 
-def test_databases_that_are_not_supported(lite: Kit) -> None:
+def test_unsupported_databases_are_refused(lite: Kit) -> None:
     class Engine:
         __module__ = "sqlalchemy.engine.base"
 
@@ -174,7 +174,7 @@ def test_databases_that_are_not_supported(lite: Kit) -> None:
         lite.projection().catch_up(lite.store, Engine())
 
 
-def test_sqlite_has_transactions_on_an_engine_without(
+def test_sqlite_uses_transactions_even_on_an_autocommit_engine(
     request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     """They are begun by statements, whatever the driver thinks."""
@@ -203,7 +203,7 @@ def test_postgres_without_transactions_is_refused(
     kit.close()
 
 
-def test_files_that_cannot_be_a_read_model(lite: Kit, tmp_path: Path) -> None:
+def test_files_that_cannot_be_a_read_model_are_refused(lite: Kit, tmp_path: Path) -> None:
     lite.append("a", 1)
     (tmp_path / "text").write_text("no database at all, " * 100)
     for path in (tmp_path, tmp_path / "missing" / "x.db", tmp_path / "text"):
@@ -227,7 +227,7 @@ def test_a_connection_in_a_transaction_is_refused(lite: Kit) -> None:
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="autocommit= came with Python 3.12")
-def test_connections_of_each_way_to_commit(lite: Kit) -> None:
+def test_a_connection_works_with_autocommit_on_but_not_off(lite: Kit) -> None:
     lite.append("a", 1)
     never = sqlite3.connect(lite.file, autocommit=False)
     with pytest.raises(pyesdb.RequestError, match="autocommit"):
@@ -239,7 +239,7 @@ def test_connections_of_each_way_to_commit(lite: Kit) -> None:
     assert lite.totals() == {"a": (1, 1)}
 
 
-def test_a_read_model_in_memory_is_the_callers_connection(lite: Kit) -> None:
+def test_an_in_memory_connection_can_be_the_read_model(lite: Kit) -> None:
     connection = sqlite3.connect(":memory:")
     connection.row_factory = sqlite3.Row
     lite.append("a", 1, 2)
@@ -249,7 +249,7 @@ def test_a_read_model_in_memory_is_the_callers_connection(lite: Kit) -> None:
 
 
 @pytest.mark.parametrize("statement", ["COMMIT", "ROLLBACK", "END", "BEGIN"])
-def test_sqlite_refuses_what_ends_the_transaction(lite: Kit, statement: str) -> None:
+def test_sqlite_refuses_statements_that_end_the_transaction(lite: Kit, statement: str) -> None:
     """Also when the same words were prepared before, on the caller's connection."""
     connection = sqlite3.connect(lite.file, isolation_level=None)
     for words in ("BEGIN", "COMMIT", "BEGIN", "ROLLBACK", "BEGIN", "END"):
@@ -285,7 +285,7 @@ def test_a_hook_that_ends_the_transaction_is_refused(lite: Kit) -> None:
     assert lite.totals() == {"a": (1, 1)}
 
 
-def test_savepoints_are_the_handlers_own(lite: Kit) -> None:
+def test_a_handler_may_use_savepoints(lite: Kit) -> None:
     made = lite.projection()
 
     def undoing(tx: sqlite3.Connection, _: object) -> None:
@@ -301,7 +301,7 @@ def test_savepoints_are_the_handlers_own(lite: Kit) -> None:
     assert lite.totals() == {"a": (1, 1)}
 
 
-def test_a_database_that_another_one_writes_is_waited_for(lite: Kit) -> None:
+def test_a_projector_waits_for_another_writer_of_the_database(lite: Kit) -> None:
     """No "database is locked", however long it takes."""
     lite.append("a", 1)
     made = lite.projection()
@@ -348,7 +348,9 @@ def test_plain_and_asynchronous_functions_are_not_mixed_up(lite: Kit) -> None:
 
 
 @pytest.mark.parametrize("function", [stray, stray_async, nothing_async])
-def test_an_answer_that_was_never_run_passes_over_nothing(lite: Kit, function: Any) -> None:
+def test_a_handler_that_returns_an_unrun_generator_or_coroutine_fails(
+    lite: Kit, function: Any
+) -> None:
     """Behind a wrapper nobody sees what a function is."""
     lite.append("a", 1)
     lite.append("a", 0, type="Other")
@@ -377,7 +379,7 @@ def test_an_answer_that_was_never_run_passes_over_nothing(lite: Kit, function: A
         hooked.catch_up(lite.store, lite.target)
 
 
-def test_ctrl_c_keeps_nothing_of_the_transaction_and_gives_the_lock_back(lite: Kit) -> None:
+def test_ctrl_c_rolls_back_the_transaction_and_releases_the_lock(lite: Kit) -> None:
     made = lite.projection()
 
     def interrupted(tx: Any, event: Any) -> None:
@@ -393,7 +395,9 @@ def test_ctrl_c_keeps_nothing_of_the_transaction_and_gives_the_lock_back(lite: K
     assert lite.totals() == {"a": (1, 1)}
 
 
-def test_one_starts_while_another_goes_on(lite: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_projector_accepts_progress_that_another_made_while_it_started(
+    lite: Kit, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """What the other one has projected meanwhile is not taken for another history."""
     lite.append("a", 1)
     lite.projection().catch_up(lite.store, lite.target)
@@ -477,7 +481,7 @@ def test_a_cancelled_task_loses_and_doubles_nothing(lite: Kit, moment: str) -> N
     assert lite.totals() == {"a": (1, 1)}
 
 
-def test_nothing_of_the_loop_is_blocked_by_sqlite(lite: Kit) -> None:
+def test_sqlite_never_blocks_the_event_loop(lite: Kit) -> None:
     """A handler that waits for the loop would never end if it ran on it."""
     lite.append("a", 1)
 
@@ -492,7 +496,7 @@ def test_nothing_of_the_loop_is_blocked_by_sqlite(lite: Kit) -> None:
     asyncio.run(turned())
 
 
-def test_optional_drivers_are_imported_by_nobody_else(lite: Kit) -> None:
+def test_optional_drivers_are_imported_only_on_demand(lite: Kit) -> None:
     code = (
         "import sys, pyesdb.projections as p\n"
         "assert not {'asyncio', 'psycopg', 'sqlalchemy'} & set(sys.modules), sorted(sys.modules)\n"
@@ -512,7 +516,7 @@ def test_without_psycopg_the_address_says_what_to_install(
         lite.projection().catch_up(lite.store, "postgresql://nobody@/nothing")
 
 
-def test_what_others_see_between_two_commits_is_whole(lite: Kit) -> None:
+def test_rows_and_checkpoint_agree_at_every_commit(lite: Kit) -> None:
     """At every commit the rows are what the checkpoint says: neither is ahead of the other."""
     lite.append("a", 1)
     lite.projection().catch_up(lite.store, lite.target)
@@ -551,7 +555,7 @@ def test_a_copy_under_the_same_id_is_another_history(lite: Kit, tmp_path: Path) 
 
 
 @catalogs_beginning_after(0)
-def test_two_databases_with_the_same_ids_are_told_apart(tmp_path: Path) -> None:
+def test_two_databases_with_the_same_ids_are_distinguished(tmp_path: Path) -> None:
     made = Projection("p")
     made.on("A")(nothing)
     for name in ("one", "two"):
@@ -629,7 +633,7 @@ def test_a_forked_child_holds_nothing_and_frees_nothing(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", code, file], check=True)
 
 
-def test_without_the_lock_effects_are_still_single(
+def test_effects_happen_once_even_without_the_lock(
     lite: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file of locks is gone, or lies where locks do nothing."""

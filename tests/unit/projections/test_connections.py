@@ -40,7 +40,7 @@ def mine(kit: Kit) -> int:
     return int(kit.rows("SELECT count(*) FROM mine")[0][0])
 
 
-def test_who_is_refused_has_his_connection_as_it_was(kit: Kit) -> None:
+def test_a_refused_projector_leaves_its_connection_unchanged(kit: Kit) -> None:
     """It can be tried again at once: no transaction of ours is left open on it."""
     counting = kit.projection()
     kit.append("a", 1)
@@ -54,7 +54,7 @@ def test_who_is_refused_has_his_connection_as_it_was(kit: Kit) -> None:
 
 
 @of_sync
-def test_what_the_owner_has_begun_is_neither_kept_nor_undone(kit: Kit) -> None:
+def test_a_transaction_of_the_caller_is_neither_committed_nor_rolled_back(kit: Kit) -> None:
     """Behind the last batch, as in a callback that writes how far it is."""
     kit.change(MINE)
     counting = kit.projection()
@@ -74,7 +74,7 @@ def test_what_the_owner_has_begun_is_neither_kept_nor_undone(kit: Kit) -> None:
 
 
 @of_sync
-def test_a_batch_is_no_part_of_what_the_owner_has_begun(kit: Kit) -> None:
+def test_a_batch_does_not_join_a_transaction_of_the_caller(kit: Kit) -> None:
     """It would be durable when he commits: the checkpoint would tell what is not so."""
     kit.change(MINE)
     counting = kit.projection(batch=2)
@@ -102,7 +102,7 @@ def test_a_transaction_ended_by_a_statement_is_noticed(kit: Kit, words: str) -> 
     assert kit.checkpoint() == [0]
 
 
-def test_rows_of_any_kind(tmp_path: Path, request: pytest.FixtureRequest) -> None:
+def test_any_row_factory_works(tmp_path: Path, request: pytest.FixtureRequest) -> None:
     kit = kit_of("sqlite-connection", tmp_path, request)
     kit.target.row_factory = lambda cursor, row: dict(
         zip([column[0] for column in cursor.description], row, strict=True)
@@ -113,7 +113,7 @@ def test_rows_of_any_kind(tmp_path: Path, request: pytest.FixtureRequest) -> Non
     kit.close()
 
 
-def test_a_look_at_the_status_leaves_the_guard(
+def test_reading_the_status_keeps_the_commit_guard(
     tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     """Behind it a handler's commit was let through."""
@@ -137,7 +137,7 @@ def test_a_look_at_the_status_leaves_the_guard(
     kit.close()
 
 
-def test_stop_while_the_follower_goes() -> None:
+def test_stop_is_safe_while_the_follower_is_being_dropped() -> None:
     """From another thread: it looked whether there is one, and then there was none."""
 
     class Going:

@@ -12,7 +12,7 @@ from pyesdb.projections import projector as engine
 from tests.support.projections.kits import WRONG, Kit
 
 
-def test_catches_up_to_the_head_and_goes_on_there(kit: Kit) -> None:
+def test_catch_up_reaches_the_head_and_resumes_there(kit: Kit) -> None:
     counting = kit.projection(batch=7)
     kit.append("a", *range(20))
     kit.append("b", 1)
@@ -26,7 +26,7 @@ def test_catches_up_to_the_head_and_goes_on_there(kit: Kit) -> None:
     assert kit.totals() == {"a": (190, 20), "b": (6, 3)}
 
 
-def test_follows_until_it_is_stopped(kit: Kit) -> None:
+def test_a_projector_follows_until_it_is_stopped(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
@@ -50,7 +50,7 @@ def test_a_projector_stopped_before_it_runs_ends_at_once(kit: Kit) -> None:
     assert kit.totals() == {}
 
 
-def test_stop_of_a_projection_stops_what_it_runs(kit: Kit) -> None:
+def test_stopping_a_projection_stops_its_projectors(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1)
 
@@ -67,7 +67,7 @@ def test_stop_of_a_projection_stops_what_it_runs(kit: Kit) -> None:
         assert future.result(60) is None
 
 
-def test_positions_that_select_nothing_are_written_too(kit: Kit) -> None:
+def test_the_checkpoint_advances_past_unselected_events(kit: Kit) -> None:
     """Else the next start would examine them all again."""
     counting = kit.projection()
     kit.append("a", *range(1200), type="Other")
@@ -80,7 +80,7 @@ def test_positions_that_select_nothing_are_written_too(kit: Kit) -> None:
     assert kit.totals() == {"a": (1, 1)}
 
 
-def test_a_run_writes_now_and_then_what_it_examined(
+def test_a_run_periodically_saves_its_position_past_unselected_events(
     kit: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(engine, "IDLE_S", 0.01)
@@ -90,7 +90,7 @@ def test_a_run_writes_now_and_then_what_it_examined(
         kit.until(lambda: kit.status(counting).position == 40, future)
 
 
-def test_selected_events_without_handler_are_passed_over(kit: Kit) -> None:
+def test_selected_events_without_a_handler_are_skipped(kit: Kit) -> None:
     counting = kit.projection(select=pyesdb.select.everything)
     kit.append("a", 1, type="Other")
     kit.append("a", 5)
@@ -99,7 +99,7 @@ def test_selected_events_without_handler_are_passed_over(kit: Kit) -> None:
     assert kit.totals() == {"a": (5, 1)}
 
 
-def test_a_handler_for_all_other_events(kit: Kit) -> None:
+def test_a_default_handler_gets_all_other_events(kit: Kit) -> None:
     counting = kit.projection()
     counting.on()(kit.handler("UPDATE totals SET n = n + 1000", lambda _: {}))
     kit.append("a", 1)
@@ -165,7 +165,7 @@ def test_a_handler_cannot_end_the_transaction(kit: Kit) -> None:
     assert kit.totals() == {"a": (3, 2)}
 
 
-def test_a_rebuild_counts_anew(kit: Kit) -> None:
+def test_a_rebuild_starts_from_the_beginning(kit: Kit) -> None:
     counting = kit.projection(batch=3)
     kit.append("a", *range(10))
     kit.catch_up(counting)
@@ -221,7 +221,7 @@ def test_of_two_projectors_the_second_is_refused(kit: Kit) -> None:
     assert kit.totals() == {"a": (3, 2)}
 
 
-def test_what_was_passed_can_be_used_again(kit: Kit) -> None:
+def test_the_callers_connection_is_reusable_after_any_outcome(kit: Kit) -> None:
     """A connection of the caller's is as it was, however the projector ended."""
     counting = kit.projection()
     failing = kit.projection()
@@ -253,7 +253,7 @@ def test_another_name_is_another_projection(kit: Kit) -> None:
     assert kit.checkpoint() == [1, 1]
 
 
-def test_who_was_taken_over_changes_nothing_any_more(kit: Kit) -> None:
+def test_a_projector_that_was_taken_over_changes_nothing_more(kit: Kit) -> None:
     """What stands between two projectors and double effects when their lock fails."""
     counting = kit.projection()
     kit.append("a", 1)
@@ -280,7 +280,7 @@ def test_a_checkpoint_moved_by_others_is_noticed(kit: Kit) -> None:
     assert kit.totals() == {"a": (1, 1)}
 
 
-def test_status_tells_and_changes_nothing(kit: Kit) -> None:
+def test_status_reports_and_changes_nothing(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1, 2, 3)
     status = kit.status(counting)
@@ -295,7 +295,7 @@ def test_status_tells_and_changes_nothing(kit: Kit) -> None:
     assert status.owner.startswith("pid ")
 
 
-def test_a_store_made_anew_is_another_history(kit: Kit) -> None:
+def test_a_recreated_store_is_another_history(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1, 2)
     kit.catch_up(counting)

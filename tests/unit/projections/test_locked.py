@@ -70,7 +70,7 @@ def test_a_commit_waits_for_a_reader(plain: Kit, caplog: pytest.LogCaptureFixtur
     assert caplog.text.count(TOLD) == 1
 
 
-def test_what_waits_for_a_reader_can_be_stopped(
+def test_a_projector_that_waits_for_a_reader_can_be_stopped(
     plain: Kit, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Nothing of it is kept, nothing of it is lost, and nothing is left open."""
@@ -116,7 +116,7 @@ def test_a_rebuild_waits_for_a_reader(
     assert plain.totals() == {"a": (1, 1)}
 
 
-def test_a_second_projector_is_told_so_while_nobody_can_read(plain: Kit) -> None:
+def test_a_second_projector_is_refused_while_the_file_is_locked(plain: Kit) -> None:
     """As in a rebuild that is larger than SQLite's memory for pages."""
     held = locks.FileLock(str(plain.file), locks.lock_key("totals", "s"))
     assert held.take()
@@ -147,7 +147,7 @@ def test_a_statement_that_a_handler_leaves_unfinished_is_not_waited_for(plain: K
     assert plain.catch_up(plain.projection()).position == 2
 
 
-def test_a_file_that_somebody_reads_without_wal_gets_it_behind_him(
+def test_wal_is_enabled_after_a_reader_has_left(
     lite: Kit, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lite_model, "BUSY_S", 0)
@@ -197,7 +197,7 @@ def engine_of(kit: Kit, way: str) -> Any:
 
 @pytest.mark.parametrize("way", ["BEGIN", "BEGIN IMMEDIATE", "autocommit"])
 @pytest.mark.parametrize("plain", ["alchemy-sqlite"], indirect=True)
-def test_engines_with_their_own_way_to_begin_wait_too(
+def test_engines_with_a_custom_begin_wait_too(
     plain: Kit, caplog: pytest.LogCaptureFixture, way: str
 ) -> None:
     plain.target = engine_of(plain, way)
@@ -222,7 +222,7 @@ def test_engines_with_their_own_way_to_begin_wait_too(
 
 @pytest.mark.parametrize("way", ["BEGIN", "BEGIN IMMEDIATE", "autocommit"])
 @pytest.mark.parametrize("plain", ["alchemy-sqlite"], indirect=True)
-def test_engines_with_their_own_way_to_begin_leave_no_transaction(plain: Kit, way: str) -> None:
+def test_engines_with_a_custom_begin_leave_no_transaction(plain: Kit, way: str) -> None:
     """In the pool it would keep all others from writing."""
     plain.target = engine_of(plain, way)
     failing = plain.projection()

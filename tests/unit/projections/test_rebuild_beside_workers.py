@@ -10,7 +10,7 @@ import pytest
 from tests.support.projections.kits import Kit
 
 
-def test_a_rebuild_while_another_projector_runs(kit: Kit) -> None:
+def test_a_rebuild_works_while_another_projector_runs(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1, 2)
     with kit.running(counting.projector(kit.store, kit.target)) as future:
@@ -26,7 +26,7 @@ def test_a_rebuild_while_another_projector_runs(kit: Kit) -> None:
     assert future.result() is None
 
 
-def test_a_rebuild_that_fails_leaves_the_worker_at_work(kit: Kit) -> None:
+def test_a_failed_rebuild_leaves_the_worker_running(kit: Kit) -> None:
     counting = kit.projection()
     broken = kit.projection()
     broken.reset(kit.hook("DELETE FROM nowhere WHERE store = :store", "store"))
@@ -40,7 +40,7 @@ def test_a_rebuild_that_fails_leaves_the_worker_at_work(kit: Kit) -> None:
     assert future.result() is None
 
 
-def test_events_come_while_a_rebuild_goes_on(lite: Kit) -> None:
+def test_events_may_arrive_during_a_rebuild(lite: Kit) -> None:
     """The worker waits for it, and counts each event once."""
     counting, rebuilding = lite.projection(), lite.projection()
     begun, appended = threading.Event(), threading.Event()
@@ -63,7 +63,7 @@ def test_events_come_while_a_rebuild_goes_on(lite: Kit) -> None:
     assert lite.totals() == {"a": (2450, 100)}
 
 
-def test_a_worker_that_is_stopped_ends_while_a_rebuild_goes_on(lite: Kit) -> None:
+def test_a_stopped_worker_ends_while_a_rebuild_continues(lite: Kit) -> None:
     begun, stopped = threading.Event(), threading.Event()
     rebuilding = lite.projection()
 

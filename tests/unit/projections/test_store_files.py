@@ -115,7 +115,7 @@ def test_the_file_of_a_store_is_refused(
         target.close()
 
 
-def test_the_store_goes_on_beside_the_refusal(database: pyesdb.Database) -> None:
+def test_the_store_stays_usable_after_the_refusal(database: pyesdb.Database) -> None:
     store, file = database.store(), store_file(database)
     log = os.stat(f"{file}-wal").st_ino
     for target in (file, hard_link(file)):
@@ -126,7 +126,9 @@ def test_the_store_goes_on_beside_the_refusal(database: pyesdb.Database) -> None
     assert store.verify().ok
 
 
-def test_who_looks_into_the_store_after_a_refusal_does_no_harm(database: pyesdb.Database) -> None:
+def test_opening_the_store_with_sqlite_after_a_refusal_does_no_harm(
+    database: pyesdb.Database,
+) -> None:
     """SQLite finds the index of a log by the file, and the log itself by the name."""
     store, file = database.store(), store_file(database)
     with pytest.raises(pyesdb.RequestError, match="file of an event store"):
@@ -138,7 +140,9 @@ def test_who_looks_into_the_store_after_a_refusal_does_no_harm(database: pyesdb.
     assert store.verify().ok
 
 
-def test_a_backup_is_refused_and_stays_whole(database: pyesdb.Database, tmp_path: Path) -> None:
+def test_a_backup_is_refused_as_a_read_model_and_stays_intact(
+    database: pyesdb.Database, tmp_path: Path
+) -> None:
     backup = tmp_path / "monday.backup"
     database.backup_store("default", backup)
     before = backup.read_bytes()
@@ -148,7 +152,7 @@ def test_a_backup_is_refused_and_stays_whole(database: pyesdb.Database, tmp_path
     assert [found.name for found in tmp_path.iterdir() if "monday" in found.name] == [backup.name]
 
 
-def test_the_asynchronous_half_refuses_it_too(tmp_path: Path) -> None:
+def test_the_async_api_refuses_the_file_of_a_store_too(tmp_path: Path) -> None:
     sqlalchemy = pytest.importorskip("sqlalchemy.ext.asyncio")
     pytest.importorskip("aiosqlite")
 

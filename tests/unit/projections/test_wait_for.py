@@ -8,7 +8,7 @@ import pyesdb
 from tests.support.projections.kits import Kit
 
 
-def test_waits_for_selected_events_only(kit: Kit) -> None:
+def test_wait_for_waits_only_for_selected_events(kit: Kit) -> None:
     counting = kit.projection()
 
     def wait_for(position: object, timeout: object = 0) -> None:
@@ -34,7 +34,7 @@ def test_waits_for_selected_events_only(kit: Kit) -> None:
 
 
 @pytest.mark.slow
-def test_returns_when_another_thread_has_projected_the_event(kit: Kit) -> None:
+def test_wait_for_returns_when_another_thread_has_projected_the_event(kit: Kit) -> None:
     if kit.kind.endswith("connection"):
         pytest.skip("a connection serves one caller at a time")
     counting = kit.projection()

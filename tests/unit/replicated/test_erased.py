@@ -34,7 +34,7 @@ def url(node: Any) -> Iterator[str]:
         yield server.url("own")
 
 
-def test_a_scavenge_is_complete_but_has_not_erased(node: Any) -> None:
+def test_a_complete_scavenge_reports_that_the_cluster_keeps_the_bytes(node: Any) -> None:
     shop = node.store("shop")
     shop.save_subscription("late", select.everything, after=0)
     shop.delete_stream("customer")
@@ -67,7 +67,7 @@ def test_a_node_of_an_earlier_release_cannot_confirm_a_purge(
         assert not finish_erasure(db, "shop")
 
 
-def test_the_command_line_says_what_stays(node: Any, url: str) -> None:
+def test_the_command_line_reports_data_that_the_cluster_keeps(node: Any, url: str) -> None:
     node.store("shop").delete_stream("customer")
     said = run_here("store", "scavenge", "shop", "--url", url).out
     assert "a node may still have the removed data" in said
@@ -81,7 +81,9 @@ def test_the_command_line_says_what_stays(node: Any, url: str) -> None:
 
 
 @pytest.mark.parametrize("from_trash", [False, True])
-def test_the_audit_and_the_error_say_it_too(node: Any, from_trash: bool) -> None:
+def test_the_audit_and_the_error_report_data_that_the_cluster_keeps(
+    node: Any, from_trash: bool
+) -> None:
     if from_trash:
         node.remove_store("shop")
     node.remove_store("shop", purge=True, missing_ok=True)

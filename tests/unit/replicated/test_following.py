@@ -60,7 +60,7 @@ def test_a_call_that_meets_the_replacement_of_a_replica_may_be_repeated(
     assert isinstance(node._moved_error(runtime), Unavailable)
 
 
-def test_a_creation_that_was_cut_short_makes_the_log(
+def test_an_interrupted_creation_still_creates_the_log(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Killed(BaseException):

@@ -141,7 +141,7 @@ def test_no_schedule_loses_or_forks_an_entry(
     assert periods > 2 * SCHEDULES
 
 
-def test_a_file_does_not_follow_a_period_that_it_has_seen_end() -> None:
+def test_a_file_does_not_follow_a_period_whose_end_it_has_seen() -> None:
     """After a power cut, the catalog may still name that period as the open one."""
     period = Period("s", 3)
     older = LogRecord(periods=(period,), last=None)
@@ -216,7 +216,7 @@ def test_a_change_waits_for_the_next_round_if_there_are_many_logs(
         assert node.sleeping._changed.is_set() == waits
 
 
-def test_a_stream_waits_for_a_node_that_is_away_but_not_for_ever(
+def test_a_stream_waits_a_limited_time_for_a_node_that_is_down(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.away = "c"
@@ -239,7 +239,7 @@ def test_a_stream_waits_for_a_node_that_is_away_but_not_for_ever(
         ({"a": (5, b"x"), "b": (5, b"y"), "d": (5, b"x")}, False, False),
     ],
 )
-def test_only_equal_copies_of_its_own_nodes_replace_a_stream(
+def test_only_equal_replicas_on_its_own_nodes_replace_a_stream(
     copies: dict[str, tuple[int, bytes]], of_all: bool, of_most: bool
 ) -> None:
     found = {
@@ -251,7 +251,7 @@ def test_only_equal_copies_of_its_own_nodes_replace_a_stream(
 
 
 @pytest.mark.parametrize("wakes", [False, True])
-def test_the_chain_of_most_copies_replaces_that_of_a_diverged_copy(
+def test_the_chain_of_the_majority_replaces_the_chain_of_a_diverged_replica(
     cluster: SimulatedCluster, wakes: bool
 ) -> None:
     first, second, third = cluster.nodes
@@ -279,7 +279,7 @@ def test_the_chain_of_most_copies_replaces_that_of_a_diverged_copy(
     assert isinstance(writing.answer, Appended)
 
 
-def test_one_copy_does_not_change_a_recorded_chain() -> None:
+def test_one_replica_does_not_change_a_recorded_chain() -> None:
     record = LogRecord(1, (Period("s", 0),), 5, b"x")
     other = CopyState("shop", STORE, 5, b"y".hex(), marks={5: b"y"})
     assert sleeping.correct_chains(record, "abc", {"a": other, "d": other}) == record
@@ -311,7 +311,7 @@ def test_a_node_follows_a_period_although_its_catalog_was_unreadable_at_first(
     assert (errors, second.entry) == ([], 1)
 
 
-def test_calls_behind_the_end_of_a_sealed_store_are_refused(cluster: SimulatedCluster) -> None:
+def test_calls_past_the_end_of_a_sealed_store_are_refused(cluster: SimulatedCluster) -> None:
     first, second, _ = cluster.nodes
     first.post(c.catalog_command(c.Seal, ("lab", STORE), 1, sealed=True, revision=1))
     cluster.fall_asleep()

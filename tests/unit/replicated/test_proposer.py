@@ -79,7 +79,7 @@ def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> No
     assert [len(flight.calls) for flight in queue._in_flight.batches] == [5, 3]
 
 
-def test_a_call_in_flight_ends_when_the_copy_is_found_too_old(cluster: Cluster) -> None:
+def test_a_call_in_flight_ends_when_the_replica_is_found_too_old(cluster: Cluster) -> None:
     queue, call = cluster.members[0].proposer, RemoteCall(appending(1), lambda _: None)
     queue.post(call)
     cluster.log.status = LogStatus(State.BEHIND)
@@ -144,7 +144,7 @@ def test_a_batch_has_a_thousand_commands(cluster: Cluster, monkeypatch: pytest.M
 # -- answers
 
 
-def test_a_call_is_answered_by_its_entry_whoever_proposed_it(cluster: Cluster) -> None:
+def test_a_call_is_answered_by_its_entry_regardless_of_the_proposer(cluster: Cluster) -> None:
     first, second = cluster.members
     without_leader(cluster)
     lost = first.post(appending(1))
@@ -198,7 +198,7 @@ def repeated_and_overtaken(cluster: Cluster) -> tuple[Call, Call]:
     return overtaken, faster
 
 
-def test_the_repeated_call_whose_batch_overtakes_is_no_duplicate(cluster: Cluster) -> None:
+def test_the_repeated_call_whose_batch_overtakes_is_not_a_duplicate(cluster: Cluster) -> None:
     overtaken, faster = repeated_and_overtaken(cluster)
     assert not faster.answer.duplicate
     assert overtaken.answer == Appended(faster.answer.results, duplicate=True)
@@ -316,7 +316,7 @@ def test_a_call_in_flight_gets_its_answer_shortly_after_the_deadline(
     assert isinstance(submit(cluster.members[0], 1, 0.0, on_loop=on_loop), Appended)
 
 
-def test_doubt_ends_after_two_minutes_of_the_log_s_time(cluster: Cluster) -> None:
+def test_an_unknown_outcome_is_resolved_after_two_minutes_of_log_time(cluster: Cluster) -> None:
     member = cluster.members[0]
     without_leader(cluster)
     call = member.post(appending(1))
@@ -344,7 +344,7 @@ def test_a_full_log_refuses_calls(cluster: Cluster) -> None:
         cluster.members[0].proposer.submit(appending(1), 60)
 
 
-def test_the_catalog_says_why_a_log_is_gone(cluster: Cluster) -> None:
+def test_the_catalog_explains_why_a_log_is_gone(cluster: Cluster) -> None:
     cluster.log.status = LogStatus(State.GONE)
     with pytest.raises(Internal):
         cluster.members[0].proposer.submit(appending(1), 60)
@@ -400,7 +400,7 @@ def test_a_store_that_stops_reports_it_without_a_call(
 
 
 @pytest.mark.parametrize("damaged", [True, False])
-def test_a_copy_is_wanted_if_the_file_is_damaged_where_an_entry_is_applied(
+def test_a_copy_is_requested_if_damage_is_found_while_applying_an_entry(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, damaged: bool
 ) -> None:
     first, second = cluster.members
@@ -416,7 +416,7 @@ def test_a_copy_is_wanted_if_the_file_is_damaged_where_an_entry_is_applied(
     assert [member.health.needs_copy for member in (first, second)] == [damaged] * 2
 
 
-def test_a_copy_is_wanted_if_the_file_is_damaged_where_it_is_opened(
+def test_a_copy_is_requested_if_damage_is_found_while_opening(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = cluster.members
@@ -502,7 +502,9 @@ def test_one_barrier_serves_all_reads_that_came_before_it_was_sent(cluster: Clus
     assert member.proposer.barrier().id != commands[0].id
 
 
-def test_an_action_has_the_file_for_itself_while_nothing_is_in_flight(cluster: Cluster) -> None:
+def test_an_action_has_exclusive_use_of_the_file_while_nothing_is_in_flight(
+    cluster: Cluster,
+) -> None:
     member = cluster.members[0]
     cluster.log.run()
     began, go_on = threading.Event(), threading.Event()
@@ -525,7 +527,7 @@ def test_an_action_has_the_file_for_itself_while_nothing_is_in_flight(cluster: C
     assert member.applied == [1, 2]
 
 
-def test_a_copy_that_arrives_much_later_changes_nothing(cluster: Cluster) -> None:
+def test_a_duplicate_that_arrives_much_later_changes_nothing(cluster: Cluster) -> None:
     member = cluster.members[0]
     call = member.post(appending(1))
     cluster.log.settle()

@@ -44,7 +44,7 @@ def check_not_stored(db: pyesdb.Database, message: str) -> None:
     assert not any(b"raft_group" in event.data for event in db.audit())
 
 
-def test_a_directory_refuses_it(data_dir: Path) -> None:
+def test_a_directory_refuses_the_setting(data_dir: Path) -> None:
     message = "the raft_group setting applies only to clusters"
     with pytest.raises(InvalidConfig, match=f"config=: {message}"):
         pyesdb.open(data_dir, config={"raft_group": "own"})
@@ -52,7 +52,7 @@ def test_a_directory_refuses_it(data_dir: Path) -> None:
         check_not_stored(db, message)
 
 
-def test_before_the_upgrade_only_a_node_has_it(
+def test_before_the_upgrade_only_a_node_can_have_the_setting(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replicate(monkeypatch)
@@ -63,7 +63,9 @@ def test_before_the_upgrade_only_a_node_has_it(
         assert effective(db, "shop") == ("own", "server")
 
 
-def test_the_layers(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_setting_is_layered_like_the_others(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     replicate(monkeypatch)
     with pyesdb.open(data_dir) as db:
         db.create_store("plain")
@@ -86,7 +88,9 @@ def test_the_layers(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert effective(db, "a") == ("auto", "template")
 
 
-def test_a_backup_keeps_it_for_clusters(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_backup_keeps_the_setting_for_clusters(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     backup = tmp_path / "shop.backup"
     with pytest.MonkeyPatch.context() as patch:
         nodes.replicate(patch)

@@ -239,7 +239,7 @@ def test_old_streams_retire_one_at_a_time(
 
 
 @pytest.mark.slow
-def test_only_the_newest_shared_streams_wait_for_a_node_that_is_away(
+def test_only_the_newest_shared_streams_wait_for_a_node_that_is_down(
     cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sleeping, "SHARED_WAITING_MAX", 2)

@@ -132,7 +132,9 @@ def test_every_acknowledged_event_is_once_on_every_member(tmp_path: Path, part: 
 @pytest.mark.release
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("part", range(10))
-def test_so_it_is_in_thousands_of_schedules(tmp_path: Path, part: int, unrecorded: None) -> None:
+def test_every_event_is_stored_once_in_thousands_of_schedules(
+    tmp_path: Path, part: int, unrecorded: None
+) -> None:
     schedules(tmp_path, SEED + 1000 + part * SLOW, SLOW)
 
 

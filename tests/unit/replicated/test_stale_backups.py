@@ -219,7 +219,7 @@ def test_a_stopped_node_displaces_no_newer_backup(tmp_path: Path) -> None:
     assert positions(tmp_path / "backups") == [2]
 
 
-def test_a_stopped_node_that_is_behind_replaces_no_record(tmp_path: Path) -> None:
+def test_a_stopped_lagging_node_replaces_no_record(tmp_path: Path) -> None:
     data, backups = tmp_path / "data", tmp_path / "backups"
     with pyesdb.open(data, durability="os") as db:
         db.create_store("shop")

@@ -150,7 +150,7 @@ def test_the_second_connection_checks_the_history_too(servers: Servers, db: Any)
     assert db.store().stats().position == 5
 
 
-def test_the_same_history_goes_on_even_if_the_seen_event_is_removed(
+def test_the_same_history_continues_even_if_the_seen_event_is_removed(
     servers: Servers, db: Any
 ) -> None:
     store = db.store()
@@ -165,7 +165,7 @@ def test_the_same_history_goes_on_even_if_the_seen_event_is_removed(
     assert store.append("s", NewEvent("E")).position == 12
 
 
-def test_a_round_of_backups_keeps_the_record_of_the_former_database(
+def test_a_round_of_backups_keeps_the_record_of_the_previous_database(
     servers: Servers, tmp_path: Path
 ) -> None:
     folder = tmp_path / "backups"

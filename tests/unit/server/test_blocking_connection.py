@@ -57,7 +57,7 @@ def test_a_connection_that_is_lost_is_replaced_and_everything_is_stored_once(pro
         assert proxy.lost > 20
 
 
-def test_answers_of_any_size(proxy: Proxy) -> None:
+def test_answers_of_any_size_arrive(proxy: Proxy) -> None:
     with pyesdb.open(proxy.url) as db:
         store = db.store()
         sizes = [0, 100, 20_000, 70_000, 900_000, *[300_000] * 20]
@@ -69,7 +69,7 @@ def test_answers_of_any_size(proxy: Proxy) -> None:
         assert proxy.connections == 2
 
 
-def test_an_interrupted_call(proxy: Proxy) -> None:
+def test_an_interrupted_call_leaves_the_connection_usable(proxy: Proxy) -> None:
     with pyesdb.open(proxy.url) as db:
         store = db.store()
         store.append("s", NewEvent("E", 0))
@@ -89,7 +89,7 @@ def test_an_interrupted_call(proxy: Proxy) -> None:
         assert numbers(store) in ([0, 1, 2], [0, 2])
 
 
-def test_closing_under_a_call(proxy: Proxy) -> None:
+def test_closing_ends_a_call_in_flight(proxy: Proxy) -> None:
     db = pyesdb.open(proxy.url)
     store = db.store()
     store.append("s", NewEvent("E", 0))
@@ -133,7 +133,7 @@ def test_a_call_does_not_overtake_those_of_the_link(proxy: Proxy) -> None:
         assert numbers(store) == [0, 1, 2]
 
 
-def test_a_server_that_pings_while_a_call_waits() -> None:
+def test_pings_are_answered_while_a_call_waits() -> None:
     pongs: list[bool] = []
 
     def answer(client: ServerConnection) -> None:

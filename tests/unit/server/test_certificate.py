@@ -58,7 +58,7 @@ def test_a_reload_replaces_the_certificate_with_any_kind_of_key(authority: Autho
         assert shown(certificate) == der(cert)
 
 
-def test_a_reload_that_fails_keeps_the_former_certificate(authority: Authority) -> None:
+def test_a_failed_reload_keeps_the_previous_certificate(authority: Authority) -> None:
     cert, key = authority.sign("server")
     certificate = Certificate(partial(check_for_clients, cert, key))
     former, expires = der(cert), certificate.state().expires
@@ -100,7 +100,7 @@ def test_a_certificate_that_is_not_valid_yet_is_refused(authority: Authority) ->
         ({"more": "authorityKeyIdentifier=none"}, "Python 3.13"),
     ],
 )
-def test_what_only_some_clients_refuse_is_a_warning(
+def test_a_defect_that_only_some_clients_refuse_is_a_warning(
     authority: Authority, caplog: pytest.LogCaptureFixture, options: dict[str, Any], said: str
 ) -> None:
     Certificate(partial(check_for_clients, *authority.sign("server", **options))).warn()

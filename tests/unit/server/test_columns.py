@@ -152,7 +152,7 @@ def test_rows_are_sent_if_sqlite_joins_in_another_order(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sizes", [[MB - 100] * 6, [60_000] * 150, [3_000] * 3000])
-def test_large_events_after_small_ones(data_dir: Any, sizes: list[int]) -> None:
+def test_large_events_after_small_ones_are_read_correctly(data_dir: Any, sizes: list[int]) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.store().append("s", [NewEvent("E", b"")] * 400)
         for size in sizes:  # each column fits into an answer, but all together do not

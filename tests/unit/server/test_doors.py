@@ -41,7 +41,7 @@ def headers(host: str, origin: str | None = None) -> dict[bytes, bytes]:
         ("Events.example.com", "https://events.example.com"),
     ],
 )
-def test_clients_and_own_pages_get_in(host: str, origin: str | None) -> None:
+def test_clients_and_pages_of_the_same_origin_are_accepted(host: str, origin: str | None) -> None:
     check_browser(headers(host, origin), {"events.example.com"}, "http")
 
 
@@ -60,7 +60,7 @@ def test_clients_and_own_pages_get_in(host: str, origin: str | None) -> None:
         ("", None),
     ],
 )
-def test_pages_of_other_sites_do_not(host: str, origin: str | None) -> None:
+def test_pages_of_other_sites_are_refused(host: str, origin: str | None) -> None:
     with pytest.raises(AccessDenied):
         check_browser(headers(host, origin), {"events.example.com"}, "http")
 
@@ -77,7 +77,7 @@ def test_a_page_without_tls_is_another_origin(scheme: str, forwarded: bytes) -> 
         check_browser(headers(HERE, f"http://{HERE}") | proxy, None, scheme)
 
 
-def test_every_door_checks_them(database: Any) -> None:
+def test_every_endpoint_checks_origin_and_host(database: Any) -> None:
     with serving(database, open_to_all=True, names=()) as server:
         url = f"ws://127.0.0.1:{server.port}/connect"
         with pytest.raises(InvalidStatus, match="403"):

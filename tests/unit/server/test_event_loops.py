@@ -28,7 +28,7 @@ def target(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     return request.getfixturevalue("url") if request.param == "server" else tmp_path / "own"
 
 
-def test_a_synchronous_database_inside_a_running_loop(target: Any) -> None:
+def test_a_synchronous_database_works_inside_a_running_loop(target: Any) -> None:
     async def main() -> None:
         with pyesdb.open(target) as db:
             assert db.store().append("s", NewEvent("E")).version == 0

@@ -64,7 +64,7 @@ def test_messages_arrive_whole(messages: list[list[Frame]], cuts: list[int], sid
 
 @settings(deadline=None)
 @given(PAYLOADS, st.sampled_from([SERVER, CLIENT]))
-def test_the_library_understands_what_is_sent(data: bytes, side: Side) -> None:
+def test_the_websockets_library_parses_the_frames_that_we_send(data: bytes, side: Side) -> None:
     peer = Protocol(side, state=State.OPEN)
     peer.receive_data(encode_binary(data, masked=side is SERVER))
     assert peer.events_received() == [Frame(Opcode.BINARY, data)]

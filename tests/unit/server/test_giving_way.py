@@ -118,7 +118,7 @@ def test_a_write_queue_asks_how_many_events_a_commit_may_have(tmp_path: Path) ->
     assert asyncio.run(main()) == 5
 
 
-def test_a_server_sets_the_pace_and_counts_calls(database: Any, server: Serving) -> None:
+def test_a_server_sets_the_batch_size_and_counts_calls(database: Any, server: Serving) -> None:
     token = operations.add_token(database, "seven", stores=["*"], may=["manage"])
     with pyesdb.open(server.url(token)) as db:
         db.store().append("s", [NewEvent("E", b"x" * 1000) for _ in range(100)])

@@ -15,7 +15,7 @@ from tests.support.server.guarded import is_open
 from tests.support.server.tools import serving
 
 
-def test_an_open_server_says_so_at_each_start(
+def test_an_open_server_warns_at_each_start(
     database: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert is_open(database)
@@ -23,7 +23,7 @@ def test_an_open_server_says_so_at_each_start(
     assert caplog.text.count("lets everybody in") == 2
 
 
-def test_it_stays_closed_after_its_last_token_was_removed(
+def test_a_server_stays_closed_after_its_last_token_was_removed(
     database: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     operations.add_token(database, "leaked", stores=["*"], may=["read"])
@@ -48,7 +48,7 @@ def test_a_token_that_no_client_has_seen_closes_a_running_server(database: Any) 
 
 
 @pytest.mark.parametrize("had_token", [True, False])
-def test_a_rebuilt_catalog_remembers_it(tmp_path: Path, had_token: bool) -> None:
+def test_a_rebuilt_catalog_keeps_the_server_closed(tmp_path: Path, had_token: bool) -> None:
     """The catalog is an older copy, which lacks a store. The second rebuild reads the first one."""
     data, catalog = tmp_path / "data", tmp_path / "data" / "stores" / "$system"
     with pyesdb.open(data, durability="os") as db:

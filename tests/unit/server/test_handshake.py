@@ -200,7 +200,7 @@ def test_any_refusal_of_the_server_is_recognized(
         pyesdb.open(server.url())
 
 
-def test_a_request_without_upgrade_is_told_what_the_proxy_must_do(database: Any) -> None:
+def test_the_error_for_a_request_without_upgrade_explains_the_proxy_setting(database: Any) -> None:
     with serving(database) as server:
         request = HTTPConnection("127.0.0.1", server.port)
         request.request("GET", "/events/connect", headers={"Sec-WebSocket-Key": "a2V5"})
@@ -319,7 +319,7 @@ def test_an_authority_implies_tls(authority: Path) -> None:
     assert SECRET.encode() not in requests[0]
 
 
-def test_a_server_that_hangs_up_on_plain_http_may_want_tls() -> None:
+def test_a_hang_up_on_plain_http_suggests_tls() -> None:
     with answering() as (port, _):
         assert "?tls=on" in str(failure(f"pyesdb://127.0.0.1:{port}"))
 

@@ -18,7 +18,7 @@ def is_known(kept: RecentRequests, number: int) -> bool:
     return ("client", b"%d" % number) in kept._by_id
 
 
-def test_the_oldest_answers_make_room_and_running_requests_stay(
+def test_the_oldest_answers_are_evicted_and_running_requests_stay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(requests, "KEPT_MAX", 4)

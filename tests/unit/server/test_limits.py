@@ -72,7 +72,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_a_message_that_means_nothing_ends_the_connection(
+def test_a_malformed_message_ends_the_connection(
     server: Serving, token: str, polite: Any, name: str
 ) -> None:
     with raw(server, token) as client:
@@ -81,13 +81,13 @@ def test_a_message_that_means_nothing_ends_the_connection(
     assert polite.stats().events == 0
 
 
-def test_text_ends_the_connection(server: Serving, token: str) -> None:
+def test_a_text_message_ends_the_connection(server: Serving, token: str) -> None:
     with raw(server, token) as client:
         client.send("hello")
         assert "binary" in last_words(client)
 
 
-def test_a_message_without_an_end_is_not_kept(server: Serving, token: str, polite: Any) -> None:
+def test_an_endless_message_is_not_buffered(server: Serving, token: str, polite: Any) -> None:
     def endless(size: int) -> Iterator[bytes]:
         while True:
             yield b"x" * size
@@ -98,7 +98,7 @@ def test_a_message_without_an_end_is_not_kept(server: Serving, token: str, polit
     assert polite.stats().events == 0
 
 
-def test_a_call_that_cannot_be_read_is_answered(server: Serving, token: str) -> None:
+def test_an_unreadable_call_gets_an_answer(server: Serving, token: str) -> None:
     with raw(server, token) as client:
         calls = [
             m.encode(m.Call(n, kind, "default", None, 1000, b"\xc1"))
@@ -112,7 +112,7 @@ def test_a_call_that_cannot_be_read_is_answered(server: Serving, token: str) -> 
         assert set(failed.values()) == {"request_error"}
 
 
-def test_everything_that_a_call_has_counts_as_taken(server: Serving, token: str) -> None:
+def test_all_bytes_of_a_call_count_towards_the_limit(server: Serving, token: str) -> None:
     """Else calls that wait could fill the memory with the names of stores."""
     over = threading.Event()
     with raw(server, token) as client:
@@ -138,7 +138,7 @@ def reads(first: int, count: int) -> bytes:
 
 
 @pytest.mark.usefixtures("frequent_checks")
-def test_a_client_that_does_not_read_is_held_and_then_ended(
+def test_a_client_that_does_not_read_is_paused_and_then_disconnected(
     server: Serving, token: str, polite: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its answers would be 50 MB."""
@@ -173,7 +173,7 @@ def test_a_client_that_reads_late_gets_all_answers(
             answered |= {each.n for each in found if isinstance(each, m.Answer)}
 
 
-def test_a_client_that_says_nothing_is_ended(
+def test_a_silent_client_is_disconnected(
     server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "CLIENT_HELLO_MAX_S", 0.0)
@@ -198,7 +198,7 @@ def test_connections_are_limited_and_one_token_gets_half(
             pyesdb.open(server.url(third))
 
 
-def test_strangers_close_their_own_connections(server: Serving, token: str) -> None:
+def test_unauthenticated_connections_displace_only_each_other(server: Serving, token: str) -> None:
     server.listener.unauthenticated_max = 10
     with ExitStack() as stack, pyesdb.open(server.url(token)) as before:
         opened = [
@@ -213,7 +213,7 @@ def test_strangers_close_their_own_connections(server: Serving, token: str) -> N
             assert before.store().stats().events == after.store().stats().events == 0
 
 
-def test_a_token_keeps_to_its_calls_per_second(database: Any, server: Serving) -> None:
+def test_a_token_is_limited_to_its_calls_per_second(database: Any, server: Serving) -> None:
     """One call after the other is slower; of many at once, most are refused."""
     token = operations.add_token(database, "slow", stores=["*"], may=["manage"], calls_per_second=9)
     with pyesdb.open(server.url(token)) as db:

@@ -63,12 +63,12 @@ def refusal(target: Any) -> str:
         (ADDRESS.encode(), "A target is a directory"),
     ],
 )
-def test_a_mistyped_address_is_no_directory(target: Any, advice: str) -> None:
+def test_a_mistyped_address_is_not_taken_for_a_directory(target: Any, advice: str) -> None:
     assert advice in refusal(target)
 
 
 @pytest.mark.parametrize("value", ["localhost", "10.0.0.1", "db:7000", "x@db", "db.example.com"])
-def test_a_host_in_the_variable_for_addresses_is_no_directory(
+def test_a_host_in_the_address_variable_is_not_taken_for_a_directory(
     value: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYESDB_URL", value)

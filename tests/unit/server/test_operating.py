@@ -33,7 +33,7 @@ def read(application: App) -> dict[tuple[str, ...], float]:
     return samples(text)
 
 
-def test_metrics_say_what_clients_did(tmp_path: Path) -> None:
+def test_metrics_count_the_calls_of_clients(tmp_path: Path) -> None:
     server = Serving(pyesdb.open(tmp_path / "data"))
     try:
         with pyesdb.open(server.url) as client:
@@ -59,7 +59,7 @@ def test_metrics_say_what_clients_did(tmp_path: Path) -> None:
         server.close()
 
 
-def test_metrics_say_when_the_first_deferred_event_is_due(db: pyesdb.Database) -> None:
+def test_metrics_show_when_the_first_deferred_event_is_due(db: pyesdb.Database) -> None:
     store, until = db.store(), datetime(2200, 1, 1, tzinfo=UTC)
     store.append("s", pyesdb.NewEvent("E"))
     for name in "deadlines", "other":
@@ -133,7 +133,7 @@ def test_a_server_is_ready_while_it_can_answer(
     asyncio.run(ask())
 
 
-def test_many_questions_about_health_cost_one_check(
+def test_many_health_requests_cost_one_check(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "FRESH_S", 3600.0)

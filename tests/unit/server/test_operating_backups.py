@@ -41,7 +41,7 @@ def test_stores_are_due_by_the_age_of_their_backups(clock: Clock, tmp_path: Path
         assert len(backups_in(tmp_path / "b", "a")) == 2
 
 
-def test_backups_of_a_former_store_do_not_count(clock: Clock, tmp_path: Path) -> None:
+def test_backups_of_a_previous_store_do_not_count(clock: Clock, tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data") as db:
         db.create_store("a")
         assert "a" in schedule(db, tmp_path / "b").back_up_due()
@@ -51,7 +51,7 @@ def test_backups_of_a_former_store_do_not_count(clock: Clock, tmp_path: Path) ->
         assert schedule(db, tmp_path / "b").back_up_due() == ["a"]
 
 
-def test_a_store_that_failed_is_tried_again_later(clock: Clock, tmp_path: Path) -> None:
+def test_a_failed_store_is_retried_later(clock: Clock, tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data") as db:
         folder = tmp_path / "b" / "default"
         folder.parent.mkdir()

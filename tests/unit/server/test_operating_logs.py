@@ -35,7 +35,7 @@ def test_a_record_is_one_json_object(capsys: pytest.CaptureFixture[str]) -> None
     assert "ValueError: why" in second["error"]
 
 
-def test_text_cannot_be_forged(capsys: pytest.CaptureFixture[str]) -> None:
+def test_log_lines_cannot_be_forged(capsys: pytest.CaptureFixture[str]) -> None:
     lines = logged(capsys, "text").splitlines()
     assert lines[0].endswith(r"info: a client said x\nerror: forged")
     assert lines[1].endswith("error: it failed")

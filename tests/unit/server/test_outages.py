@@ -100,7 +100,7 @@ def test_a_projection_continues_after_an_outage(
 
 
 @pytest.mark.parametrize("returns", [True, False], ids=["returns", "stopped"])
-def test_a_projection_that_starts_during_an_outage(
+def test_a_projection_can_start_during_an_outage(
     returns: bool, proxy: Proxy, database: Any, tmp_path: Path, outages: list[BaseException]
 ) -> None:
     database.store().append("s", NewEvent("E", 0))

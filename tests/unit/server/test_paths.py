@@ -71,7 +71,7 @@ def test_settings_name_no_directory(tenant: Any) -> None:
     assert tenant.create_store("tenant-7b").info().config.data_dir == ""
 
 
-def test_an_administrator_may_know(database: Any, server: Serving, token: str) -> None:
+def test_an_administrator_sees_the_paths(database: Any, server: Serving, token: str) -> None:
     operator = operations.add_token(database, "operator", stores=["*"], may=["admin"])
     with pyesdb.open(server.url(operator)) as db:
         found = db.get_store_config("tenant-7").data_dir
@@ -93,7 +93,9 @@ def damage(path: Path) -> None:
 
 
 @pytest.mark.parametrize("how", ["damaged", "missing", "out of reach"])
-def test_a_store_that_fails(database: Any, tenant: Any, tmp_path: Path, how: str) -> None:
+def test_the_errors_of_a_failed_store_show_no_path(
+    database: Any, tenant: Any, tmp_path: Path, how: str
+) -> None:
     store = tenant.store("tenant-7")
     store.stats()
     follower = store.follow()
@@ -123,7 +125,7 @@ def test_a_store_that_fails(database: Any, tenant: Any, tmp_path: Path, how: str
     assert "the file of store 'tenant-7'" in info.reason
 
 
-def test_backups_and_restores_that_fail(
+def test_failed_backups_and_restores_name_only_the_clients_file(
     tenant: Any,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -145,7 +147,7 @@ def test_backups_and_restores_that_fail(
     assert "the disk is full at " in message(lambda: tenant.backup_store("tenant-7", "new"))
 
 
-def test_the_audit_of_a_store_that_could_not_be_created(database: Any, tenant: Any) -> None:
+def test_the_audit_of_a_failed_creation_shows_no_path(database: Any, tenant: Any) -> None:
     node = database._backend.node
     reason = f"{node.layout.file('tenant-7c')}: no room"
     change = c.store_stream("tenant-7c"), -1, c.CREATE_FAILED, {"reason": reason}
@@ -154,7 +156,9 @@ def test_the_audit_of_a_store_that_could_not_be_created(database: Any, tenant: A
     assert failed.json()["reason"] == "the file of store 'tenant-7c': no room"
 
 
-def test_messages_keep_the_rest(database: Any, server: Serving, token: str) -> None:
+def test_hiding_paths_keeps_the_rest_of_a_message(
+    database: Any, server: Serving, token: str
+) -> None:
     paths = server.app.service.shared.paths
     base = database._backend.node.layout.base
     with pyesdb.open(server.url(token)) as db:
@@ -176,7 +180,7 @@ def test_messages_keep_the_rest(database: Any, server: Serving, token: str) -> N
         assert paths.text(before, seven) == after
 
 
-def test_files_of_keys_are_not_named(
+def test_key_files_are_not_named(
     database: Any, tenant: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = tmp_path / "data" / "secrets"
@@ -188,7 +192,7 @@ def test_files_of_keys_are_not_named(
     assert "no key in a file of the server" in message(create)
 
 
-def test_strangers_learn_no_path(
+def test_unauthenticated_clients_learn_no_path(
     database: Any,
     server: Serving,
     monkeypatch: pytest.MonkeyPatch,

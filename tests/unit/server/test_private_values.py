@@ -80,7 +80,9 @@ def raising(error: BaseException) -> Callable[..., None]:
     return fail
 
 
-def test_the_new_id_of_a_recovered_store(database: Any, clients: Any, check_hidden: Check) -> None:
+def test_the_new_id_of_a_recovered_store_is_hidden_from_other_tenants(
+    database: Any, clients: Any, check_hidden: Check
+) -> None:
     handles = {db: db.store(MINE) for db in clients}
     for store in handles.values():
         store.stats()
@@ -92,7 +94,7 @@ def test_the_new_id_of_a_recovered_store(database: Any, clients: Any, check_hidd
     check_hidden(lambda db: db.remove_store(MINE))
 
 
-def test_a_tenant_learns_a_new_id_of_its_own(clients: Any) -> None:
+def test_a_tenant_learns_a_new_id_that_it_may_access(clients: Any) -> None:
     tenant, _ = clients
     tenant.remove_store(MINE)
     tenant.recover_store(MINE, as_=f"{MINE}b")
@@ -100,7 +102,7 @@ def test_a_tenant_learns_a_new_id_of_its_own(clients: Any) -> None:
         tenant.get_store_status(MINE)
 
 
-def test_files_and_command_lines(
+def test_files_and_command_lines_are_hidden_from_tenants(
     database: Any, check_hidden: Check, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = database._backend.node
@@ -116,7 +118,7 @@ def test_files_and_command_lines(
         check_hidden(lambda db: db.get_store_status(MINE))
 
 
-def test_the_recorded_reason_of_a_failed_creation(
+def test_the_recorded_reason_of_a_failed_creation_is_hidden_from_tenants(
     database: Any, check_hidden: Check, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
@@ -127,7 +129,7 @@ def test_the_recorded_reason_of_a_failed_creation(
     check_hidden(lambda db: list(db.audit()))
 
 
-def test_errors_from_nodes_of_earlier_releases(
+def test_private_values_in_errors_of_earlier_releases_are_hidden(
     check_hidden: Check, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for code, text in {
@@ -141,7 +143,7 @@ def test_errors_from_nodes_of_earlier_releases(
 
 
 @pytest.mark.parametrize("folder", ["data 2 (copy)", "v2 (old)/data", "data (copy)"])
-def test_a_directory_whose_name_looks_like_a_process(
+def test_a_directory_whose_name_looks_like_a_process_is_hidden(
     folder: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(tmp_path / folder) as db:

@@ -38,7 +38,7 @@ def recorded(request: pytest.FixtureRequest) -> Recorded:
     return Recorded(request.param)
 
 
-def test_the_present_version_is_recorded() -> None:
+def test_the_current_version_is_recorded() -> None:
     assert str(m.PROTOCOL) in [path.stem for path in VERSIONS]
 
 
@@ -189,14 +189,14 @@ def test_no_bytes_break_a_decoder(data: bytes) -> None:
 
 
 @given(st.lists(BYTES, max_size=3), st.integers(0, 10))
-def test_a_command_survives_its_way(texts: list[bytes], count: int) -> None:
+def test_a_command_round_trips_through_the_codec(texts: list[bytes], count: int) -> None:
     """What is encoded is decoded as it was, whatever its events have."""
     events = new_events([pyesdb.NewEvent("E", data) for data in [*texts, b"x" * count]])
     command = append_events(b"1" * 16, [stream_append("s", -2, events)], None, many=False)
     assert codec.decode_command(codec.encode_command(command)) == command
 
 
-def test_a_message_that_means_nothing_ends_its_connection_only(database: Any) -> None:
+def test_a_malformed_message_ends_only_its_connection(database: Any) -> None:
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         for data in (b"", b"\xc1", b"x" * 100, encode([["call", 1]]), encode([["call"] * 9])):
             with connect(f"ws://127.0.0.1:{server.port}/connect", compression=None) as socket:

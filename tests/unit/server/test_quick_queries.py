@@ -78,7 +78,7 @@ def test_a_short_stream_needs_no_thread(store: pyesdb.Store, on_threads: list[ob
     assert on_threads == []
 
 
-def test_a_long_stream_goes_on_in_threads(store: pyesdb.Store, on_threads: list[object]) -> None:
+def test_a_long_stream_continues_in_threads(store: pyesdb.Store, on_threads: list[object]) -> None:
     store.append("long", [NewEvent("E", number) for number in range(100)])
     assert [event.json() for event in store.read("long")] == [*range(100)]
     assert len(on_threads) == 1

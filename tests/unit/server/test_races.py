@@ -45,7 +45,7 @@ def test_a_change_during_a_report_is_reported(database: Any) -> None:
     assert sent == [watcher]
 
 
-def test_a_query_is_answered_whose_client_reads_at_that_moment(
+def test_a_query_is_answered_if_its_slow_client_catches_up_at_that_moment(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thread finds the client slow, which reads everything before the query is put aside."""
@@ -144,7 +144,7 @@ def suppressed(db: Any, folder: Path) -> None:
         db.backup_store("default", folder / "backup")
 
 
-def test_work_goes_on_when_no_thread_could_be_had() -> None:
+def test_work_continues_when_no_thread_can_start() -> None:
     refusing = [True, False, True]
     begun: list[Callable[[], None]] = []
 

@@ -77,7 +77,9 @@ def test_tasks_get_each_page_once(url: str, monkeypatch: pytest.MonkeyPatch) -> 
     assert len(asked) == 10
 
 
-def test_an_error_that_has_passed_is_not_raised(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_transient_error_of_a_read_ahead_is_not_raised(
+    url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     asked = count_queries(monkeypatch, range(AFTER_PAGES + 2, AFTER_PAGES + 3))
     with pyesdb.open(url) as db:
         events = iter(db.store().read("s"))
@@ -85,7 +87,7 @@ def test_an_error_that_has_passed_is_not_raised(url: str, monkeypatch: pytest.Mo
         assert len(asked) == 11
 
 
-def test_nor_is_one_that_comes_while_the_caller_waits(
+def test_a_transient_error_while_the_caller_waits_is_not_raised(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def read_all() -> list[int]:  # it awaits nothing else, so it is there before each page
@@ -96,7 +98,7 @@ def test_nor_is_one_that_comes_while_the_caller_waits(
     assert asyncio.run(read_all()) == [*range(EVENTS)]
 
 
-def test_an_error_that_lasts_is_raised(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_persistent_error_is_raised(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     count_queries(monkeypatch, range(AFTER_PAGES + 2, 99))
     with pyesdb.open(url) as db, pytest.raises(pyesdb.Unavailable, match="not now"):
         db.store().read("s").to_list()

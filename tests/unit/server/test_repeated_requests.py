@@ -27,7 +27,7 @@ def test_a_store_is_ready_when_its_creation_is_answered(database: Any) -> None:
     assert life_after(database, CREATE) == ["Created", "Ready"]
 
 
-def test_a_creation_that_was_given_up_begins_again(database: Any) -> None:
+def test_an_abandoned_creation_starts_again(database: Any) -> None:
     begin(database, CREATE)
     node = node_of(database)
     stores._record_failure(node, node.catalog.records()["shop"], Unavailable("no log"))
@@ -58,7 +58,7 @@ def test_a_request_that_another_node_finishes_meanwhile_succeeds(
 
 @pytest.mark.parametrize("again", [False, True])
 @pytest.mark.parametrize("purge", [False, True])
-def test_a_removal_that_a_slow_node_goes_on_with_leaves_the_next_store_alone(
+def test_a_removal_that_a_slow_node_continues_leaves_the_next_store_alone(
     database: Any, monkeypatch: pytest.MonkeyPatch, *, purge: bool, again: bool
 ) -> None:
     """The client has had its answer from another node, and uses the id again."""
@@ -143,7 +143,7 @@ def test_an_erasure_that_a_slow_node_finishes_leaves_the_next_store_in_the_trash
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_what_a_request_has_finished_for_another_one_is_not_its_own_work(
+def test_a_request_does_not_mistake_work_done_for_another_for_its_own(
     database: Any, monkeypatch: pytest.MonkeyPatch, *, is_killed: bool
 ) -> None:
     """The removal finds a store whose creation was interrupted, and records StoreReady first."""

@@ -116,7 +116,7 @@ def test_under_json_stdout_has_only_stores(database: Any, folder: Path) -> None:
 
 
 @pytest.mark.parametrize("had_token", [True, False])
-def test_a_database_without_tokens_is_as_closed_as_it_was(
+def test_a_restore_keeps_a_database_without_tokens_open_or_closed_as_before(
     database: Any, new: Any, folder: Path, had_token: bool
 ) -> None:
     if had_token:

@@ -37,7 +37,7 @@ def made(kind: type[Any]) -> Any:
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: f"{kind.__module__}.{kind.__name__}")
-def test_a_client_without_rights_may_do_nothing(kind: type[Any]) -> None:
+def test_a_client_without_rights_can_do_nothing(kind: type[Any]) -> None:
     assert files.WriteBackup in a.Request.__subclasses__()
     wanted = required_rights(made(kind), "tenant-8")
     if kind.__name__ in SHOWN_IN_PART | OF_A_TRANSFER and not wanted:

@@ -153,7 +153,7 @@ def test_rates_count_appends_but_not_first_reads_or_removals(
     assert served.ask(m.SumUpStores("1h")).curves.appended == 0
 
 
-def test_subscriptions_in_trouble_come_first(served: Server, database: Any, clock: Any) -> None:
+def test_subscriptions_with_problems_come_first(served: Server, database: Any, clock: Any) -> None:
     store = add(database, "a", 2)
     store.save_subscription("a-fine", select.everything, after="end")
     for name in ("behind", "parked"):

@@ -9,7 +9,7 @@ from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from tests.support.waiting import until
 
 
-def test_it_grows_to_its_limit_and_shrinks_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_pool_grows_to_its_limit_and_shrinks_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shrinking_pool, "IDLE_S", 0.001)
     with ShrinkingPool(3, "shrinking") as pool:
         for _ in range(2):

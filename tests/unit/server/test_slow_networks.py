@@ -73,7 +73,7 @@ def test_a_client_keeps_a_connection_while_bytes_arrive(monkeypatch: pytest.Monk
     assert connection.transport.abort.call_count == 1
 
 
-def test_a_server_shows_life_while_a_long_message_arrives(
+def test_a_server_signals_liveness_while_a_long_message_arrives(
     served: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server_websocket, "_PROGRESS_PING_S", 0)
@@ -88,7 +88,7 @@ def test_a_server_shows_life_while_a_long_message_arrives(
             assert client.recv(2) == b"\x89\x00"
 
 
-def test_a_server_takes_any_byte_for_a_pong(served: Serving) -> None:
+def test_a_server_counts_any_byte_as_a_pong(served: Serving) -> None:
     url, peer = f"ws://127.0.0.1:{served.port}/connect", ("127.0.0.1", served.port)
     with blocking.open_socket(url, "", peer, None, SOON_S) as client:  # type: ignore[arg-type]
         connection = connection_of(served)
@@ -102,7 +102,7 @@ def test_a_server_takes_any_byte_for_a_pong(served: Serving) -> None:
         assert connection.transport.is_closing()
 
 
-def test_a_client_that_reads_slowly_is_not_taken_for_one_that_does_not(served: Serving) -> None:
+def test_a_slow_reader_is_not_mistaken_for_a_stalled_one(served: Serving) -> None:
     with raw(served, "") as client:
         client.send(m.frame([HELLO]))
         client.recv()
@@ -123,7 +123,7 @@ def test_a_client_that_reads_slowly_is_not_taken_for_one_that_does_not(served: S
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the queue of a socket")
-def test_the_server_notices_reading_that_only_shortens_the_queue_of_the_system(
+def test_the_server_notices_reading_that_only_shortens_the_kernels_queue(
     served: Serving,
 ) -> None:
     """The transport's own buffer can stay the same for minutes, above all with TLS."""

@@ -166,7 +166,7 @@ def test_the_space_is_free_when_the_client_closes(
     assert not server.app.service.shared.transfers.space._claims
 
 
-def test_a_client_that_is_gone_ends_the_writing_of_its_backup(
+def test_a_disconnect_ends_the_writing_of_its_clients_backup(
     database: Any,
     server: Serving,
     drafts: Path,
@@ -207,7 +207,7 @@ def proxy(server: Serving) -> Iterator[Proxy]:
         yield found
 
 
-def test_a_lost_client_can_go_on_for_a_while(
+def test_a_disconnected_client_can_resume_for_a_while(
     database: Any,
     server: Serving,
     proxy: Proxy,

@@ -20,7 +20,7 @@ STRANGE = (
 
 
 @pytest.mark.parametrize("statement", STRANGE)
-def test_a_backup_with_a_program_is_refused(
+def test_a_backup_with_executable_content_is_refused(
     database: Any, server: Serving, tmp_path: Path, statement: str
 ) -> None:
     with pyesdb.open(tmp_path / "own") as own:

@@ -139,18 +139,18 @@ def check_same_refusal(function: Callable[[str], Any]) -> None:
 
 
 @pytest.mark.parametrize("method", DATABASE)
-def test_a_database_tells_nothing_of_other_stores(tenants: Any, method: str) -> None:
+def test_database_calls_reveal_nothing_of_other_stores(tenants: Any, method: str) -> None:
     _, mine, folder = tenants
     check_same_refusal(lambda other: DATABASE[method](mine, other, folder))
 
 
 @pytest.mark.parametrize("method", STORE)
-def test_a_store_tells_nothing_of_others(tenants: Any, method: str) -> None:
+def test_store_calls_reveal_nothing_of_other_stores(tenants: Any, method: str) -> None:
     _, mine, _ = tenants
     check_same_refusal(lambda other: STORE[method](mine.store(other)))
 
 
-def test_lists_show_the_own_store_only(tenants: Any) -> None:
+def test_lists_show_only_the_tenants_store(tenants: Any) -> None:
     database, mine, _ = tenants
     assert len(database.list_stores()) >= 200  # another test may have created one more
     assert list(mine.list_stores(system=True)) == [MINE]
@@ -162,14 +162,14 @@ def test_lists_show_the_own_store_only(tenants: Any) -> None:
     assert SECRET not in repr([event.json() for event in mine.audit()])
 
 
-def test_a_backup_is_not_restored_over_rights(tenants: Any) -> None:
+def test_a_backup_is_not_restored_beyond_the_tokens_rights(tenants: Any) -> None:
     """Without `as_` it has the id of the other store, which only the file tells."""
     _, mine, folder = tenants
     with pytest.raises(pyesdb.AccessDenied, match="may not manage store 'tenant-8'"):
         mine.restore_backup(folder / "backup")
 
 
-def test_a_backup_does_not_bring_the_template_of_others(tenants: Any) -> None:
+def test_a_backup_does_not_import_the_template_of_others(tenants: Any) -> None:
     """Its settings could be read from the new store."""
     database, _, folder = tenants
     token = operations.add_token(database, "next", stores=["tenant-7", "new"], may=["manage"])
@@ -181,11 +181,11 @@ def test_a_backup_does_not_bring_the_template_of_others(tenants: Any) -> None:
         db.restore_backup(folder / "backup", as_="new")
 
 
-def test_the_default_store_is_the_own_one(tenants: Any) -> None:
+def test_the_default_store_is_the_tenants_own(tenants: Any) -> None:
     assert tenants[1].store().stats().events == 1
 
 
-def test_what_concerns_the_whole_database_needs_an_administrator(tenants: Any) -> None:
+def test_operations_on_the_whole_database_need_an_administrator(tenants: Any) -> None:
     _, mine, _ = tenants
     for refused in (
         lambda: mine.save_template("small", max_events=1),
@@ -198,7 +198,7 @@ def test_what_concerns_the_whole_database_needs_an_administrator(tenants: Any) -
             refused()
 
 
-def test_templates_of_others_cannot_be_told_from_missing_ones(tenants: Any) -> None:
+def test_templates_of_others_look_like_missing_ones(tenants: Any) -> None:
     _, mine, _ = tenants
     told = {
         call(partial(mine.update_store, MINE, template=name)).replace(name, "X")
@@ -244,7 +244,7 @@ def test_a_store_that_moved_to_another_tenant_does_not_name_it(tenants: Any) -> 
         assert "tenant-6x" not in repr([event.json() for event in moved])
 
 
-def test_the_limit_of_stores_does_not_tell_how_many_there_are(tmp_path: Path) -> None:
+def test_the_limit_of_stores_does_not_reveal_their_number(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data", config={"max_stores": 4}) as database:
         for name in ("a", "b", "c"):
             database.create_store(name)
@@ -275,7 +275,7 @@ RIGHTS: dict[str, tuple[set[str], dict[str, Callable[[Any], Any]]]] = {
 
 
 @pytest.mark.parametrize("right", ["read", "write", "manage", "admin"])
-def test_a_token_may_do_what_its_rights_say(database: Any, right: str) -> None:
+def test_a_token_can_do_exactly_what_its_rights_allow(database: Any, right: str) -> None:
     database.store().append("order-1", NewEvent("E"))
     token = operations.add_token(database, "some", stores=["*"], may=[right])
     with serving(database) as server, pyesdb.open(server.url(token)) as db:

@@ -269,7 +269,7 @@ def test_a_client_gets_the_secret_that_ends_its_connection_and_begins_no_other_c
     assert database.store().version("s") == 0
 
 
-def test_expired_tokens_keep_the_server_closed_and_the_directory_is_the_way_back(
+def test_expired_tokens_keep_the_server_closed_until_one_is_added_locally(
     clock: Clock, database: Any
 ) -> None:
     add(database, "ops", may="admin")

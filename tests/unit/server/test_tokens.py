@@ -21,13 +21,15 @@ def add(database: Any, name: str = "billing", stores: Any = ("*",), may: Any = (
     return operations.add_token(database, name, stores=stores, may=may)
 
 
-def test_a_token_lets_its_client_in(database: Any, server: Serving) -> None:
+def test_a_valid_token_is_accepted(database: Any, server: Serving) -> None:
     with pyesdb.open(server.url(add(database))) as db:
         assert list(db.list_stores()) == ["default"]
 
 
 @pytest.mark.parametrize("token", ["", "pyesdb_wrong", "%20", "\u00e4"])
-def test_without_a_valid_token_nobody_gets_in(database: Any, server: Serving, token: str) -> None:
+def test_a_client_without_a_valid_token_is_refused(
+    database: Any, server: Serving, token: str
+) -> None:
     add(database)
     with pytest.raises(pyesdb.Unauthenticated, match="token"):
         pyesdb.open(server.url(token))
@@ -83,7 +85,7 @@ def test_a_rotated_token_replaces_the_old_one(database: Any, server: Serving) ->
         assert list(db.list_stores()) == ["default"]
 
 
-def test_an_administrator_adds_tokens_from_afar(database: Any, server: Serving) -> None:
+def test_an_administrator_adds_tokens_remotely(database: Any, server: Serving) -> None:
     with pyesdb.open(server.url(add(database, "ops", may=["admin"]))) as db:
         token = add(db, "billing", ["default"], ["write"])
         assert [found.name for found in operations.tokens(db)] == ["billing", "ops"]
@@ -103,7 +105,7 @@ def test_changes_of_tokens_are_in_the_audit(database: Any, server: Serving) -> N
     assert removed.metadata["server"]["pid"]
 
 
-def test_a_name_is_used_once(database: Any) -> None:
+def test_token_names_are_unique(database: Any) -> None:
     add(database)
     with pytest.raises(pyesdb.ConflictError, match="rotate it"):
         add(database)
@@ -173,7 +175,7 @@ def test_a_token_that_a_killed_server_has_left_counts_as_none(
             assert list(db.list_stores()) == ["default"]
 
 
-def test_without_tokens_everybody_gets_in_until_the_first_one_is_added(database: Any) -> None:
+def test_a_server_is_open_until_the_first_token_is_added(database: Any) -> None:
     with serving(database, open_to_all=True) as server:
         with pyesdb.open(server.url()) as db:
             db.create_store("a")
@@ -192,7 +194,7 @@ def test_a_token_without_a_host_is_not_looked_up_as_a_name() -> None:
     assert secret not in str(refused.value)
 
 
-def test_the_secret_of_a_cluster_makes_the_first_token(database: Any) -> None:
+def test_the_secret_of_a_cluster_can_create_the_first_token(database: Any) -> None:
     secret = "the secret of a cluster"
     with serving(database, cluster=secret) as server:
         with pytest.raises(pyesdb.Unauthenticated):
@@ -215,7 +217,7 @@ def test_the_secret_of_a_cluster_makes_the_first_token(database: Any) -> None:
         ("ws", "", False, False),
     ],
 )
-def test_it_is_refused_when_others_can_read_it(
+def test_the_cluster_secret_is_refused_over_an_unprotected_connection(
     database: Any, scheme: str, host: str, in_clear: bool, accepted: bool
 ) -> None:
     tokens = Authenticator(database._backend.node, cluster="secret", cluster_in_clear=in_clear)

@@ -40,21 +40,21 @@ def test_kurrentdbs_metadata_may_be_any_json(tmp_path: Path, metadata: str) -> N
 
 
 @pytest.mark.parametrize("line", ["port = 1", 'host = "a"', "insecure = true"])
-def test_an_option_above_its_table(tmp_path: Path, line: str) -> None:
+def test_an_option_outside_its_table_is_explained(tmp_path: Path, line: str) -> None:
     (tmp_path / "a.toml").write_text(f"{line}\n[serve]\n")
     with pytest.raises(pyesdb.InvalidConfig, match=r"below the line \[serve\]"):
         pyesdb.open(tmp_path / "data", config=tmp_path / "a.toml")
 
 
 @pytest.mark.parametrize("host", ["::1", "::1:2115", "0:0:0:0:0:0:0:1"])
-def test_an_ipv6_address_without_brackets(host: str) -> None:
+def test_an_ipv6_address_without_brackets_is_refused(host: str) -> None:
     with pytest.raises(pyesdb.InvalidTarget, match="in brackets"):
         pyesdb.open(f"pyesdb://{host}")
     with pytest.raises(pyesdb.RequestError, match="in brackets"):
         members._parse_member(f"a={host}")
 
 
-def test_sql_with_a_sitecustomize_that_prints(
+def test_sql_works_with_a_sitecustomize_that_prints(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program = "import atexit; print('a', flush=True); print('b'); atexit.register(print, 'c')"

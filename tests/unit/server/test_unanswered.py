@@ -93,7 +93,7 @@ def test_a_command_of_a_lost_connection_ends_at_its_deadline(database: Any) -> N
         until(lambda: not queued())
 
 
-def test_a_command_that_was_given_up_before_its_turn_is_not_stored(database: Any) -> None:
+def test_a_command_that_was_abandoned_before_its_turn_is_not_stored(database: Any) -> None:
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         store, over = db.store(), threading.Event()
         store.stats()
@@ -128,7 +128,7 @@ def test_an_interrupt_before_the_loop_is_woken_stops_no_later_call(
         assert "default" in db.list_stores()
 
 
-def test_a_call_beside_close_is_answered(database: Any) -> None:
+def test_a_call_that_races_with_close_is_answered(database: Any) -> None:
     """It comes when the loop of the client has stopped and is not closed yet."""
     with serving(database, open_to_all=True) as server:
         db = pyesdb.open(server.url())
@@ -192,7 +192,7 @@ def test_consumers_that_begin_together_are_all_watched(
                 assert len(known.reported) == 2
 
 
-def test_a_request_does_not_meet_its_own_success_after_a_restart(
+def test_a_repeated_request_does_not_conflict_with_its_own_success_after_a_restart(
     database: Any, server: Serving
 ) -> None:
     """The next run of the server finds in the catalog what the former one has carried out."""
@@ -216,7 +216,7 @@ def test_a_request_does_not_meet_its_own_success_after_a_restart(
     ("given", "least", "most"),
     [({}, 15, 60), ({"timeout": 120}, 60, 120), ({"timeout": 15.0}, 0, 15)],
 )
-def test_the_timeout_of_a_client_goes_before_that_of_the_store(
+def test_the_timeout_of_a_client_overrides_the_timeout_of_the_store(
     database: Any,
     server: Serving,
     monkeypatch: pytest.MonkeyPatch,

@@ -14,7 +14,7 @@ from pyesdb.engine.shipping import packing
 from tests.support.shipping import Site, bucket_content
 
 
-def test_a_former_id_does_not_reach_the_later_events(site: Site) -> None:
+def test_a_previous_id_does_not_reach_the_later_events(site: Site) -> None:
     """Rights belong to ids, so a token for the former id must not read them."""
     before = site.write("acme", "a")
     site.clock.move(seconds=1)

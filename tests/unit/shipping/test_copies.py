@@ -34,7 +34,7 @@ def copy(site: Site, tmp_path: Path) -> Iterator[pyesdb.Database]:
         "backup erase unknown --yes",
     ],
 )
-def test_a_copy_erases_nothing_and_says_so(
+def test_a_copy_erases_nothing_and_reports_that(
     site: Site, copy: pyesdb.Database, tmp_path: Path, words: str
 ) -> None:
     before, shell = files_in(site.bucket), Shell(tmp_path / "copy")

@@ -124,7 +124,7 @@ def test_a_source_without_its_log_is_not_reported_as_erased(
 
 
 @pytest.mark.parametrize("change", ["stop", "new url", "other spelling", "and back"])
-def test_a_former_url_is_named_until_it_is_forgotten(site: Site, change: str) -> None:
+def test_a_previous_url_is_named_until_it_is_forgotten(site: Site, change: str) -> None:
     site.write("acme", "needle")
     site.shipper.close()
     if change == "stop":

@@ -51,7 +51,7 @@ def kill_at(step: int, patch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_a_shipper_is_killed_after_each_step(tmp_path: Path, clock: Clock) -> None:
+def test_a_shipper_recovers_from_a_kill_after_each_step(tmp_path: Path, clock: Clock) -> None:
     step = 0
     for step in count():
         with closing(Site(tmp_path / str(step), clock)) as site:

@@ -42,7 +42,7 @@ def test_an_idle_shipper_refills_an_emptied_bucket(
     assert caplog.text.count("has disappeared") == 1
 
 
-def test_advice_refers_to_the_bucket(site: Site) -> None:
+def test_the_advice_refers_to_the_bucket(site: Site) -> None:
     site.write("acme", "first")
     shell = Shell(site.data.with_name("new"))
     for command in (("store", "restore"), ("backup", "list"), ("backup", "test")):

@@ -30,7 +30,7 @@ def test_packs_are_joined_in_the_order_in_which_nodes_saw_them(site: Site) -> No
         site.restored("acme")
 
 
-def test_another_node_ships_what_the_home_has_not(site: Site) -> None:
+def test_another_node_ships_the_entries_that_the_home_node_has_not(site: Site) -> None:
     site.write("acme", "a")
     continue_as(site, "other", is_home=False)
     with site.shipper.running():

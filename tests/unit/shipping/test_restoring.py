@@ -102,7 +102,7 @@ def test_a_tenant_needs_the_right_on_the_id_of_that_time(site: Site, is_dry_run:
             restore(both, "acme-shop", before, "acme-older")
 
 
-def test_a_former_owner_does_not_reach_the_time_before_the_next_round(site: Site) -> None:
+def test_a_previous_owner_does_not_reach_the_time_before_the_next_round(site: Site) -> None:
     site.write("globex", "a")
     site.clock.move(seconds=1)
     site.db.remove_store("globex")
@@ -205,7 +205,7 @@ def test_finished_stores_share_one_line(site: Site, new: Shell, source: str) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("words", [(), ("--store", "acme", "--as", "copy")])
-def test_a_dry_run_foresees_stores_times_and_bytes(
+def test_a_dry_run_predicts_stores_times_and_bytes(
     site: Site, new: Shell, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
 ) -> None:
     def read(*arguments: Any) -> Any:
@@ -251,7 +251,7 @@ def test_a_dry_run_fails_where_the_restore_would(site: Site, new: Shell) -> None
         assert error["code"] == "corrupt"
 
 
-def test_a_dry_run_of_files(site: Site, new: Shell) -> None:
+def test_a_dry_run_of_backup_files_changes_nothing(site: Site, new: Shell) -> None:
     time = site.write("acme", "a")
     operations.back_up(site.db, files := site.data.with_name("files"))
     path = operations.newest_backups(files)["acme"]

@@ -26,7 +26,7 @@ from tests.support.waiting import until
 SECOND = timedelta(seconds=1)
 
 
-def test_everything_comes_back_with_the_newest_tokens(site: Site) -> None:
+def test_everything_is_restored_with_the_newest_tokens(site: Site) -> None:
     db = site.db
     db.save_template("small", max_events=99)
     db.create_store("acme", template="small", description="early")
@@ -104,7 +104,7 @@ def test_a_round_writes_one_pack_and_an_idle_round_sends_nothing(
     assert not site.window("a").gaps
 
 
-def test_there_is_no_journal_while_it_is_off(site: Site) -> None:
+def test_there_is_no_journal_while_shipping_is_off(site: Site) -> None:
     site.write("acme", "a", ship=False)
     assert not list(site.data.rglob("journal*"))
     site.shipper.ship()

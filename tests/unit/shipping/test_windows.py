@@ -60,7 +60,9 @@ def test_a_shorter_window_applies_after_a_day(site: Site, value: str, shown: str
     assert site.window("acme").since > first
 
 
-def test_a_slip_in_a_variable_can_be_corrected(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_mistake_in_a_variable_can_be_corrected(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     first, shell = write_weeks(site, window=timedelta(days=90)), Shell(site.data)
     monkeypatch.setenv("PYESDB_BACKUP_WINDOW", "90")
     shell("backup", "ship", site.url, "--once")
@@ -74,7 +76,7 @@ def test_a_slip_in_a_variable_can_be_corrected(site: Site, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-def test_a_rebuilt_catalog_does_not_apply_a_slip(site: Site) -> None:
+def test_a_rebuilt_catalog_does_not_apply_a_mistaken_window(site: Site) -> None:
     first = write_weeks(site, window=timedelta(days=90))
     operations.ship(site.db, site.url, window=3)
     site.close()

@@ -73,7 +73,7 @@ def test_streams_have_their_state_and_erased_names_are_left_out(run: Run) -> Non
 
 
 @pytest.mark.parametrize("view", VIEWS)
-def test_the_listed_columns_are_those_of_the_file(run: Run, view: str) -> None:
+def test_the_listed_columns_match_the_file(run: Run, view: str) -> None:
     assert len(run(f"SELECT * FROM {view}").rows[0]) == len(VIEWS[view])
     assert (
         run(f"SELECT * FROM {view}").rows == run(f"SELECT {','.join(VIEWS[view])} FROM {view}").rows
@@ -204,7 +204,7 @@ def test_no_cell_of_csv_is_a_formula(text: str) -> None:
     assert csv_lines([text], [[text]]) == [f'"\'{text}"'] * 2
 
 
-def test_values_in_csv_and_json() -> None:
+def test_values_are_encoded_for_csv_and_json() -> None:
     row = (-1, -0.5, None, "", 'a,"b"', b"\xfb\xff", float("-inf"))
     assert csv_lines("a", [row])[1] == '-1,-0.5,,"","a,""b""","\'+/8=","\'-Infinity"'
     found = json_rows(SqlResult((), [row], truncated=False, head=0))

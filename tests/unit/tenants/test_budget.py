@@ -155,7 +155,7 @@ def test_an_invalid_budget_is_refused(data_dir: Path, value: object) -> None:
         ("nonsense", {"memory.max": ""}, None),
     ],
 )
-def test_the_memory_limit_of_a_container(
+def test_the_memory_limit_of_a_container_is_detected(
     tmp_path: Path, groups: str, limits: dict[str, str], expected: int | None
 ) -> None:
     files = {f"sys/fs/cgroup/{name}": text for name, text in limits.items()}

@@ -65,7 +65,7 @@ def test_cached_names_count_and_are_dropped(database: Any) -> None:
     assert runtime.memory < before + 250_000
 
 
-def test_a_small_store_empties_its_log_before_it_closes_unless_the_log_was_replaced(
+def test_a_small_store_empties_its_wal_before_it_closes_unless_it_was_replaced(
     database: Any, monkeypatch: Any
 ) -> None:
     intact, replaced = written_stores(database, 4)[2:]

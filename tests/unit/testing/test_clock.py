@@ -12,7 +12,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.testing import frozen_clock
 
 
-def test_created_is_the_moment_at_which_it_stands() -> None:
+def test_created_is_the_time_of_the_frozen_clock() -> None:
     with frozen_clock() as clock, pyesdb.open(":memory:") as db:
         store = db.store()
         store.append("s", [NewEvent("A"), NewEvent("B")])
@@ -30,7 +30,7 @@ def test_created_is_the_moment_at_which_it_stands() -> None:
         assert clock.now == late - timedelta(days=300)
 
 
-def test_afterwards_the_clock_before_goes_on() -> None:
+def test_the_previous_clock_is_restored_afterwards() -> None:
     with frozen_clock(datetime(2040, 1, 1, tzinfo=UTC)) as outer:
         with frozen_clock() as inner:
             assert now_us() * 1000 == inner.ns()
@@ -39,7 +39,7 @@ def test_afterwards_the_clock_before_goes_on() -> None:
     assert first != outer.ns() // 1000
 
 
-def test_what_is_delivered_again_waits_for_the_clock() -> None:
+def test_a_redelivery_waits_for_the_clock() -> None:
     with frozen_clock() as clock, pyesdb.open(":memory:") as db:
         store = db.store()
         store.append("s", NewEvent("A"))

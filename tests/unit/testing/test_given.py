@@ -58,7 +58,7 @@ def test_new_events_are_given_as_they_are_recorded() -> None:
     assert seen[0].created.tzinfo is not None
 
 
-def test_the_state_can_be_looked_at() -> None:
+def test_the_state_can_be_inspected() -> None:
     assert given(SEATS).state == Seats([])
     assert given(SEATS, sold(0), Sold(1)).state == Seats([0, 1])
 
@@ -92,7 +92,7 @@ def test_recorded_events_are_given_as_handle_folds_them() -> None:
         assert given(decider, *typed.read("s"), Sold(2), types=types).state == [*folded, Sold(2)]
 
 
-def test_new_events_are_compared_by_what_was_given_not_by_id() -> None:
+def test_new_events_are_compared_by_content_and_not_by_id() -> None:
     def decide(seats: Seats) -> list[NewEvent]:
         return [sold(0, tags=["hall"], metadata={"by": "me"})]
 
@@ -136,7 +136,7 @@ def test_order_and_number_count() -> None:
 
 
 @pytest.mark.parametrize("nothing", [None, [], ()], ids=repr)
-def test_nothing(nothing: Any) -> None:
+def test_then_nothing_requires_an_empty_decision(nothing: Any) -> None:
     given(SEATS).when(lambda seats: nothing).then_nothing()
     fails(given(SEATS).when(lambda seats: Sold(1)).then_nothing, "+ Sold(seat=1)")
 
@@ -145,7 +145,7 @@ def none_left(seats: Seats) -> None:
     raise SoldOut("none left")
 
 
-def test_raises() -> None:
+def test_raises_checks_the_type_and_text_of_the_error() -> None:
     case = given(SEATS).when(none_left)
     error = case.raises(SoldOut, match="none")
     assert isinstance(error, SoldOut)
@@ -158,7 +158,7 @@ def test_raises() -> None:
     )  # fmt: skip
 
 
-def test_an_error_that_was_not_expected_is_raised_itself() -> None:
+def test_an_unexpected_error_propagates() -> None:
     case = given(SEATS).when(none_left)
     with pytest.raises(SoldOut):
         case.then(Sold(1))
@@ -202,7 +202,7 @@ def test_generators_and_coroutines_decide() -> None:
     asyncio.run(in_a_loop())
 
 
-def test_what_a_store_would_refuse_is_refused() -> None:
+def test_events_that_a_store_would_refuse_are_refused() -> None:
     with pytest.raises(pyesdb.InvalidEvent):
         given(SEATS).when(lambda seats: 5).then()
 

@@ -80,7 +80,7 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Any:
 
 @pytest.mark.parametrize("bad", [*BAD_LINES.values(), *BAD_CLOUD.values()],
                          ids=[*BAD_LINES, *(f"cloud {name}" for name in BAD_CLOUD)])  # fmt: skip
-def test_a_bad_line_is_named_and_what_stands_before_it_is_stored(
+def test_a_bad_line_is_named_and_the_lines_before_it_are_stored(
     target: pyesdb.Database, tmp_path: Path, bad: object
 ) -> None:
     cloud = any(bad is one for one in BAD_CLOUD.values())
@@ -120,7 +120,7 @@ FIRST: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("name", FIRST)
-def test_something_else_is_refused_by_name(two: Two, tmp_path: Path, name: str) -> None:
+def test_another_kind_of_file_is_refused_by_name(two: Two, tmp_path: Path, name: str) -> None:
     content = FIRST[name]
     if name == "newer version":
         export_events(two[0], tmp_path / "e")
@@ -136,7 +136,7 @@ def test_something_else_is_refused_by_name(two: Two, tmp_path: Path, name: str) 
     "content",
     [b"", b"\n \r\n", gzip.compress(b"", mtime=0), b"[]\n", b"\xef\xbb\xbf", b"stream,type\n"],
 )
-def test_a_file_without_events_has_none(two: Two, content: bytes) -> None:
+def test_a_file_without_events_imports_nothing(two: Two, content: bytes) -> None:
     result = import_events(two[1], io.BytesIO(content))
     assert (result.events, result.skipped, result.position) == (0, 0, 0)
 
@@ -151,7 +151,7 @@ CUTS: dict[str, Callable[[list[bytes]], bytes]] = {
 
 @pytest.mark.parametrize("packed", [False, True])
 @pytest.mark.parametrize("cut", CUTS)
-def test_a_cut_off_export_is_noticed_and_can_be_gone_on_with(
+def test_a_truncated_export_is_detected_and_can_be_resumed(
     two: Two, exported: Path, tmp_path: Path, cut: str, packed: bool
 ) -> None:
     a, b = two
@@ -209,7 +209,7 @@ def reorder(parts: list[bytes]) -> list[bytes]:
     ],
     ids=["swapped", "more behind the end", "twice", "id null", "no id", "foreign trailer"],
 )
-def test_lines_that_were_moved_or_changed(two: Two, exported: Path, spoil: Any) -> None:
+def test_moved_or_changed_lines_are_detected(two: Two, exported: Path, spoil: Any) -> None:
     spoiled = b"".join(spoil(exported.read_bytes().splitlines(keepends=True)))
     exported.write_bytes(spoiled)
     with pytest.raises(InvalidExport, match="line"):
@@ -225,7 +225,7 @@ def lines_without(line: bytes, key: bytes) -> list[bytes]:
     return [json.dumps(document).encode() + b"\n"]
 
 
-def test_blank_lines_behind_an_export_are_nothing(two: Two, exported: Path) -> None:
+def test_blank_lines_after_an_export_are_ignored(two: Two, exported: Path) -> None:
     exported.write_bytes(exported.read_bytes() + b"\n \r\n")
     import_events(two[1], exported)
     assert kept(two[1]) == kept(two[0])

@@ -15,7 +15,7 @@ from tests.support.transfer.fixtures import fill, kept
 Two = tuple[pyesdb.Store, pyesdb.Store]
 
 
-def test_a_selection_with_ids_order_and_time(two: Two) -> None:
+def test_a_copy_of_a_selection_keeps_ids_order_and_time(two: Two) -> None:
     a, b = two
     fill(a, 20)
     chosen = select.pattern(stream="s-*") & select.tags("n:1")
@@ -25,7 +25,7 @@ def test_a_selection_with_ids_order_and_time(two: Two) -> None:
 
 
 @pytest.mark.parametrize("by_file", [False, True])
-def test_what_is_hidden_stays_behind(two: Two, tmp_path: Path, *, by_file: bool) -> None:
+def test_hidden_events_are_not_copied(two: Two, tmp_path: Path, *, by_file: bool) -> None:
     a, b = two
     for stream in ("back", "deleted", "truncated", "counted", "tombstoned", "kept"):
         a.append(stream, [NewEvent("T", {"n": n}) for n in range(4)])
@@ -54,7 +54,7 @@ def test_what_is_hidden_stays_behind(two: Two, tmp_path: Path, *, by_file: bool)
     assert transfer("three") == 1
 
 
-def test_called_again_it_brings_what_is_new(two: Two) -> None:
+def test_a_repeated_copy_adds_only_new_events(two: Two) -> None:
     a, b = two
     fill(a)
     assert [copy_events(a, b).events for _ in range(2)] == [10, 0]
@@ -65,14 +65,14 @@ def test_called_again_it_brings_what_is_new(two: Two) -> None:
     assert kept(b) == kept(a)
 
 
-def test_between_two_positions(two: Two) -> None:
+def test_a_copy_can_be_limited_to_a_range_of_positions(two: Two) -> None:
     a, b = two
     fill(a)
     assert copy_events(a, b, after=2, before=6).events == 3
     assert kept(b) == kept(a, after=2, before=6)
 
 
-def test_many_stores_into_one(tmp_path: Path) -> None:
+def test_many_stores_can_be_copied_into_one(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         one = db.create_store("one")
         sources = [db.create_store(f"store-{n}") for n in range(3)]
@@ -87,13 +87,13 @@ def test_many_stores_into_one(tmp_path: Path) -> None:
             assert moved == kept(source)
 
 
-def test_a_store_and_itself(two: Two) -> None:
+def test_a_store_cannot_be_copied_into_itself(two: Two) -> None:
     a, _ = two
     with pytest.raises(pyesdb.RequestError, match="itself"):
         copy_events(a, a)
 
 
-def test_a_name_that_meant_another_store(two: Two, tmp_path: Path) -> None:
+def test_a_source_id_of_another_store_is_a_conflict(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a)
     copy_events(a, b, source_id="mine")
@@ -104,7 +104,7 @@ def test_a_name_that_meant_another_store(two: Two, tmp_path: Path) -> None:
     assert kept(b) == kept(a)
 
 
-def test_what_the_target_refuses(two: Two) -> None:
+def test_a_refusal_of_the_target_is_raised(two: Two) -> None:
     a, b = two
     a.append("x", NewEvent("T"))
     b.append("x", NewEvent("T"))

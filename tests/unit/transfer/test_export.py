@@ -19,7 +19,7 @@ from tests.support.transfer.fixtures import fill, kept
 Two = tuple[pyesdb.Store, pyesdb.Store]
 
 
-def test_the_answer_says_what_was_written(two: Two, tmp_path: Path) -> None:
+def test_the_result_describes_the_export(two: Two, tmp_path: Path) -> None:
     a, _ = two
     fill(a)
     result = export_events(a, tmp_path / "a.jsonl")
@@ -29,7 +29,7 @@ def test_the_answer_says_what_was_written(two: Two, tmp_path: Path) -> None:
     assert (result.source, result.digest) == (header["source"], trailer["blake2b"])
 
 
-def test_a_part_of_the_store(two: Two, tmp_path: Path) -> None:
+def test_a_part_of_the_store_can_be_exported(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a)
     chosen = select.pattern(stream="s-*") & select.tags("n:0")
@@ -40,7 +40,7 @@ def test_a_part_of_the_store(two: Two, tmp_path: Path) -> None:
     assert kept(b) == kept(a, select=chosen, after=2, before=8)
 
 
-def test_an_empty_store_and_an_empty_selection(two: Two, tmp_path: Path) -> None:
+def test_an_empty_store_and_an_empty_selection_export_nothing(two: Two, tmp_path: Path) -> None:
     a, b = two
     for n, target in enumerate((None, select.event_type("None"))):
         assert export_events(a, tmp_path / str(n), select=target).events == 0
@@ -90,7 +90,7 @@ def test_one_odd_event_does_not_block_cloudevents(two: Two, tmp_path: Path) -> N
     assert [e.data for e in b.read("s")] == [e.data for e in a.read("s")]
 
 
-def test_unknown_format_and_missing_directory(two: Two, tmp_path: Path) -> None:
+def test_an_unknown_format_and_a_missing_directory_are_refused(two: Two, tmp_path: Path) -> None:
     a, _ = two
     wrong: Any = "csv"
     with pytest.raises(pyesdb.RequestError, match="jsonl"):
@@ -101,7 +101,7 @@ def test_unknown_format_and_missing_directory(two: Two, tmp_path: Path) -> None:
         import_events(a, tmp_path / "missing")
 
 
-def test_events_appended_meanwhile_are_for_the_next_export(two: Two, tmp_path: Path) -> None:
+def test_events_appended_meanwhile_are_left_to_the_next_export(two: Two, tmp_path: Path) -> None:
     a, _ = two
     a.append("s", [NewEvent("T", b"x" * 200) for _ in range(3000)])
     seen: list[tuple[int, int]] = []
@@ -116,7 +116,7 @@ def test_events_appended_meanwhile_are_for_the_next_export(two: Two, tmp_path: P
 
 
 @pytest.mark.parametrize("named", [False, True])
-def test_pipes(two: Two, named: bool) -> None:
+def test_export_and_import_work_through_pipes(two: Two, named: bool) -> None:
     """What stdin and stdout are, or <(command): no size, no way back."""
     a, b = two
     fill(a)

@@ -51,7 +51,9 @@ ENCODINGS = ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
     ("name", "encoding"),
     [*((name, "utf-8") for name in SHAPES), *(("lines", other) for other in ENCODINGS)],
 )
-def test_json_of_any_shape_and_encoding(store: pyesdb.Store, name: str, encoding: str) -> None:
+def test_json_of_any_shape_and_encoding_is_imported(
+    store: pyesdb.Store, name: str, encoding: str
+) -> None:
     import_events(store, io.BytesIO(SHAPES[name].encode(encoding)))
     assert [(e.stream, e.json()) for e in store.read_all()] == [
         (event["stream"], event["data"]) for event in EVENTS
@@ -59,7 +61,9 @@ def test_json_of_any_shape_and_encoding(store: pyesdb.Store, name: str, encoding
 
 
 @pytest.mark.parametrize("indent", [None, 2])
-def test_cloudevents_one_by_one_and_as_a_batch(store: pyesdb.Store, indent: int | None) -> None:
+def test_cloudevents_are_imported_singly_and_as_a_batch(
+    store: pyesdb.Store, indent: int | None
+) -> None:
     events = [
         {"specversion": "1.0", "id": f"{n}", "source": "/x", "type": "T", "subject": "s"}
         for n in range(3)
@@ -119,7 +123,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_what_is_wrong_with_json_is_named_with_its_line(store: pyesdb.Store, name: str) -> None:
+def test_a_json_error_is_reported_with_its_line(store: pyesdb.Store, name: str) -> None:
     content, message = FAULTS[name]
     with pytest.raises(InvalidExport, match=message):
         import_events(store, io.BytesIO(content.encode()))
@@ -136,19 +140,19 @@ TIMES = [
 
 
 @pytest.mark.parametrize("time", TIMES)
-def test_times_of_databases(store: pyesdb.Store, time: Any) -> None:
+def test_time_formats_of_databases_are_parsed(store: pyesdb.Store, time: Any) -> None:
     assert read(store, json.dumps({**ROW, "time": time})).time == NOON
 
 
 @pytest.mark.parametrize(
     "time", ["2024-01-31T12:00:00", "31.01.2024", "01/02/2024 12:00", 7, "noon"]
 )
-def test_times_that_may_mean_something_else_are_refused(store: pyesdb.Store, time: Any) -> None:
+def test_ambiguous_times_are_refused(store: pyesdb.Store, time: Any) -> None:
     with pytest.raises(InvalidExport, match="line 1: time "):
         import_events(store, io.BytesIO(json.dumps({**ROW, "time": time}).encode()))
 
 
-def test_null_is_nothing(store: pyesdb.Store) -> None:
+def test_null_counts_as_an_omitted_field(store: pyesdb.Store) -> None:
     nothing = dict.fromkeys(["metadata", "tags", "time", "id", "content_type", "data_base64"])
     event = read(store, json.dumps({**ROW, **nothing}))
     assert (event.json(), event.metadata, event.tags) == (ZOE, {}, ())
@@ -170,7 +174,7 @@ def test_a_text_that_may_be_json_is_not_guessed(store: pyesdb.Store) -> None:
     assert event.json() == '{"n":1}'
 
 
-def test_text_of_another_type_is_the_text(store: pyesdb.Store) -> None:
+def test_text_of_another_content_type_is_stored_as_is(store: pyesdb.Store) -> None:
     event = read(store, json.dumps({**ROW, "content_type": "text/xml", "data": '<a b="ü"/>'}))
     assert (event.data.decode(), event.content_type) == ('<a b="ü"/>', "text/xml")
 
@@ -199,14 +203,14 @@ SPELLED = {
     ("name", "encoding"),
     [*((name, "utf-8") for name in SPELLED), *(("as it is", other) for other in ENCODINGS)],
 )
-def test_csv_as_people_save_it(store: pyesdb.Store, name: str, encoding: str) -> None:
+def test_csv_from_common_tools_is_imported(store: pyesdb.Store, name: str, encoding: str) -> None:
     event = read(store, SPELLED[name], encoding)
     assert (event.stream, event.type, event.time) == ("order-1", "OrderPlaced", NOON)
     assert (event.json(), event.tags) == (ZOE, ("eu",))
 
 
 @pytest.mark.parametrize("delimiter", ";\t|")
-def test_csv_with_another_delimiter(store: pyesdb.Store, delimiter: str) -> None:
+def test_csv_may_have_another_delimiter(store: pyesdb.Store, delimiter: str) -> None:
     rows = [["type", "stream", "data"], ["T", "s", '"{""a"": [1, 2]}"']]
     event = read(store, "\r\n".join(map(delimiter.join, rows)))
     assert event.json() == {"a": [1, 2]}
@@ -231,7 +235,7 @@ BAD_CSV = {
 
 
 @pytest.mark.parametrize("name", BAD_CSV)
-def test_what_is_wrong_with_csv_is_named_with_its_line(store: pyesdb.Store, name: str) -> None:
+def test_a_csv_error_is_reported_with_its_line(store: pyesdb.Store, name: str) -> None:
     content, message = BAD_CSV[name]
     with pytest.raises(InvalidExport, match=message):
         read(store, content)
@@ -270,7 +274,7 @@ def test_text_in_a_table_may_have_line_ends(store: pyesdb.Store) -> None:
     assert event.data == b'a "b"\r\nc'
 
 
-def test_a_last_line_that_was_cut_is_told_apart_from_a_bad_one(
+def test_a_truncated_last_line_is_distinguished_from_a_bad_one(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
     file = lines(tmp_path / "x", *counted(3))
@@ -296,6 +300,6 @@ class Terminal(io.BytesIO):
         return line
 
 
-def test_the_end_of_a_terminal_is_the_end(store: pyesdb.Store) -> None:
+def test_end_of_input_on_a_terminal_ends_the_import(store: pyesdb.Store) -> None:
     typed = Terminal(b'{"stream":"s",\n"type":"T"}\n')
     assert import_events(store, typed).events == 1

@@ -39,7 +39,7 @@ def test_importing_twice_stores_each_event_once(two: Two, tmp_path: Path) -> Non
     assert kept(b) == kept(a)
 
 
-def test_a_later_export_goes_on_behind_an_earlier_one(two: Two, tmp_path: Path) -> None:
+def test_a_later_export_continues_after_an_earlier_one(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a, 5)
     import_events(b, export(a, tmp_path / "a.jsonl"))
@@ -54,7 +54,9 @@ def test_a_later_export_goes_on_behind_an_earlier_one(two: Two, tmp_path: Path) 
     assert kept(b) == kept(a)
 
 
-def test_the_end_first_and_then_the_whole_loses_nothing(two: Two, tmp_path: Path) -> None:
+def test_importing_the_end_and_then_the_whole_export_loses_nothing(
+    two: Two, tmp_path: Path
+) -> None:
     a, b = two
     fill(a)
     rest = export(a, tmp_path / "rest.jsonl", after=7)
@@ -126,7 +128,7 @@ def test_batches_stay_within_the_limits_of_the_target(tmp_path: Path) -> None:
         assert kept(b) == kept(a)
 
 
-def test_what_the_target_refuses_stops_the_import_behind_a_prefix(two: Two, tmp_path: Path) -> None:
+def test_a_refusal_of_the_target_stops_the_import_after_a_prefix(two: Two, tmp_path: Path) -> None:
     a, b = two
     for stream in ("x", "x", "y", "x", "z", "x"):
         a.append(stream, NewEvent("T"))
@@ -140,7 +142,7 @@ def test_what_the_target_refuses_stops_the_import_behind_a_prefix(two: Two, tmp_
         assert b.tracked(export_events(a, io.BytesIO()).source) == 3
 
 
-def test_lines_without_header(two: Two, tmp_path: Path) -> None:
+def test_lines_without_a_header_are_imported_and_resumed(two: Two, tmp_path: Path) -> None:
     _, b = two
     file = lines(tmp_path / "x.jsonl", *counted(5))
     first = import_events(b, file)
@@ -171,7 +173,7 @@ def test_one_name_for_two_files_is_a_conflict(two: Two, tmp_path: Path) -> None:
     assert import_events(b, longer, source_id="weekly").events == 9
 
 
-def test_a_history_that_went_another_way_is_a_conflict(two: Two, tmp_path: Path) -> None:
+def test_a_diverged_history_is_a_conflict(two: Two, tmp_path: Path) -> None:
     """Two copies of one directory, which were both written afterwards."""
     a, b = two
     fill(a, 4)
@@ -189,7 +191,7 @@ def test_a_history_that_went_another_way_is_a_conflict(two: Two, tmp_path: Path)
         import_events(b, io.BytesIO(forged), allow_partial=True)
 
 
-def test_what_was_imported_may_be_truncated_or_deleted_later(two: Two, tmp_path: Path) -> None:
+def test_imported_events_may_be_truncated_or_deleted_later(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a, 6)
     file = export(a, tmp_path / "a.jsonl")
@@ -202,7 +204,7 @@ def test_what_was_imported_may_be_truncated_or_deleted_later(two: Two, tmp_path:
     assert import_events(b, file).skipped == 6
 
 
-def test_events_that_stand_at_the_end_of_their_stream_are_known(two: Two, tmp_path: Path) -> None:
+def test_events_already_at_the_end_of_their_stream_are_duplicates(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a, 4, streams=1)
     file = export(a, tmp_path / "a.jsonl")
@@ -212,7 +214,7 @@ def test_events_that_stand_at_the_end_of_their_stream_are_known(two: Two, tmp_pa
     assert kept(b) == kept(a)
 
 
-def test_writers_of_the_same_stream_do_not_disturb(
+def test_concurrent_writers_of_the_same_stream_do_not_disturb_an_import(
     two: Two, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, b = two

@@ -13,7 +13,7 @@ from pyesdb.transfer import copy_events, export_events, import_events
 
 
 @pytest.mark.parametrize("way", ["jsonl", "cloudevents", "copy"])
-def test_odd_events_are_taken_along(
+def test_malformed_events_are_transferred_unchanged(
     two: tuple[pyesdb.Store, pyesdb.Store], tmp_path: Path, way: Any
 ) -> None:
     a, b = two

@@ -134,7 +134,7 @@ ROWS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_an_event_of_another_store(store: pyesdb.Store, name: str) -> None:
+def test_json_rows_of_other_event_stores_are_imported(store: pyesdb.Store, name: str) -> None:
     row, metadata = ROWS[name]
     event = one(store, json.dumps(row))
     assert (event.stream, event.type, event.id) == ("order-1", "Placed", UUID(ID))
@@ -143,7 +143,7 @@ def test_an_event_of_another_store(store: pyesdb.Store, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["message-db", "Marten", "Axon"])
-def test_the_same_as_csv(store: pyesdb.Store, name: str) -> None:
+def test_csv_rows_of_other_event_stores_are_imported(store: pyesdb.Store, name: str) -> None:
     """As COPY ... WITH (FORMAT csv, HEADER) and spreadsheets write it."""
     row, metadata = ROWS[name]
     event = one(store, table(row))
@@ -164,7 +164,7 @@ def table(row: dict[str, Any]) -> str:
     return text.getvalue()
 
 
-def test_eventsourcingdb(store: pyesdb.Store) -> None:
+def test_the_output_of_eventsourcingdb_is_imported(store: pyesdb.Store) -> None:
     """What its API prints: events among the heartbeats of the connection."""
     cloud = {
         "specversion": "1.0", "id": "0", "time": "2024-01-31T12:00:00.5Z", "source": "/shop",
@@ -184,7 +184,7 @@ def test_eventsourcingdb(store: pyesdb.Store) -> None:
         import_events(store, io.BytesIO(broken.encode()))
 
 
-def test_the_library_eventsourcing(store: pyesdb.Store) -> None:
+def test_rows_of_the_eventsourcing_library_are_imported(store: pyesdb.Store) -> None:
     """Stored as `pyesdb.eventsourcing` does it, so that an application goes on with them."""
     rows = [
         {
@@ -231,7 +231,9 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_would_be_misread_is_refused_with_its_line(store: pyesdb.Store, name: str) -> None:
+def test_a_row_that_would_be_misread_is_refused_with_its_line(
+    store: pyesdb.Store, name: str
+) -> None:
     rows, message = BAD[name]
     content = "\n".join(map(json.dumps, rows()))
     with pytest.raises(InvalidExport, match=f"line 2: .*{message}"):
@@ -239,6 +241,6 @@ def test_what_would_be_misread_is_refused_with_its_line(store: pyesdb.Store, nam
     assert len(store.read_all().to_list()) == 1
 
 
-def test_events_of_nobody_are_refused_with_the_names_they_have(store: pyesdb.Store) -> None:
+def test_rows_of_an_unknown_format_are_refused_with_their_field_names(store: pyesdb.Store) -> None:
     with pytest.raises(InvalidExport, match=r"Axon, KurrentDB, .+'kind', 'when'"):
         import_events(store, io.BytesIO(b'{"when": 1, "kind": 2}'))

@@ -30,7 +30,7 @@ PACKERS = {"gzip": gzip.compress, "zstd": zstd.compress}
 
 
 @pytest.mark.parametrize("name", PACKERS)
-def test_a_compressed_file_is_told_by_its_content(two: Two, tmp_path: Path, name: str) -> None:
+def test_a_compressed_file_is_detected_by_its_content(two: Two, tmp_path: Path, name: str) -> None:
     a, b = two
     fill(a)
     export_events(a, tmp_path / "a.jsonl")
@@ -44,7 +44,7 @@ def test_a_compressed_file_is_told_by_its_content(two: Two, tmp_path: Path, name
 
 
 @pytest.mark.parametrize("name", PACKERS)
-def test_damaged_and_cut_compression_is_named(two: Two, tmp_path: Path, name: str) -> None:
+def test_damaged_and_truncated_compression_is_reported(two: Two, tmp_path: Path, name: str) -> None:
     file = lines(tmp_path / "x", *counted(1000))
     packed = bytearray(PACKERS[name](file.read_bytes()))
     file.write_bytes(packed[:-20])

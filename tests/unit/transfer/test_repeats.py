@@ -44,7 +44,7 @@ OTHERS = {
 
 @pytest.mark.parametrize("piped", [False, True])
 @pytest.mark.parametrize("name", OTHERS)
-def test_another_file_that_begins_alike_is_never_passed_over(
+def test_another_file_with_the_same_beginning_is_never_skipped(
     store: pyesdb.Store, tmp_path: Path, name: str, piped: bool
 ) -> None:
     first, second = OTHERS[name]
@@ -74,7 +74,9 @@ def test_a_file_may_be_repeated_and_grow(store: pyesdb.Store, tmp_path: Path, pi
         assert stored(store) == list(range(count))
 
 
-def test_a_shorter_file_with_the_same_events_is_known(store: pyesdb.Store, tmp_path: Path) -> None:
+def test_a_shorter_file_with_the_same_events_is_recognized(
+    store: pyesdb.Store, tmp_path: Path
+) -> None:
     for count in (5, 2):
         import_events(store, lines(tmp_path / "x", *readings(*range(count))))
     assert stored(store) == [0, 1, 2, 3, 4]
@@ -103,7 +105,7 @@ def written(documents: Documents, end: str = "\n", **how: Any) -> bytes:
 
 @pytest.mark.parametrize("ids", [False, True])
 @pytest.mark.parametrize("name", REWRITES)
-def test_a_file_that_another_program_wrote_anew_goes_on(
+def test_a_file_that_another_program_rewrote_is_resumed(
     store: pyesdb.Store, tmp_path: Path, name: str, ids: bool
 ) -> None:
     documents = readings(0, 1, 2, 3, metadata={"by": "ü"})
@@ -116,7 +118,9 @@ def test_a_file_that_another_program_wrote_anew_goes_on(
     assert stored(store) == [0, 1, 2, 3]
 
 
-def test_a_mended_line_goes_on_after_what_was_stored(store: pyesdb.Store, tmp_path: Path) -> None:
+def test_a_repaired_line_resumes_after_the_stored_events(
+    store: pyesdb.Store, tmp_path: Path
+) -> None:
     content = written(readings(0, 1)) + b"{oops}\n" + written(readings(3))
     (tmp_path / "x").write_bytes(content)
     with pytest.raises(InvalidExport, match="line 3"):
@@ -128,7 +132,7 @@ def test_a_mended_line_goes_on_after_what_was_stored(store: pyesdb.Store, tmp_pa
 
 
 @pytest.mark.parametrize("ids", [False, True])
-def test_a_correction_of_what_is_stored_is_told(
+def test_a_correction_of_a_stored_event_is_reported(
     store: pyesdb.Store, tmp_path: Path, ids: bool
 ) -> None:
     documents = named(readings(0, 1, 2)) if ids else readings(0, 1, 2)
@@ -158,7 +162,7 @@ def test_a_file_whose_beginning_was_changed_is_not_stored_again(
     assert import_events(store, tmp_path / "x", source_id="all of it").events == count + 1
 
 
-def test_small_files_may_share_an_event_that_says_little(
+def test_small_files_may_share_an_event_without_id_or_time(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
     for first in (1, 2, 3):
@@ -169,7 +173,9 @@ def test_small_files_may_share_an_event_that_says_little(
         import_events(store, lines(tmp_path / "x", *readings(5), *timed))
 
 
-def test_what_the_target_forgot_is_not_stored_again(store: pyesdb.Store, tmp_path: Path) -> None:
+def test_events_that_the_target_has_removed_are_not_stored_again(
+    store: pyesdb.Store, tmp_path: Path
+) -> None:
     """Meters keep their readings for a while; their file grows for years."""
     import_events(store, lines(tmp_path / "x", *readings(*range(6))))
     store.truncate_stream("meter-7", before_version=6)
@@ -198,7 +204,7 @@ def stored_by_0_1_0(store: pyesdb.Store, file: Path, count: int, source: str | N
 
 @pytest.mark.parametrize("source", [None, "nightly"])
 @pytest.mark.parametrize("name", ["compact", "ends of Windows", "no end"])
-def test_an_import_that_version_0_1_0_began_goes_on(
+def test_an_import_that_version_0_1_0_began_is_resumed(
     store: pyesdb.Store, tmp_path: Path, name: str, source: str | None
 ) -> None:
     file = lines(tmp_path / "x", *readings(*range(5)))
@@ -222,7 +228,7 @@ def test_an_import_of_version_0_1_0_is_compared_line_by_line(
     assert stored(store) == [0, 3, 5, 0, 8]
 
 
-def test_version_0_1_0_finds_how_far_this_one_came(store: pyesdb.Store, tmp_path: Path) -> None:
+def test_version_0_1_0_can_resume_a_current_import(store: pyesdb.Store, tmp_path: Path) -> None:
     """It may import the same file beside this one: names, numbers and ids are the same."""
     file = lines(tmp_path / "x", *readings(0, 1))
     import_events(store, file)
@@ -233,7 +239,7 @@ def test_version_0_1_0_finds_how_far_this_one_came(store: pyesdb.Store, tmp_path
     assert last.id == uuid5(NAMESPACE_URL, f"{name}\n2\n{second.decode()}")
 
 
-def test_an_import_that_was_killed_is_looked_up(
+def test_a_killed_import_is_resumed_from_the_stored_events(
     store: pyesdb.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The proof is written at the end, after the batches."""
@@ -249,7 +255,7 @@ def test_an_import_that_was_killed_is_looked_up(
     assert stored(store) == list(range(7))
 
 
-def test_a_frozen_store_answers_for_what_it_has(tmp_path: Path) -> None:
+def test_a_frozen_store_recognizes_events_that_it_already_has(tmp_path: Path) -> None:
     file = lines(tmp_path / "x", *readings(0, 1, 2))
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         store = db.create_store("a")

@@ -70,7 +70,7 @@ def lines_of(file: bytes) -> list[dict[str, Any]]:
 )  # fmt: skip
 @given(st.lists(placed, min_size=1, max_size=8))
 @pytest.mark.slow
-def test_every_event_comes_back_byte_by_byte(
+def test_every_event_round_trips_byte_by_byte(
     kept_two: Two, given_events: list[tuple[str | None, NewEvent]]
 ) -> None:
     """Each example goes on behind the last one."""
@@ -87,7 +87,7 @@ def test_every_event_comes_back_byte_by_byte(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_nasty_data_of_every_kind(two: Two, kind: str) -> None:
+def test_malformed_data_of_every_kind_round_trips(two: Two, kind: str) -> None:
     a, b = two
     for data in NASTY:
         a.append("s", NewEvent._as_stored("T", data, kind))
@@ -98,7 +98,9 @@ def test_nasty_data_of_every_kind(two: Two, kind: str) -> None:
     assert [(e.data, e.content_type) for e in b.read_all()] == [(data, kind) for data in NASTY]
 
 
-def test_what_is_new_in_the_target(two: Two, tmp_path: Path) -> None:
+def test_imported_events_get_new_versions_positions_and_created_times(
+    two: Two, tmp_path: Path
+) -> None:
     a, b = two
     fill(a)
     b.append("s-0", NewEvent("Earlier"))
@@ -110,7 +112,7 @@ def test_what_is_new_in_the_target(two: Two, tmp_path: Path) -> None:
     assert all(e.created > a.info().created for e in b.read_all())
 
 
-def test_json_stands_in_the_file_as_json(two: Two, tmp_path: Path) -> None:
+def test_json_is_embedded_in_the_file_as_json(two: Two, tmp_path: Path) -> None:
     a, _ = two
     a.append("s", NewEvent("T", b'{"z" : 1,  "a":1.50}', content_type="application/json"))
     a.append("s", NewEvent("T", b"\x00"))
@@ -122,7 +124,7 @@ def test_json_stands_in_the_file_as_json(two: Two, tmp_path: Path) -> None:
     assert json.loads(trailer)["pyesdb_export_end"] == 2
 
 
-def test_compressed_files_are_equal_each_time_and_read_whatever_their_name(
+def test_compressed_files_are_reproducible_and_read_under_any_name(
     two: Two, tmp_path: Path
 ) -> None:
     a, b = two
@@ -138,7 +140,7 @@ def test_compressed_files_are_equal_each_time_and_read_whatever_their_name(
     assert kept(b) == kept(a)
 
 
-def test_cloudevents_keep_what_cloudevents_can_say(two: Two, tmp_path: Path) -> None:
+def test_cloudevents_keep_all_fields_that_the_format_supports(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a)
     result = export_events(a, tmp_path / "a.ce.jsonl", format="cloudevents")
@@ -150,7 +152,7 @@ def test_cloudevents_keep_what_cloudevents_can_say(two: Two, tmp_path: Path) -> 
     assert import_events(b, tmp_path / "a.ce.jsonl").skipped == 10
 
 
-def test_cloudevents_of_others(two: Two, tmp_path: Path) -> None:
+def test_cloudevents_from_other_producers_are_imported(two: Two, tmp_path: Path) -> None:
     foreign = {"specversion": "1.0", "id": "17", "source": "/shop", "type": "order.paid",
                "subject": "order-17", "data": {"total": 30}}  # fmt: skip
     path = tmp_path / "foreign.jsonl"

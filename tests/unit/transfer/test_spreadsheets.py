@@ -78,7 +78,7 @@ def test_a_position_that_may_not_be_an_integer_is_refused(
         "2024-01-31 1:00:00 pm +01",
     ],
 )
-def test_times_of_spreadsheets(text: str) -> None:
+def test_time_formats_of_spreadsheets_are_parsed(text: str) -> None:
     assert parse_time(text, "time", utc=True) == NOON
 
 
@@ -101,7 +101,7 @@ def test_a_date_with_dots_begins_with_the_day() -> None:
         pytest.param("9" * 5000, "is not a time", id="too many digits"),
     ],
 )
-def test_uncertain_times_are_refused(text: str, reason: str) -> None:
+def test_ambiguous_times_are_refused(text: str, reason: str) -> None:
     with pytest.raises(pyesdb.InvalidEvent, match=reason):
         parse_time(text, "time")
 

@@ -31,7 +31,7 @@ def rows(path: Path, text: str) -> list[tuple[Any, ...]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", [0, 1])
-def test_a_fork_at_any_position(tmp_path: Path, first: int) -> None:
+def test_a_fork_at_any_position_verifies(tmp_path: Path, first: int) -> None:
     source, copy = tmp_path / "store.db", tmp_path / "copy.db"
     lab = Lab(source)
     fill(lab)

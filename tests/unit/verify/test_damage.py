@@ -34,7 +34,7 @@ def path(whole: Path, tmp_path: Path) -> Path:
     return Path(shutil.copy(whole, tmp_path / "store.db"))
 
 
-def test_a_whole_file_verifies(path: Path) -> None:
+def test_an_intact_file_verifies(path: Path) -> None:
     found = verify_file(path, IDENTITY)
     assert told(found) == []
     assert found.ok
@@ -64,7 +64,7 @@ def test_a_flipped_byte_in_any_page_is_found_and_the_page_named(
     assert verify_file(path, IDENTITY).ok
 
 
-def test_behind_a_damaged_page_it_goes_on(path: Path) -> None:
+def test_verification_continues_past_a_damaged_page(path: Path) -> None:
     """Two damaged leaves of the table of events: both named, and what lies behind them is read."""
     lab = Lab(path)
     leaves = lab.rows(
@@ -94,7 +94,7 @@ def test_a_shortened_file_is_found(path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"not a database" * 1000, b"\0" * 8192])
-def test_what_is_no_store_at_all_is_told(path: Path, content: bytes) -> None:
+def test_a_file_that_is_not_a_store_is_reported(path: Path, content: bytes) -> None:
     path.write_bytes(content)
     found = verify_file(path, IDENTITY)
     assert not found.ok
@@ -230,7 +230,7 @@ def test_logical_damage_is_found_and_named(path: Path, kind: str) -> None:
         ("sqlite_autoindex_tag_1", "", ["while reading tag | "]),
     ],
 )
-def test_an_index_that_disagrees_with_its_table(
+def test_an_index_that_disagrees_with_its_table_is_found(
     path: Path, index: str, text: str, said: list[str]
 ) -> None:
     if text:

@@ -37,7 +37,7 @@ def test_a_damaged_header_hides_no_other_damage(data_dir: Path) -> None:
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize("content", [b"nothing of ours" * 5000, bytes(8192), b"short"], ids=len)
-def test_a_file_without_a_header_is_damaged_and_left_as_it_is(
+def test_a_file_without_a_header_is_damaged_and_left_unchanged(
     data_dir: Path, content: bytes, *, read_only: bool
 ) -> None:
     path = with_flipped_header(data_dir, 0, 1)

@@ -46,7 +46,7 @@ def logged(directory: Path) -> set[int]:
     return {int.from_bytes(log[at : at + 4]) for at in range(32, len(log), PAGE + 24)}
 
 
-def test_a_torn_page_that_the_log_has_is_no_damage(cut: Path) -> None:
+def test_a_torn_page_that_the_wal_has_is_not_damage(cut: Path) -> None:
     pages = range(1, file_of(cut).stat().st_size // PAGE + 1)
     torn = logged(cut).intersection(pages)
     assert len(torn) > 3
@@ -55,7 +55,7 @@ def test_a_torn_page_that_the_log_has_is_no_damage(cut: Path) -> None:
     assert verified(cut) == (True, [])
 
 
-def test_a_file_that_had_no_time_to_grow_is_no_damage(cut: Path, data_dir: Path) -> None:
+def test_a_file_that_had_no_time_to_grow_is_not_damage(cut: Path, data_dir: Path) -> None:
     header = file_of(data_dir).read_bytes()[:PAGE]  # of the file that was closed, and has grown
     with file_of(cut).open("r+b") as file:
         file.write(header)
@@ -63,7 +63,7 @@ def test_a_file_that_had_no_time_to_grow_is_no_damage(cut: Path, data_dir: Path)
     assert verified(cut) == (True, [])
 
 
-def test_a_page_that_the_log_does_not_have_stays_a_finding(cut: Path) -> None:
+def test_a_torn_page_that_the_wal_lacks_is_a_finding(cut: Path) -> None:
     with closing(sqlite3.connect(f"file:{file_of(cut)}?immutable=1", uri=True)) as plain:
         table = "SELECT rootpage FROM sqlite_schema WHERE name = 'delivery_behind'"
         (lost,) = plain.execute(table).fetchone()  # one that an open does not need

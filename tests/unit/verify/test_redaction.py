@@ -229,7 +229,7 @@ def test_a_damaged_append_gets_no_new_digest(tmp_path: Path) -> None:
     lab.close()
 
 
-def test_a_limit_counts_before_the_open_store_has_heard_of_it(
+def test_a_limit_applies_before_the_open_store_has_loaded_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """In a cluster, another node may have changed the setting a moment ago."""

@@ -158,7 +158,7 @@ def test_a_change_drops_the_queued_events(db: pyesdb.Database, change: str) -> N
     assert ([(c.after, c.events) for c in pulled.commits], named(pulled)) == ([(2, [])], ["t-1"])
 
 
-def test_a_token_gets_and_claims_only_what_it_may(db: pyesdb.Database) -> None:
+def test_a_token_gets_and_claims_only_the_stores_that_it_may_access(db: pyesdb.Database) -> None:
     worker = FakeWorker(db, may_read=lambda id_: id_ != "t-1", may_write=lambda id_: id_ != "t-2")
     other = FakeWorker(db, "b")
     other.credit = Credit(0, 0)

@@ -128,7 +128,7 @@ def test_a_report_needs_the_rights_of_its_token_and_the_declared_projections() -
     assert {one.store_id: one.paused for one in worker.stores} == {"read-only": (0,), "own": ()}
 
 
-def test_a_worker_is_running_silent_stopped_or_gone() -> None:
+def test_a_worker_is_reported_as_running_silent_stopped_or_gone() -> None:
     workers = registry.WorkerRegistry()
     _, silent, stopped, gone = (connect(workers) for _ in range(4))
     silent.notified_at = time.monotonic() - registry.SILENT_S

@@ -76,7 +76,7 @@ def test_a_complete_report_drops_the_stores_that_it_lacks() -> None:
     assert (schedule.status(0).stores, take(schedule).tenant.is_removed) == (1, True)
 
 
-def test_a_progress_covers_only_earlier_reports() -> None:
+def test_progress_covers_only_earlier_reports() -> None:
     schedule = started("a")
     tenant = take(schedule).tenant
     tenant.progress = tenant.reports, Reached(7, 3)
