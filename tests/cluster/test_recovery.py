@@ -31,7 +31,7 @@ from pyesdb.engine.node.replicas.catalog import renew_catalog
 from pyesdb.engine.node.replicas.files import list_copies, set_aside
 from pyesdb.engine.store.offline.commit import commit_into, last_entry
 from pyesdb.model.calls.administration import ListCopies
-from pyesdb.model.calls.commands import append_events, stream_append
+from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState

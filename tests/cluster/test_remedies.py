@@ -33,7 +33,7 @@ from pyesdb.engine.node.replicas import reconciler
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.commit import commit_into
 from pyesdb.engine.store.writing.follower import ReplicaState
-from pyesdb.model.calls.commands import RaiseMachine, append_events, catalog_command, stream_append
+from pyesdb.model.commands import RaiseMachine, append_events, catalog_command, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.results import CopyState

@@ -25,7 +25,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite.connection import Connection
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline.commit import commit_into, last_entry
-from pyesdb.model.calls.commands import Barrier, with_digest
+from pyesdb.model.commands import Barrier, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.operations.cluster import describe
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule

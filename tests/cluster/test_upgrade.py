@@ -33,7 +33,8 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.sqlite import formats
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.calls.administration import RestoreExpiringTokens
-from pyesdb.model.calls.commands import (
+from pyesdb.model.catalog_summary import TokenDigest
+from pyesdb.model.commands import (
     EventKeys,
     Nack,
     RaiseMachine,
@@ -43,7 +44,6 @@ from pyesdb.model.calls.commands import (
     with_digest,
     with_keys,
 )
-from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.server.calls.shared import ServiceOptions
 from tests.support.cli.command_tree import ANSWERS

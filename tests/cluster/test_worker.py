@@ -15,7 +15,7 @@ from pyesdb import NewEvent, select
 from pyesdb.cluster.logs.receiver import EntryReceiver
 from pyesdb.engine.node.watching.feeds import FeedHub
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls.commands import Claim, ClaimNew
+from pyesdb.model.commands import Claim, ClaimNew
 from pyesdb.worker import Worker
 from tests.support.cluster.placement import hosts
 from tests.support.cluster.served import Served, overview

@@ -13,7 +13,7 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls.commands import Claim
+from pyesdb.model.commands import Claim
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from tests.support.contract.tools import one
 

@@ -17,7 +17,7 @@ import pyesdb
 from pyesdb import select
 from pyesdb.api.consuming import consumer as steps
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls import commands
+from pyesdb.model import commands
 from pyesdb.runtime.concurrency.timer import timer
 from tests.support.contract.consuming import SOON_S, seen, taken
 from tests.support.contract.leases import later, until  # noqa: F401  (a fixture)

@@ -13,7 +13,7 @@ from pyesdb import Append, Decider, NewEvent, select
 from pyesdb.api.aio.store import AsyncStore
 from pyesdb.api.sync.store import Store
 from pyesdb.engine.store.writing import batch, proposer
-from pyesdb.model.calls.commands import AppendEvents
+from pyesdb.model.commands import AppendEvents
 from tests.support.contract.shop import Renamed, versioned
 from tests.support.tracing import Traces
 

@@ -19,7 +19,7 @@ from pyesdb import NewEvent, RequestError, Token
 from pyesdb.engine.node import staging
 from pyesdb.engine.sqlite import backup_format
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.calls.commands import Seal, catalog_command
+from pyesdb.model.commands import Seal, catalog_command
 from tests.support.contract.tools import everything, new_events, positions, versions
 
 TRAILER = Struct(">8sIQ32s")

@@ -9,9 +9,9 @@ from uuid import UUID
 from msgspec import UNSET
 
 from pyesdb.api.typed import Types, resolve_selector
+from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.appends import Append, EventEncoder, limit_error, part_of, target_of
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls.outcomes import Appended, Outcome
 from pyesdb.model.calls.queries import Recorded
 from pyesdb.model.checks import check_int, check_uuid

@@ -7,9 +7,9 @@ from typing import Any
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.appends import limit_error
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import RecoverStream
 from pyesdb.model.calls.browsing import PositionsAt

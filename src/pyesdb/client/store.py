@@ -16,9 +16,9 @@ from pyesdb.client.link import OutgoingCall
 from pyesdb.client.read_ahead import AFTER_PAGES, ReadAhead
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import Job
-from pyesdb.model.calls.commands import AppendEvents, Command
 from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused, error_of
 from pyesdb.model.checks import check_progress
+from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import ConnectionLost, PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.results import ScavengeResult

@@ -17,9 +17,9 @@ from pyesdb.engine.node.full_disk import FREEING
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading.read import Read
 from pyesdb.model.calls.administration import Job, Request
-from pyesdb.model.calls.commands import AppendEvents, Command
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.calls.queries import Query, ReadAll, ReadStream, Sql
+from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.model.errors import DiskFull
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.states import StreamVersion

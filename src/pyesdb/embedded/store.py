@@ -17,15 +17,15 @@ from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, create
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.calls.administration import Job, RecoverStream, Redaction, Scavenge, Verify
-from pyesdb.model.calls.commands import (
+from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.calls.queries import Poll, Query, ReadAll, ReadStream, Sql
+from pyesdb.model.commands import (
     TRACES_SINCE,
     TRACESTATE_SINCE,
     AppendEvents,
     Command,
     SetStreamMetadata,
 )
-from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.calls.queries import Poll, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
 from pyesdb.model.formats.traceparents import is_trace_context

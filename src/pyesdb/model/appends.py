@@ -2,8 +2,8 @@
 
 from typing import Any, Protocol
 
+from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.calls import commands as c
 from pyesdb.model.checks import check_int
 from pyesdb.model.error_text import THE_CALL, named
 from pyesdb.model.errors import LimitExceeded, RequestError

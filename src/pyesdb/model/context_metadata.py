@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyesdb.model import limits
 from pyesdb.model.appends import limit_error
-from pyesdb.model.calls.commands import AppendEvents, StreamAppend, stream_append
+from pyesdb.model.commands import AppendEvents, StreamAppend, stream_append
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record
 from pyesdb.model.formats import encoding

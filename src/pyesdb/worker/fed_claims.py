@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from pyesdb.api.consuming.consumer import WARN_EVERY_S, warn_of_slow_handler
 from pyesdb.api.consuming.in_flight import Choice
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.feeds import (
     ACK_DELAY_MAX_S,
     DATA,

@@ -16,7 +16,7 @@ from pyesdb.api import requests
 from pyesdb.api.consuming.claims import Ask, Step, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.for_workers import EitherBackend
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.feeds import FedSubscription
 from pyesdb.model.errors import SubscriptionRemoved

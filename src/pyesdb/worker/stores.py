@@ -13,7 +13,7 @@ from pyesdb.api.for_workers import (
     watched_backend,
 )
 from pyesdb.model.calls import queries as q
-from pyesdb.model.calls.commands import AppendEvents
+from pyesdb.model.commands import AppendEvents
 from pyesdb.model.context_metadata import ContextMetadata, to_context
 from pyesdb.model.events import cause_metadata
 from pyesdb.projections.checkpoint import History

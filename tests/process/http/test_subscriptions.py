@@ -21,7 +21,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.api.aio import batch
 from pyesdb.api.aio.consumer import AsyncConsumer
 from pyesdb.client.store import AsyncRemoteStore
-from pyesdb.model.calls.commands import Claim
+from pyesdb.model.commands import Claim
 from tests.support.server.api import Api, Shop, api, ok, positions, problem, shop
 from tests.support.server.http import http_client, http_server, raw_request, read_to_end
 from tests.support.waiting import until

@@ -17,9 +17,9 @@ from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model.calls import commands as c
-from pyesdb.model.calls.commands import set_expiry
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Done, Outcome
+from pyesdb.model.commands import set_expiry
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 from tests.support.machine.digest import logical_digest

@@ -14,7 +14,7 @@ from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.engine.log.contract import Batch
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.calls.commands import Barrier, Entry, encode_entry, with_digest
+from pyesdb.model.commands import Barrier, Entry, encode_entry, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.runtime.telemetry.clock import now_us
 

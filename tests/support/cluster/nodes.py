@@ -33,7 +33,7 @@ from pyesdb.engine.node import directory
 from pyesdb.engine.node.backups.backup import write_backup
 from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.calls.administration import ListCopies
-from pyesdb.model.calls.commands import RaiseMachine, catalog_command
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
 from tests.support.cluster.ports import free_ports

@@ -9,7 +9,7 @@ from uuid import UUID
 import pyesdb
 from pyesdb import StreamState, operations, select
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.versions import ANY
 
 HERE = Path(__file__).parent

@@ -24,7 +24,7 @@ from pyesdb.engine.machine import transaction
 from pyesdb.engine.node import directory
 from pyesdb.engine.node.catalog import actor
 from pyesdb.engine.sqlite import files
-from pyesdb.model.calls.commands import EventKeys, event_key, with_keys
+from pyesdb.model.commands import EventKeys, event_key, with_keys
 from pyesdb.runtime.telemetry.clock import set_source
 from tests.support.golden.look import HERE, continued, look
 

@@ -10,7 +10,7 @@ import msgspec
 
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.events import Record
 from pyesdb.model.limits import EXPIRES_US

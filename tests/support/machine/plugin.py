@@ -69,7 +69,7 @@ class Recorder:
 
         `begins`: the table meta, if this is the first entry that is applied to its file.
         """
-        from pyesdb.model.calls.commands import Adopt, encode_entry
+        from pyesdb.model.commands import Adopt, encode_entry
 
         if self.paused or (begins is None and before not in self._nodes):
             return  # another process wrote what is before it

@@ -24,10 +24,10 @@ import msgspec
 from pyesdb.engine.sqlite import files, statements
 from pyesdb.engine.store.offline.identity import begin_after
 from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.calls import commands as c
-from pyesdb.model.calls.commands import decode_entry
 from pyesdb.model.calls.validation import admit
+from pyesdb.model.commands import decode_entry
 from pyesdb.model.errors import PyesdbError
 from tests.support.machine.digest import dump, logical_digest
 

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any
 
 from pyesdb import Selector, select
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Done, Outcome, Refused
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 from tests.support.machine.lab import SECOND, Lab, event, value

@@ -18,7 +18,7 @@ from pyesdb.engine.log.periods import Period
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.proposer import Proposer
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.errors import Internal
 from pyesdb.model.results import CopyState
 from pyesdb.model.versions import ANY

@@ -18,7 +18,7 @@ from pyesdb.engine.store.health import Health
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.engine.store.writing.proposer import Proposer
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.errors import DatabaseClosed, Internal
 from tests.support.replicated.simulated import FaultRates, SharedLog

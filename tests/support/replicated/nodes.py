@@ -16,7 +16,7 @@ from pyesdb.engine.node.cluster.replication import NewStream, OnCreated
 from pyesdb.engine.node.directory import is_database
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.offline.commit import incarnation_of, last_entry
-from pyesdb.model.calls.commands import RaiseMachine, catalog_command
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.runtime.telemetry.clock import now_us

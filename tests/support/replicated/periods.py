@@ -26,7 +26,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.applier import Applier, Control
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import DatabaseClosed, Internal, Unavailable
 from pyesdb.model.limits import POSITION_MAX

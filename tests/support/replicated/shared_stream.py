@@ -16,7 +16,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
 from pyesdb.engine.log.periods import LogRecord, Period, Progress
 from pyesdb.engine.log.sharing import shared_key
-from pyesdb.model.calls.commands import Barrier, Entry, with_digest
+from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import Corrupt, LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from tests.support.replicated import short_logs

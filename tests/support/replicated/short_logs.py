@@ -21,7 +21,7 @@ from pyesdb.cluster.nats.connection import NO_MESSAGE, NO_STREAM, StreamError, S
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.calls.commands import Barrier, Entry, with_digest
+from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from tests.support.cluster.fake_stream import Pool

@@ -19,7 +19,7 @@ from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, S
 from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.part_sender import Flight, Job
 from pyesdb.engine.log.parts import Location, PartIndex
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 
 
 class FaultRates(NamedTuple):

@@ -13,8 +13,8 @@ import msgspec
 from msgspec.structs import replace
 
 import pyesdb
+from pyesdb.model import commands as c
 from pyesdb.model.calls import administration as a
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.events import Origin
 from pyesdb.model.limits import EXPIRES_US

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from pyesdb.engine.sqlite import files
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.selectors import Clause
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event, events, value

@@ -22,7 +22,7 @@ from pyesdb.cluster.nats.connection import LOG_FULL, StreamMessage
 from pyesdb.engine.log import parts
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.calls.commands import encode_entry
+from pyesdb.model.commands import encode_entry
 from pyesdb.model.errors import Unavailable
 from tests.support.replicated.shared_stream import KEY, PERIOD, Cluster, Node
 from tests.support.replicated.short_logs import SimulatedLoop, now_us

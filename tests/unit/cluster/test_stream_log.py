@@ -15,7 +15,7 @@ from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.nats.connection import LOG_FULL
 from pyesdb.engine.log.contract import Batch, NotYetError, State
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 from pyesdb.runtime.telemetry.clock import now_us
 from tests.support.cluster.fake_stream import Server, Store, proposing, run, stored, until
 

@@ -17,7 +17,7 @@ from pyesdb.engine.node import full_disk
 from pyesdb.engine.sqlite import files, wal_tail
 from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.calls.commands import Seal, catalog_command
+from pyesdb.model.commands import Seal, catalog_command
 from tests.support.crash.damaged_wal import damage_log, killed, left_with_a_flipped_page
 
 

@@ -12,7 +12,7 @@ from pyesdb.engine.log.encoding import PLAIN, EncryptingCodec, ends_period
 from pyesdb.engine.node.cluster.saved_periods import SavedPeriod, SavedPeriods
 from pyesdb.engine.store.offline.commit import last_state
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model.calls.commands import Barrier, Close, Command, catalog_command
+from pyesdb.model.commands import Barrier, Close, Command, catalog_command
 from pyesdb.model.keys import Key
 
 pytestmark = pytest.mark.encryption

@@ -11,7 +11,7 @@ from pyesdb import Fault
 from pyesdb.engine.machine import transaction
 from pyesdb.engine.store.writing import applier as applier_module
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.versions import ANY, NO_STREAM
 from tests.support.machine.lab import START, Lab, event, events, refused, stored

@@ -8,7 +8,7 @@ import pytest
 
 from pyesdb import select
 from pyesdb.engine.machine.claiming_new import EVENT_BYTES_MAX, EVENTS_MAX
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.feeds import NewClaim
 from pyesdb.model.selectors import Selector
 from pyesdb.model.versions import ANY

@@ -108,7 +108,7 @@ def test_all_clauses_share_one_scan_budget(lab: Lab, monkeypatch: pytest.MonkeyP
 
 
 def test_a_condition_skips_scavenged_events(lab: Lab) -> None:
-    from pyesdb.model.calls import commands as c
+    from pyesdb.model import commands as c
 
     lab.append("s", [event("A", tags=["x"]), event("A")])
     rule = select.tags("x")
@@ -140,7 +140,7 @@ def test_a_tag_without_later_events_answers_a_condition_early(crowded: Lab) -> N
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.parametrize("known", ["remembered", "reopened"])
 def test_a_scavenged_tag_answers_early_with_or_without_the_cache(crowded: Lab, known: str) -> None:
-    from pyesdb.model.calls import commands as c
+    from pyesdb.model import commands as c
 
     crowded.append("gone", [event("Common", tags=["rare"])])
     crowded.do(c.DeleteStream, "gone", ANY)

@@ -13,7 +13,7 @@ from pyesdb import NewerFormat
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.pending import PostedCall
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Refused
 from pyesdb.model.formats.encoding import payload_key
 from pyesdb.model.ids import uuid7_bytes

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyesdb import select
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Refused
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM

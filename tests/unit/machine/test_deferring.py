@@ -13,7 +13,7 @@ from pyesdb.engine.machine.subscriptions import DEFERRED, OVERDUE, WAKE_ROWS
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.poll import poll
 from pyesdb.engine.store.reading.read import OneConnection
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.events import Origin
 from pyesdb.model.versions import ANY

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event, refused, stored, value
 

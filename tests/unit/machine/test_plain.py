@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pyesdb import select
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 from tests.support.machine.lab import SECOND, START, Lab
 

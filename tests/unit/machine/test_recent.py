@@ -15,7 +15,7 @@ from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import fork
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import NewerFormat
 from pyesdb.model.versions import ANY

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 import pyesdb
 from pyesdb.engine.store.checking.verify import verify_file
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Done, Outcome, Refused
 from pyesdb.model.calls.validation import admit
 from pyesdb.model.results import RecoveryResult

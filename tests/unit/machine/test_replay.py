@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 import pyesdb
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from tests.support.machine.lab import Lab, event
 from tests.support.machine.plugin import Recorder, other_pythons, recording, replay
 

@@ -8,7 +8,7 @@ import pytest
 
 from pyesdb.engine.machine.append import stored_digest
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.versions import ANY, EXISTS

@@ -11,7 +11,7 @@ import pytest
 
 from pyesdb.engine.sqlite.statements import repeat_rows, statement, texts
 from pyesdb.engine.store.reading.plan import IndexWalk, StreamWalk
-from pyesdb.model.calls.commands import RaiseMachine, RecordLog
+from pyesdb.model.commands import RaiseMachine, RecordLog
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewerFormat
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.selectors import Clause, Selector, select
 from pyesdb.model.subscriptions import GENERATION

@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.machine import tidy
 from pyesdb.engine.store.checking.verify import verify_file
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.formats.encoding import payload_key
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import Lab, event, value

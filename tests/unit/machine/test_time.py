@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.versions import ANY
 from tests.support.machine.lab import SECOND, START, Lab, events, value
 

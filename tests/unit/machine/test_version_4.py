@@ -14,7 +14,7 @@ from pyesdb.engine.machine import event_keys
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import fork
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Outcome, Refused, error_of
 from pyesdb.model.calls.validation import admit
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM

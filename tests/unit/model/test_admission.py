@@ -16,8 +16,8 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.engine.machine import apply
+from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls.validation import admit
 from pyesdb.model.events import Record
 from pyesdb.model.selectors import Clause

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from pyesdb import RequestError
-from pyesdb.model.calls.commands import append_events, needs_version_4
 from pyesdb.model.calls.validation import admit
+from pyesdb.model.commands import append_events, needs_version_4
 from pyesdb.model.formats.traceparents import traceparent_in, with_traceparent
 
 PARENT = f"00-{'ab' * 16}-{'cd' * 8}-01"

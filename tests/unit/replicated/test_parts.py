@@ -15,7 +15,7 @@ import pytest
 from pyesdb.engine.log import part_sender, parts
 from pyesdb.engine.log.contract import Batch, LogStatus, NotYetError, State
 from pyesdb.engine.log.periods import End, LogRecord, Period, PeriodLog, Progress
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import NewerFormat, StoreFailed
 from pyesdb.model.versions import ANY

@@ -14,7 +14,7 @@ from pyesdb.engine.log.periods import End, LogRecord, Period
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.store.reading import progress
 from pyesdb.engine.store.writing.applier import last_close_in
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Done
 from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState

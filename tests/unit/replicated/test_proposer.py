@@ -18,7 +18,7 @@ from pyesdb.engine.log.contract import Batch, LogStatus, State
 from pyesdb.engine.store.writing import applier as applier_module
 from pyesdb.engine.store.writing import proposer
 from pyesdb.engine.store.writing.pending import RemoteCall
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Done, Refused
 from pyesdb.model.errors import (
     Corrupt,

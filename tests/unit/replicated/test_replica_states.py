@@ -12,7 +12,7 @@ import pytest
 
 from pyesdb.engine.log.contract import NotYetError
 from pyesdb.engine.store.writing.follower import TRANSITIONS, Event, Phase
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 from pyesdb.model.errors import Corrupt, DiskFull, PyesdbError
 from tests.support.replicated.members import FAULTS, START, Cluster, Member
 

@@ -16,7 +16,7 @@ from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.engine.log.sharing import SharedList, is_shared, replicas_of
 from pyesdb.engine.node.cluster.periods import log_of
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import NewerFormat, OutcomeUnknown, PyesdbError
 from pyesdb.model.versions import ANY

@@ -12,7 +12,7 @@ import pytest
 
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.store.writing import follower
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError
 from pyesdb.model.limits import EXPIRES_US

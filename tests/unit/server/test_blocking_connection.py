@@ -14,7 +14,7 @@ from websockets.sync.server import ServerConnection, serve
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.client import blocking
-from pyesdb.model.calls.commands import AppendEvents, append_events, stream_append
+from pyesdb.model.commands import AppendEvents, append_events, stream_append
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.versions import ANY
 from pyesdb.wire import codec

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from pyesdb import NewEvent, operations
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m
 from tests.support.server.direct import append_command

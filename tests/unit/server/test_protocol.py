@@ -20,7 +20,7 @@ from websockets.sync.server import serve
 import pyesdb
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import queries as q
-from pyesdb.model.calls.commands import append_events, stream_append
+from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.events import new_events
 from pyesdb.wire import codec
 from pyesdb.wire import messages as m

@@ -6,9 +6,9 @@ from typing import Any, get_args
 
 import pytest
 
+from pyesdb.model import commands as c
 from pyesdb.model.access import all_rights
 from pyesdb.model.calls import administration as a
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import AccessDenied
 from pyesdb.model.names import SYSTEM

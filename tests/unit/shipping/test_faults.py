@@ -17,7 +17,7 @@ from pyesdb import NewEvent, operations
 from pyesdb.engine.machine import apply
 from pyesdb.engine.shipping.bucket import DirectoryBucket
 from pyesdb.engine.store.writing import applier
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 from tests.support.clock import Clock
 from tests.support.shipping import Site, bucket_content, texts_in
 

@@ -18,7 +18,7 @@ from pyesdb.engine.machine.state import State
 from pyesdb.engine.shipping import bases
 from pyesdb.engine.shipping.bucket import DirectoryBucket
 from pyesdb.engine.store.writing import journal
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 from pyesdb.model.continuous_backup import parse_bucket_url
 from tests.support.shipping import Site, journal_content, texts_in
 from tests.support.waiting import until

@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb import Decider, NewEvent, select, transfer
 from pyesdb.engine.node import redaction
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from tests.support.contract.erasing import MARKER, found
 from tests.support.machine.lab import Lab, event, value
 

@@ -16,7 +16,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.watching import feed as feed_module
 from pyesdb.engine.node.watching import feeds, store_watch
 from pyesdb.engine.node.watching.feed import Rights
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.administration import Pull
 from pyesdb.model.calls.feeds import Credit, FedSubscription, FeedRequest, Pulled, Settlement
 from pyesdb.wire import codec

@@ -12,7 +12,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.watching import store_watch
 from pyesdb.engine.node.watching.feed import Rights
 from pyesdb.engine.node.watching.feeds import FeedClient
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.administration import Pull
 from pyesdb.model.calls.feeds import Credit, FeedRequest
 from pyesdb.model.ids import uuid7_bytes

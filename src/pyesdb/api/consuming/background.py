@@ -16,8 +16,8 @@ from math import inf
 
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
-from pyesdb.model.calls.commands import Command, Gone, Settle, with_digest
 from pyesdb.model.calls.outcomes import Done, Outcome, Refused, error_of
+from pyesdb.model.commands import Command, Gone, Settle, with_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.platform.mutexes import new_rlock

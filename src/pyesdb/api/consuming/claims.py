@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 from pyesdb.api.backend import RunningStore
 from pyesdb.api.consuming.background import BackgroundSender
 from pyesdb.api.consuming.in_flight import InFlight, Settlements
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.errors import OutcomeUnknown, PyesdbError

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from msgspec.structs import force_setattr
 
-from pyesdb.model.calls.commands import Nack, to_reason
+from pyesdb.model.commands import Nack, to_reason
 from pyesdb.model.errors import RequestError
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, Lease

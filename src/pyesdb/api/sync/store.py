@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from pyesdb.api.sync.consumer import Consumer
     from pyesdb.api.typed import Types
     from pyesdb.deciders.decider import CurrentState, Decider, Handled
-    from pyesdb.model.calls.commands import Command
+    from pyesdb.model.commands import Command
     from pyesdb.model.context_metadata import ContextMetadata
 
 S = TypeVar("S")

@@ -47,7 +47,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.calls.administration import UpdateStore
-from pyesdb.model.calls.commands import Command
+from pyesdb.model.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import remove_file, remove_tree

@@ -17,7 +17,7 @@ from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.node import Node
 from pyesdb.model.calls.administration import DescribeServer
-from pyesdb.model.calls.commands import RaiseMachine, catalog_command
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
 from pyesdb.runtime.telemetry.log import logger

@@ -16,7 +16,7 @@ from pyesdb.engine.log.part_log import PartLog
 from pyesdb.engine.log.parts import PeriodKey
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.node.cluster.log_records import LogRecords
-from pyesdb.model.calls.commands import Close, catalog_command
+from pyesdb.model.commands import Close, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
 

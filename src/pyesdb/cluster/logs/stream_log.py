@@ -38,7 +38,7 @@ from pyesdb.cluster.nats import connection as c
 from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
 from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.telemetry.clock import now_us

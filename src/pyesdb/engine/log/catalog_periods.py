@@ -20,7 +20,7 @@ from typing import Protocol
 
 from pyesdb.engine.log.contract import Log, LogStatus, State
 from pyesdb.engine.log.periods import FIRST, End, LogRecord, OnDone, Period, PeriodLog
-from pyesdb.model.calls.commands import Command
+from pyesdb.model.commands import Command
 
 SUCCESSOR = re.compile(r"c([0-9]+)x[0-9a-f]+")
 """The `Period.stream` of each period of the catalog except the first."""

@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from pyesdb.model.calls.commands import Command, Entry
+from pyesdb.model.commands import Command, Entry
 from pyesdb.model.errors import PyesdbError
 
 Deliver = Callable[[Sequence[Entry]], None]

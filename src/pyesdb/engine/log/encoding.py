@@ -14,7 +14,7 @@ from typing import Protocol
 
 import msgspec
 
-from pyesdb.model.calls.commands import Close, Command, Entry, decode_entry, encode_entry
+from pyesdb.model.commands import Close, Command, Entry, decode_entry, encode_entry
 from pyesdb.model.errors import Corrupt, InvalidConfig, StoreFailed
 from pyesdb.model.keys import Key
 

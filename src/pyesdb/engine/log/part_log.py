@@ -25,7 +25,7 @@ from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.part_sender import PartSender, Transport
 from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey
 from pyesdb.engine.log.periods import Progress
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 from pyesdb.model.errors import PyesdbError, StoreFailed
 from pyesdb.runtime.concurrency.weak import live_values
 from pyesdb.runtime.telemetry.log import logger

@@ -22,7 +22,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from pyesdb.engine.log.contract import Batch, Deliver, Log, LogStatus, State
-from pyesdb.model.calls.commands import Close, Command, Entry, Seal, catalog_command
+from pyesdb.model.commands import Close, Command, Entry, Seal, catalog_command
 from pyesdb.model.errors import PyesdbError, StoreFailed
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.runtime.telemetry.clock import now_us

@@ -30,7 +30,8 @@ from pyesdb.engine.machine.state import (
     Stream,
 )
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import (
+from pyesdb.model.calls.outcomes import Appended, Refused, encode_outcome
+from pyesdb.model.commands import (
     TRACES_SINCE,
     TRACESTATE_SINCE,
     AppendEvents,
@@ -38,7 +39,6 @@ from pyesdb.model.calls.commands import (
     StreamAppend,
     stream_append,
 )
-from pyesdb.model.calls.outcomes import Appended, Refused, encode_outcome
 from pyesdb.model.context_metadata import ends_with_own_keys, with_context
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes

@@ -9,8 +9,8 @@ from typing import Any
 from pyesdb.engine.machine.refusals import over_limit
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import limits
-from pyesdb.model.calls.commands import Condition
 from pyesdb.model.calls.outcomes import Refused
+from pyesdb.model.commands import Condition
 from pyesdb.model.selectors import Clause
 
 _NARROW = 256

@@ -15,7 +15,7 @@ from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import IN_FLIGHT, decode_clauses, find_by_number
 from pyesdb.engine.machine.tidy import has_pending_task
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.feeds import DATA, METADATA, EventRow, NewClaim
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.formats.encoding import decode_json

@@ -8,8 +8,8 @@ import msgspec
 from pyesdb.engine.machine import tidy
 from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
 from pyesdb.engine.machine.transaction import Tx, newer_machine_error
-from pyesdb.model.calls.commands import Adopt, Configure, RaiseMachine, Seal
 from pyesdb.model.calls.outcomes import Done
+from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
 

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import Command
 from pyesdb.model.calls.outcomes import Appended, Outcome, Refused, decode_outcome, encode_outcome
+from pyesdb.model.commands import Command
 
 RecordMap = dict[bytes, list[tuple[bytes, bytes]]]
 """Command id -> (content digest, encoded outcome), for the commands that have records."""

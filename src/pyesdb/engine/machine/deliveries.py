@@ -32,8 +32,8 @@ from pyesdb.engine.machine.subscriptions import (
 )
 from pyesdb.engine.machine.tidy import has_pending_task, is_dropping, run_pending_tasks
 from pyesdb.engine.machine.transaction import Tx
+from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.redaction import redacted_paths
 

@@ -18,8 +18,8 @@ from pyesdb.engine.machine.parts import Result
 from pyesdb.engine.machine.refusals import refuse, stream_deleted, stream_tombstoned, wrong_version
 from pyesdb.engine.machine.state import DELETED, REDACTED_AT, TOMBSTONED, Stream
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import AppendEvents, Command, EventKeys, stream_append, weight
 from pyesdb.model.calls.outcomes import Appended, Refused, decode_outcome
+from pyesdb.model.commands import AppendEvents, Command, EventKeys, stream_append, weight
 from pyesdb.model.events import Record
 from pyesdb.model.redaction import is_original
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM

@@ -13,7 +13,6 @@ from typing import Any
 from pyesdb.engine.machine.erased import KEY, MARK, erased_name
 from pyesdb.engine.machine.state import ACTIVE
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import Cleaned, Forget
 from pyesdb.model.calls.outcomes import (
     Appended,
     Done,
@@ -22,6 +21,7 @@ from pyesdb.model.calls.outcomes import (
     decode_outcome,
     encode_outcome,
 )
+from pyesdb.model.commands import Cleaned, Forget
 from pyesdb.model.refusals import NAMES
 
 FORGOTTEN = "forgotten"

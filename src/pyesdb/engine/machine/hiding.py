@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from pyesdb.engine.machine.state import Stream
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import RECOVERS_SINCE, digest_of
+from pyesdb.model.commands import RECOVERS_SINCE, digest_of
 
 _DIGEST_BYTES = 16
 

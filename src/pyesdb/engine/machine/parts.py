@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import StreamAppend
+from pyesdb.model.commands import StreamAppend
 from pyesdb.model.versions import ANY
 
 Result = tuple[int, int, int, int]

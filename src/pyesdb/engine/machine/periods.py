@@ -6,8 +6,8 @@ from typing import Any
 from msgspec import UNSET
 
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import SHARED_LIST, Close, RecordLog
 from pyesdb.model.calls.outcomes import Done
+from pyesdb.model.commands import SHARED_LIST, Close, RecordLog
 
 PERIODS_SINCE = 3
 """The first machine version of a catalog whose nodes all know these commands."""

@@ -22,8 +22,8 @@ from pyesdb.engine.machine.stored_appends import (
 )
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import limits, redaction
-from pyesdb.model.calls.commands import Redact, RedactEvents, encoded_bytes
 from pyesdb.model.calls.outcomes import Done, Refused
+from pyesdb.model.commands import Redact, RedactEvents, encoded_bytes
 from pyesdb.model.errors import LimitExceeded
 
 _STEP_BYTES = 512 << 10

@@ -25,8 +25,8 @@ from pyesdb.engine.machine.stored_appends import (
 )
 from pyesdb.engine.machine.subscriptions import decode_clauses
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import Scavenge, encoded_bytes
 from pyesdb.model.calls.outcomes import Done
+from pyesdb.model.commands import Scavenge, encoded_bytes
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_json

@@ -4,8 +4,8 @@ from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.state import RECOVERED_AT, REDACTED_AT
 from pyesdb.engine.machine.streams import get_active
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import DeleteSnapshot, RecordSnapshot
 from pyesdb.model.calls.outcomes import Done, Refused
+from pyesdb.model.commands import DeleteSnapshot, RecordSnapshot
 
 
 def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:

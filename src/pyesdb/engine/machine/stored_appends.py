@@ -5,7 +5,7 @@ from typing import Any
 from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.tidy import unfinished_indexes
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import events_digest
+from pyesdb.model.commands import events_digest
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_json, is_json
 

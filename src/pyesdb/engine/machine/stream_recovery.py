@@ -11,8 +11,8 @@ from pyesdb.engine.machine.refusals import not_found, refuse, stream_tombstoned
 from pyesdb.engine.machine.state import ACTIVE, RECOVERED_AT, TOMBSTONED, Stream
 from pyesdb.engine.machine.streams import first_created_since, increment_revision
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import RecoverStream
 from pyesdb.model.calls.outcomes import Done, Refused
+from pyesdb.model.commands import RecoverStream
 
 
 def recover(tx: Tx, command: RecoverStream) -> Done | Refused:

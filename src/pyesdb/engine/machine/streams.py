@@ -14,14 +14,14 @@ from pyesdb.engine.machine.refusals import (
 from pyesdb.engine.machine.state import ACTIVE, DELETED, REVISIONS_SINCE, TOMBSTONED, Stream
 from pyesdb.engine.machine.tidy import drop_deferred
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import (
+from pyesdb.model.calls.outcomes import Done, Refused
+from pyesdb.model.commands import (
     DeleteStream,
     Expire,
     SetStreamMetadata,
     TruncateStream,
     needs_version_3,
 )
-from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 

@@ -15,7 +15,7 @@ from pyesdb.engine.machine.subscriptions import (
     find_by_name,
 )
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat

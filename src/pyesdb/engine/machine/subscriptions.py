@@ -13,8 +13,8 @@ import msgspec
 
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import SaveSubscription
 from pyesdb.model.calls.outcomes import Refused
+from pyesdb.model.commands import SaveSubscription
 from pyesdb.model.selectors import Clause
 from pyesdb.model.subscriptions import GENERATION, Kept
 

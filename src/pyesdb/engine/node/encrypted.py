@@ -7,7 +7,7 @@ import msgspec
 from pyesdb.engine.log.encoding import ENCRYPTION_SINCE
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.sqlite.cipher import KeyCheck
-from pyesdb.model.calls.commands import RaiseMachine, catalog_command
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import NewerFormat
 
 

@@ -27,7 +27,7 @@ from pyesdb.engine.sqlite import wal_tail
 from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.errors import DiskFull, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import OPEN_OR_CREATE, allocate, free_bytes, remove_file

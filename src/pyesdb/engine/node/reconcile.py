@@ -41,7 +41,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import adopt, begin_after
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing.applier import CommitInDoubtError, Control
-from pyesdb.model.calls.commands import Seal, catalog_command
+from pyesdb.model.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,

@@ -13,8 +13,8 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.reading.answers import stream_info
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.calls import administration as a
-from pyesdb.model.calls.commands import RecoverStream, SetStreamMetadata, with_digest
 from pyesdb.model.calls.outcomes import Done
+from pyesdb.model.commands import RecoverStream, SetStreamMetadata, with_digest
 from pyesdb.model.console_records import ACTION_PREFIX
 from pyesdb.model.errors import ConflictError, NotFound, PyesdbError
 from pyesdb.model.formats.encoding import decode_exactly, encode

@@ -21,7 +21,7 @@ from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.sqlite.compacting import Compactor
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.model.calls.commands import Redact, with_digest
+from pyesdb.model.commands import Redact, with_digest
 from pyesdb.model.errors import PyesdbError, WrongExpectedVersion
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.formats.encoding import encode

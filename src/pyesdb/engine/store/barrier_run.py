@@ -4,7 +4,7 @@ A backup needs a barrier, which changes the replica's entry number and hash chai
 record, an idle store that is awake would be copied in every round.
 """
 
-from pyesdb.model.calls.commands import Barrier, Entry
+from pyesdb.model.commands import Barrier, Entry
 
 
 class BarrierRun:

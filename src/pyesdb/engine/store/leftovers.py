@@ -10,7 +10,7 @@ from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, names_deleted_str
 from pyesdb.engine.machine.scavenge import NeededEvents
 from pyesdb.engine.machine.stored_appends import record_of
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.calls.commands import Forget, with_digest
+from pyesdb.model.commands import Forget, with_digest
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
 

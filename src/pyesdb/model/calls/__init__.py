@@ -1,1 +1,1 @@
-"""Every call as data: commands, queries and administrative requests, with their answers."""
+"""Calls as data: queries and administrative requests, and the checks and outcomes of commands."""

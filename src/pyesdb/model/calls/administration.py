@@ -16,7 +16,6 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.access import AccessToken, Need, Right
 from pyesdb.model.backup_folders import BackupFolder, Lineage, check_folder
-from pyesdb.model.calls.commands import encoded_size
 from pyesdb.model.calls.feeds import (
     ConsumerId,
     Credit,
@@ -29,6 +28,7 @@ from pyesdb.model.calls.queries import Page
 from pyesdb.model.calls.worker_reports import WorkerReport
 from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest
 from pyesdb.model.checks import check_int
+from pyesdb.model.commands import encoded_size
 from pyesdb.model.config import StoreConfig, StoreSettings
 from pyesdb.model.continuous_backup import BackupStatus, BackupWindow, PlannedStore, RestoredStore
 from pyesdb.model.errors import RequestError

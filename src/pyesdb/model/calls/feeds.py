@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Meta
 
 from pyesdb.model import limits
-from pyesdb.model.calls.commands import Nack
+from pyesdb.model.commands import Nack
 from pyesdb.model.results import StoreReport
 
 WORKER_ID_BYTES = 8

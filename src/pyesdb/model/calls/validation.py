@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
+from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.calls import commands as c
 from pyesdb.model.errors import AccessDenied, InvalidConfig, InvalidEvent, RequestError
 from pyesdb.model.events import LARGE_BYTES, Record, record_bytes
 from pyesdb.model.formats.encoding import check_content_type, decode_json

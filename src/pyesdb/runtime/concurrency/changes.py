@@ -6,7 +6,7 @@ only a read, and none has to be repeated.
 
 from collections.abc import Callable, Iterable
 
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.subscriptions import GENERATION
 from pyesdb.runtime.concurrency.groups import ConsumerGroups
 from pyesdb.runtime.concurrency.signals import HeadSignal, Signal

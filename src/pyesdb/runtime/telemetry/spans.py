@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, nullco
 from functools import cache, partial, wraps
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
-from pyesdb.model.calls import commands as c
+from pyesdb.model import commands as c
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.model.formats.traceparents import trace_context_in

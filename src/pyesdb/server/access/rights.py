@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import NamedTuple
 
+from pyesdb.model import commands as c
 from pyesdb.model.access import RIGHTS, Need, Right, matches
 from pyesdb.model.calls import administration as a
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import AccessDenied, Unauthenticated
 from pyesdb.model.names import SYSTEM

@@ -16,9 +16,9 @@ from pyesdb.engine.node import full_disk
 from pyesdb.engine.store.writing.group_commit import WriteQueue
 from pyesdb.engine.store.writing.pending import RemoteCall, outcome_unknown
 from pyesdb.model import limits
-from pyesdb.model.calls.commands import AppendEvents, Command
 from pyesdb.model.calls.outcomes import Outcome, Refused
 from pyesdb.model.calls.validation import admit
+from pyesdb.model.commands import AppendEvents, Command
 from pyesdb.runtime.telemetry.spans import is_change
 from pyesdb.server.access.rights import required_rights
 from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, halted_error

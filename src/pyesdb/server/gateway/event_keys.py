@@ -7,14 +7,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pyesdb.api import appending
-from pyesdb.model.calls.commands import with_keys
+from pyesdb.model.commands import with_keys
 
 if TYPE_CHECKING:
     from uuid import UUID
 
     from pyesdb.api.aio.store import AsyncStore
     from pyesdb.model.appends import Append
-    from pyesdb.model.calls.commands import EventKeys
+    from pyesdb.model.commands import EventKeys
     from pyesdb.model.results import AppendManyResult
 
 

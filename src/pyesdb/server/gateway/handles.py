@@ -14,9 +14,9 @@ from pyesdb.api.aio.store import AsyncStore
 from pyesdb.api.backend import AsyncStoreBackend, OnProgress
 from pyesdb.model.access import ANYBODY, Right
 from pyesdb.model.calls.administration import Request
-from pyesdb.model.calls.commands import KEYS_SINCE, Command
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.calls.queries import Query
+from pyesdb.model.commands import KEYS_SINCE, Command
 from pyesdb.model.console_records import Logouts
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, StoreRemoved
 from pyesdb.server.access.audit import record_user_action

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
     from pyesdb.api.aio.store import AsyncStore
     from pyesdb.model.calls import administration as a
-    from pyesdb.model.calls.commands import Command
     from pyesdb.model.calls.outcomes import Outcome
+    from pyesdb.model.commands import Command
     from pyesdb.server.asgi import Scope
     from pyesdb.server.gateway.handles import Handle
     from pyesdb.server.http.idempotency import ResultCache

@@ -11,7 +11,7 @@ from uuid import UUID, uuid4
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.appends import Append
-from pyesdb.model.calls.commands import EventKeys, event_key
+from pyesdb.model.commands import EventKeys, event_key
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.states import StreamState
 from pyesdb.server.gateway.event_keys import append_with_keys

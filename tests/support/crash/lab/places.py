@@ -25,7 +25,7 @@ from pyesdb.engine.sqlite import files, new_file
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store import runtime
 from pyesdb.engine.store.writing import applier
-from pyesdb.model.calls.commands import AppendEvents, Entry, Scavenge, StreamAppend
+from pyesdb.model.commands import AppendEvents, Entry, Scavenge, StreamAppend
 from pyesdb.transfer import engine
 
 PLACES = {

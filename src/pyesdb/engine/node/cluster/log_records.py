@@ -22,8 +22,8 @@ from pyesdb.engine.machine.periods import LOG_RECORDS
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
-from pyesdb.model.calls.commands import SHARED_LIST, Command, RecordLog, with_digest
 from pyesdb.model.calls.outcomes import Done, Refused, error_of
+from pyesdb.model.commands import SHARED_LIST, Command, RecordLog, with_digest
 from pyesdb.model.errors import Internal, PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import EXPIRES_US, POSITION_MAX

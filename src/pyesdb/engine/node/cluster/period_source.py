@@ -16,7 +16,7 @@ from pyesdb.engine.node.cluster.replica_keys import ReplicaKey
 from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.cluster.waking import OwnStreamWaker, SharedStreamWaker
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.calls.commands import Command
+from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.concurrency.timer import timer

@@ -26,7 +26,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
-from pyesdb.model.calls.commands import Entry
+from pyesdb.model.commands import Entry
 from pyesdb.model.errors import Corrupt
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.platform.files import OVERWRITE, remove_file, replace_file, write_synced

@@ -29,7 +29,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas.waiting import catch_up, wait_for_copies
 from pyesdb.engine.sqlite import cipher, replace_directory
 from pyesdb.model.calls import administration as a
-from pyesdb.model.calls.commands import Condition
+from pyesdb.model.commands import Condition
 from pyesdb.model.error_text import advice, literal, message_of
 from pyesdb.model.errors import (
     AccessDenied,

@@ -43,8 +43,8 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import begin_after
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.backup_folders import BackupFolder
-from pyesdb.model.calls.commands import append_events, stream_append
 from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.commands import append_events, stream_append
 from pyesdb.model.errors import Internal, RequestError
 from pyesdb.model.events import NewEvent, new_events
 from pyesdb.model.ids import uuid7_bytes

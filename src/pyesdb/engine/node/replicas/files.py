@@ -37,7 +37,7 @@ from pyesdb.engine.store.reading import answers, progress
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.applier import last_close_in
 from pyesdb.model.calls.administration import ListCopies
-from pyesdb.model.calls.commands import Seal, catalog_command
+from pyesdb.model.commands import Seal, catalog_command
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,

@@ -33,7 +33,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.copied_directory import CopyCheck
 from pyesdb.engine.store.offline import commit
-from pyesdb.model.calls.commands import RaiseMachine, catalog_command
+from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import DatabaseLocked
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.processes import command_of

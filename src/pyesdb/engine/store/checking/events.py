@@ -17,7 +17,7 @@ from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.calls.commands import encoded_bytes, events_digest
+from pyesdb.model.commands import encoded_bytes, events_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_json, is_json

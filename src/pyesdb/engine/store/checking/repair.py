@@ -33,7 +33,7 @@ from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.checking.state import check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
-from pyesdb.model.calls.commands import RecordSnapshot, with_digest
+from pyesdb.model.commands import RecordSnapshot, with_digest
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.platform.forks import on_fork
 from pyesdb.platform.mutexes import new_lock

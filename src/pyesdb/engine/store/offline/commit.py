@@ -16,8 +16,8 @@ from pyesdb.engine.store.checking.repair import run_with_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.applier import Applier, last_close_in
 from pyesdb.engine.store.writing.journal import JournalSwitch
-from pyesdb.model.calls.commands import Command
 from pyesdb.model.calls.outcomes import Outcome, Refused
+from pyesdb.model.commands import Command
 from pyesdb.model.errors import PyesdbError
 
 

@@ -23,7 +23,8 @@ from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import AllRead, OneConnection
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.calls import queries as q
-from pyesdb.model.calls.commands import (
+from pyesdb.model.calls.outcomes import Refused, error_of
+from pyesdb.model.commands import (
     Command,
     Entry,
     SetStreamMetadata,
@@ -31,7 +32,6 @@ from pyesdb.model.calls.commands import (
     stream_append,
     with_digest,
 )
-from pyesdb.model.calls.outcomes import Refused, error_of
 from pyesdb.model.errors import Internal
 from pyesdb.model.events import Record, RecordedEvent
 from pyesdb.model.ids import uuid7_bytes

@@ -32,8 +32,8 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.model.calls.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_bytes, events_digest
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
+from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_bytes, events_digest
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_json
 

@@ -14,7 +14,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.store.offline.commit import commit_into
 from pyesdb.engine.store.writing.applier import Control
-from pyesdb.model.calls.commands import Adopt, catalog_command, digest_of
+from pyesdb.model.commands import Adopt, catalog_command, digest_of
 
 
 def begin_after(connection: files.Connection, position: int, now: int) -> None:

@@ -4,9 +4,9 @@ from typing import NamedTuple, Protocol
 
 from pyesdb.engine.machine.claiming_new import NewestEvents, to_event_rows
 from pyesdb.engine.machine.transaction import Tx
-from pyesdb.model.calls.commands import Command, Entry
 from pyesdb.model.calls.feeds import EventRow, NewClaim
 from pyesdb.model.calls.outcomes import Done, Outcome
+from pyesdb.model.commands import Command, Entry
 
 
 class Feeds(Protocol):

@@ -14,10 +14,10 @@ from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
 from pyesdb.engine.store.writing.batch import internal_error, moved_error
 from pyesdb.engine.store.writing.group_commit import Pause
-from pyesdb.model.calls.commands import (
+from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.commands import (
     Entry,
 )
-from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.errors import (
     Corrupt,
     Fault,

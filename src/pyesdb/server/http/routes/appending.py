@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model import errors as e
 from pyesdb.model import limits
 from pyesdb.model.appends import Append
-from pyesdb.model.calls.commands import EventKeys, event_key
+from pyesdb.model.commands import EventKeys, event_key
 from pyesdb.model.events import NewEvent
 from pyesdb.model.formats import cloudevents
 from pyesdb.model.ids import derived_uuid

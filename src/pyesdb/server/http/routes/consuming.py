@@ -12,9 +12,9 @@ from msgspec import UNSET, Meta, UnsetType
 from pyesdb.api import requests
 from pyesdb.api.aio import batch
 from pyesdb.api.consuming.in_flight import REASONS_MAX
+from pyesdb.model import commands as c
 from pyesdb.model import errors as e
 from pyesdb.model import limits
-from pyesdb.model.calls import commands as c
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.durations import delay_us, to_us
