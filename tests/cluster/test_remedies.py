@@ -77,7 +77,7 @@ FOLLOWED = {
         "test_remedies::test_starting_or_restarting_a_node_as_advised_resolves_its_problem"
     ),
     Remedy.SYNCHRONIZE_CLOCKS: (
-        "test_misfits::test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others"
+        "test_misconfigured_nodes::test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others"
     ),
     Remedy.UPGRADE_NODE: (
         "test_remedies::test_a_halted_replica_continues_after_its_node_is_upgraded"

@@ -146,8 +146,8 @@ def test_processes_sell_each_seat_once(data_dir: Path) -> None:
         store = db.create_store("a")
         store = db.store("a", types=seat_types())
         with (
-            other(data_dir, "tests.contract.test_handle_together") as first,
-            other(data_dir, "tests.contract.test_handle_together") as second,
+            other(data_dir, "tests.contract.test_handle_concurrency") as first,
+            other(data_dir, "tests.contract.test_handle_concurrency") as second,
             ThreadPoolExecutor(2) as pool,
         ):
             said = "sell(db.store('a', types=seat_types()), 's')[0]"
