@@ -12,9 +12,9 @@ from pyesdb.cli.output.documents import UpgradedCluster
 def upgrade() -> None:
     """Switch to the newest rules that all nodes know.
 
-    The machine version numbers the rules by which nodes apply the logs. A new release keeps the
-    cluster's version until this command raises it; afterwards older releases do not start. It
-    changes nothing while a node is down or too old.
+    The machine version numbers the rules by which nodes apply the logs. Upgraded nodes keep the
+    cluster's version until this command raises it; afterwards a node that lacks it does not start.
+    The command changes nothing while a node is down or too old.
     """
     from pyesdb.operations import cluster
 

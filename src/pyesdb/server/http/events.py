@@ -47,7 +47,7 @@ class Event(msgspec.Struct):
     data: Any = UNSET
     data_base64: bytes | UnsetType = UNSET
     metadata_base64: Annotated[
-        bytes | UnsetType, doc("Only if an earlier release stored metadata that is not JSON.")
+        bytes | UnsetType, doc("Only if the stored metadata is not JSON.")
     ] = UNSET
 
 
