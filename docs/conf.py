@@ -11,7 +11,7 @@ author = "the PyESDB authors"
 copyright = author
 release = version = installed("pyesdb")
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "python_reference"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "python_reference"]
 exclude_patterns = ["_build"]
 html_theme = "furo"
 html_static_path = ["_static"]
@@ -24,7 +24,7 @@ autodoc_default_options = {"undoc-members": True, "member-order": "bysource"}
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented_params"
 add_module_names = False
-strip_signature_backslash = True  # lets Napoleon escape the parameter `as_`
+toc_object_entries_show_parents = "hide"
 python_use_unqualified_type_names = True
 python_display_short_literal_types = True
 

@@ -1,6 +1,8 @@
 """Turns the public names in docstrings and annotations into links to the Python reference.
 
-Docstrings have no Sphinx roles, so that they read well in `help()` and in editors.
+Docstrings have no Sphinx markup, so that they read well in `help()` and in editors. They may end
+with the sections Args, Returns and Raises. Napoleon would convert these, too, but it mistakes the
+text before a colon for a type.
 """
 
 import inspect
@@ -24,7 +26,8 @@ MODULES = (
 ERRORS_PAGE = "reference/errors"
 
 CODE_OR_CLASS = re.compile(r'`(?P<code>[^`]+)`|"[^"]*"|\b(?P<word>(?:[A-Z][a-z]+){2,})\b')
-FIELD = re.compile(r":(?:param|raises|returns)[^:]*:")
+SECTIONS = {"Args:": "param", "Returns:": "returns", "Raises:": "raises"}
+ITEM = re.compile(r"    (?P<name>\*{0,2}\w+): (?P<text>.*)")
 
 
 @cache
@@ -58,6 +61,9 @@ def resolve(code, owner, local_names):
     names = public_names()
     if owner in names and is_method(names[owner][1], name):
         return f"{names[owner][0]}.{name}"
+    for handle in ("Store", "Database"):
+        if "_" in name and is_method(names[handle][1], name):  # a single word is too ambiguous
+            return f"pyesdb.{handle}.{name}"
     head, _, member = name.partition(".")
     if head not in names:
         return None
@@ -75,8 +81,27 @@ def parameters_of(value):
         return {}
 
 
+def escape(text):
+    """Escape what reStructuredText would read as markup."""
+    return re.sub(r"([|*]|_\b)", r"\\\1", text)
+
+
+def split_fields(lines):
+    """Yield each line's field marker, or "", and its text. The sections become one field list."""
+    kind = None
+    for line in lines:
+        if line in SECTIONS:
+            kind = SECTIONS[line]
+            if kind == "returns":
+                yield ":returns:", ""
+        elif kind in ("param", "raises") and (item := ITEM.fullmatch(line)):
+            yield f":{kind} {escape(item['name'])}: ", item["text"]
+        else:
+            yield "", line
+
+
 def link_docstring(app, what, name, value, options, lines):
-    """Link the public names in a docstring, and escape what reStructuredText would misread."""
+    """Convert a docstring to reStructuredText, in which the public names are links."""
     owner = next((part for part in name.split(".") if part[0].isupper()), None)
     local_names = {*parameters_of(value), name.rpartition(".")[2]}
     if owner in public_names():
@@ -87,11 +112,21 @@ def link_docstring(app, what, name, value, options, lines):
         path = text and resolve(text, owner, local_names)
         return f":py:obj:`{text} <{path}>`" if path else match[0]
 
-    for index, line in enumerate(lines):
-        field = match[0] if (match := FIELD.match(line)) else ""
-        pieces = re.split(r"(`[^`]+`)", line.removeprefix(field))
-        pieces[::2] = [re.sub(r"([|*]|_\b)", r"\\\1", prose) for prose in pieces[::2]]
-        lines[index] = field + CODE_OR_CLASS.sub(link, "".join(pieces))
+    def convert(text):
+        pieces = re.split(r"(`[^`]+`)", text)
+        pieces[::2] = map(escape, pieces[::2])
+        return CODE_OR_CLASS.sub(link, "".join(pieces))
+
+    lines[:] = [field + convert(text) for field, text in split_fields(lines)]
+
+
+def list_errors_last(app, domain, kind, content):
+    """Move the errors after the return type, which autodoc appends to the fields."""
+    for field in list(content.findall(nodes.field)):
+        if field[0].astext().startswith("raises "):
+            fields = field.parent
+            fields.remove(field)
+            fields.append(field)
 
 
 def register_errors(app, doctree):
@@ -124,8 +159,9 @@ def link_types(app, doctree):
 
 
 def setup(app):
-    """Connect the handlers. Docstrings are linked after Napoleon has converted their sections."""
-    app.connect("autodoc-process-docstring", link_docstring, priority=600)
+    """Connect the handlers."""
+    app.connect("autodoc-process-docstring", link_docstring)
+    app.connect("object-description-transform", list_errors_last, priority=600)
     app.connect("doctree-read", register_errors)
     app.connect("doctree-read", link_types)
     return {"parallel_read_safe": True}

@@ -12,15 +12,14 @@ _SECTIONS = ("Args:", "Returns:", "Raises:")
 
 
 def documented_like(original: object) -> Callable[[T], T]:
-    """Return a decorator that expands the docstring of a function, or of a class's members."""
+    """Return a decorator that expands the docstrings of a function, or a class and its members."""
 
     def decorate(twin: T) -> T:
+        _expand(twin, original)
         if isinstance(twin, type):
             for name, member in vars(twin).items():
                 if not name.startswith("_") and hasattr(original, name):
                     _expand(member, getattr(original, name))
-        else:
-            _expand(twin, original)
         return twin
 
     return decorate

@@ -29,9 +29,9 @@ Source = pyesdb.AsyncDatabase | str | PathLike[str] | None
 
 @documented_like(Worker)
 class AsyncWorker(BaseWorker):
-    """Like `Worker`, for an AsyncDatabase. Handlers get an AsyncStore, and may be `async def`.
+    """See `Worker`. This is the form for an AsyncDatabase.
 
-    At most `concurrency` handlers run at once, each in a task.
+    Handlers get an AsyncStore, and may be `async def`.
     """
 
     is_async = True

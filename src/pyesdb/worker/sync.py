@@ -26,13 +26,15 @@ Source = pyesdb.Database | str | PathLike[str] | None
 class Worker(BaseWorker):
     """Runs consumers and projections for every store, including the stores created later.
 
+    A `Worker` runs its handlers on threads, and an `AsyncWorker` runs them in tasks.
+
     Args:
         database: An open database, or a target for `open`, which the worker then opens for each
             run. None uses PYESDB_URL or PYESDB_DATA_DIR.
         prefix: Serve only the stores whose ids begin with this text.
         tags: Serve only the stores that have all these tags.
         types: The event classes, by default the `types` of the database.
-        concurrency: The maximum number of handlers that run at once, each on a thread.
+        concurrency: The maximum number of handlers that run at once.
         record_cause: The store that a consumer gets gives each new event a `causation_id` and a
             `correlation_id`, as `NewEvent.caused_by` does.
         name: The worker's name in the server's console, by default the program's name.

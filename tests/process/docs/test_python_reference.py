@@ -118,6 +118,13 @@ def test_each_function_describes_exactly_its_parameters(reference: Reference) ->
     assert wrong == {}
 
 
+def test_text_before_a_colon_is_not_shown_as_a_type(reference: Reference) -> None:
+    assert "In a restore of all stores: the" in reference.entry(
+        "pyesdb.StoreAlreadyExists.left_out"
+    )
+    assert "The columns and rows: at most" in reference.entry("pyesdb.Store.sql")
+
+
 def test_async_methods_have_the_full_text(reference: Reference) -> None:
     stubs = [
         name

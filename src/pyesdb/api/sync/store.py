@@ -1100,7 +1100,7 @@ class Store(SubscriptionCalls):
         at_least: Token | int | None = None,
         timeout: Duration | None = None,
     ) -> SqlResult:
-        """Run one SELECT on the views `events` and `streams`. Hidden events are not visible.
+        """Run one SELECT on the views "events" and "streams". Hidden events are not visible.
 
         Args:
             sql: The statement.
