@@ -1,7 +1,7 @@
 """Builds the wheel and tries it as a stranger would: in an empty environment, outside the tree.
 
-The wheel and its locked dependencies alone (no extras), in a temporary folder: the demo and every
-README block, twice in a row, from the same folder; then the tutorial, the page on asyncio and
+The wheel and its locked dependencies alone (no extras), in a temporary folder: the demo, and every
+README block twice in a row from the same folder; then the tutorial, the page on asyncio and
 `pyesdb bench`, and what needs an extra. At last it adds the extra `server`, and fetches the
 console's pages and files.
 """
@@ -99,15 +99,15 @@ def page(name: str, folder: Path) -> Path:
 
 
 def main() -> int:
-    """0 when all of it works twice."""
+    """0 when all of it works."""
     with tempfile.TemporaryDirectory(prefix="pyesdb-wheel-") as name:
         folder = Path(name)
         python = install(folder)
         blocks, shell = readme(folder)
         where = "import pyesdb; print(pyesdb.__version__, pyesdb.__file__)"
         assert str(folder.resolve()) in run(str(python), "-c", where, cwd=folder)
+        run(str(python.parent / "pyesdb"), "demo", cwd=folder)
         for _ in range(2):
-            run(str(python.parent / "pyesdb"), "demo", cwd=folder)
             run(str(python), "-W", "error", str(blocks), cwd=folder)
             run("sh", str(shell), cwd=folder)
         for each in ("tutorial.md", "howto/async.md"):
@@ -116,7 +116,7 @@ def main() -> int:
         try_without_extras(python, folder)
         add_server(python, folder)
         run(str(python), str(ROOT / "tools" / "crawl_console.py"), cwd=folder)
-    print("wheel: demo and README ran twice from an empty environment")
+    print("wheel: the demo and the README ran in an empty environment")
     return 0
 
 

@@ -36,6 +36,7 @@ def append(url: str, kind: str) -> None:
         db.create_store("shop", exist_ok=True).append("s", NewEvent(kind), timeout=60)
 
 
+@pytest.mark.release
 def test_a_machine_is_replaced_by_one_with_another_address(
     cluster: Cluster, tmp_path: Path
 ) -> None:

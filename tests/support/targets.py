@@ -71,7 +71,7 @@ QUICKLY_REMOTE = (
 )
 """Modules that CI tests through a server as well, on both halves of the client."""
 
-QUICKLY_ASYNC = (
+ON_ASYNC = (
     "test_append",
     "test_async_",
     "test_consuming",
@@ -79,8 +79,25 @@ QUICKLY_ASYNC = (
     "test_opening",
     "test_read_all",
 )
-"""Beginnings of the names of the contract's modules that CI runs on the asynchronous half
-as well. It runs the whole contract on that half with the newest Python."""
+"""Beginnings of the names of the contract's modules that `make check` tests through the async API
+as well. CI tests the whole contract through that API, with the newest Python."""
+
+VARIANT_READ_MODELS = (
+    *("sqlite-connection", "alchemy-sqlite-connection", "async-alchemy-sqlite-connection"),
+    *("psycopg-connection", "alchemy-postgres-connection", "async-psycopg-connection"),
+    *("psycopg-pool", "async-psycopg"),
+)
+"""Kinds of read models that differ from another kind only in how they get their connection."""
+
+WITHOUT_VARIANTS = (
+    "test_batch_handlers",
+    "test_deploys",
+    "test_rebuild_beside_workers",
+    "test_rollbacks",
+    "test_stale_models",
+    "test_wait_for",
+)
+"""The modules of projections whose VARIANT_READ_MODELS only `make release-check` tests."""
 
 REPLICATED = chosen.replicated
 """Whether all databases of this run are replicated, `$system` included (`make check`)."""
@@ -116,12 +133,24 @@ def mark(item: pytest.Item) -> None:
     face, kind, module = _face_of(item), _kind_of(item), item.path.stem
     if _is_rare(item.path, face, kind):
         item.add_marker("slow")
-    if kind in RARE_KINDS and item.path.parent.name == "contract" and module not in ON_RARE_KINDS:
+    if _is_variant(item, face, kind):
         item.add_marker("release")
     target = "replicated" if REPLICATED else face
     stopped = "clock" in getattr(item, "fixturenames", ())
     if reason := inapplicable(target, module, getattr(item, "originalname", ""), stopped=stopped):
         item.add_marker(pytest.mark.skip(reason=reason))
+
+
+def _is_variant(item: pytest.Item, face: str, kind: str) -> bool:
+    folder, module = item.path.parent.name, item.path.stem
+    if folder == "projections":
+        return module in WITHOUT_VARIANTS and _params(item).get("kit") in VARIANT_READ_MODELS
+    if folder != "contract":
+        return False
+    if kind in RARE_KINDS:
+        return module not in ON_RARE_KINDS
+    is_chosen = EVERYWHERE or REPLICATED
+    return (face, kind) == ("async", OFTEN) and not is_chosen and not module.startswith(ON_ASYNC)
 
 
 def _is_rare(file: Path, face: str, kind: str) -> bool:
@@ -130,7 +159,7 @@ def _is_rare(file: Path, face: str, kind: str) -> bool:
     if chosen.target or REPLICATED:
         return False
     if face == "async" and file.parent.name == "contract":
-        return not file.stem.startswith(QUICKLY_ASYNC)
+        return not file.stem.startswith("test_async_")
     return face in REMOTE and file.stem not in QUICKLY_REMOTE
 
 

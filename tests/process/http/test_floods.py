@@ -170,8 +170,15 @@ def test_stalled_claims_are_answered_or_throttled(first_flood: Flood) -> None:
     ("count", "path"),
     [
         pytest.param(450, "/stores/noisy-large/event?position=1", id="event"),
-        pytest.param(450, "/stores/noisy-large/event/data?position=1", id="data"),
-        pytest.param(READERS, "/stores/noisy/sql?sql=SELECT+data+FROM+events", id="sql"),
+        pytest.param(
+            450, "/stores/noisy-large/event/data?position=1", id="data", marks=pytest.mark.release
+        ),
+        pytest.param(
+            READERS,
+            "/stores/noisy/sql?sql=SELECT+data+FROM+events",
+            id="sql",
+            marks=pytest.mark.release,
+        ),
         pytest.param(READERS, "/stores/noisy/sql/download?sql=SELECT+data+FROM+events", id="csv"),
         pytest.param(READERS, f"{STORE}/backup", id="backup"),
     ],

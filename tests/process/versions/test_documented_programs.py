@@ -10,6 +10,7 @@ from tests.support.docs.examples import BLOCK, NEEDS, program, run
 from tests.support.versions.fixtures import LATEST_FIRST, Sources
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("release", LATEST_FIRST)
 def test_the_documented_programs_of_a_release_still_run(

@@ -4,7 +4,7 @@ Whether they notice is for `make mutants`; a change that moves or renames what a
 here, at once.
 """
 
-import ast
+import re
 from functools import cache
 from pathlib import Path
 
@@ -31,9 +31,8 @@ def test_the_fragment_of_every_mutant_matches_the_source() -> None:
 def functions_of(file: str) -> set[str]:
     """The names of a file's test functions."""
     path = ROOT / file
-    tree = ast.parse(path.read_text("utf-8")) if path.is_file() else ast.Module([], [])
-    functions = (ast.FunctionDef, ast.AsyncFunctionDef)
-    return {node.name for node in tree.body if isinstance(node, functions)}
+    text = path.read_text("utf-8") if path.is_file() else ""
+    return set(re.findall(r"^(?:async )?def (\w+)\(", text, re.MULTILINE))
 
 
 def test_the_tests_that_mutants_name_exist() -> None:

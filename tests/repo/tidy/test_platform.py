@@ -42,7 +42,9 @@ def is_portable(module: str, name: str) -> bool:
 
 def system_calls(source: str) -> list[str]:
     """`line: name` of everything in a module that differs between systems."""
-    nodes = list(ast.walk(ast.parse(source)))
+    kinds = {ast.Attribute, ast.Import, ast.ImportFrom, ast.keyword}
+    nodes = [node for node in ast.walk(ast.parse(source)) if type(node) in kinds]
+    methods, arguments = set(METHODS.split()), set(ARGUMENTS.split())
     imports = [alias for node in nodes if isinstance(node, ast.Import) for alias in node.names]
     modules = {alias.asname or alias.name: alias.name for alias in imports}
     found: list[tuple[int, str]] = []
@@ -51,11 +53,11 @@ def system_calls(source: str) -> list[str]:
             case ast.Attribute(ast.Name(name), attribute) if name in modules:
                 if not is_portable(modules[name], attribute):
                     found.append((node.lineno, f"{name}.{attribute}"))
-            case ast.Attribute(_, attribute) if attribute in METHODS.split():
+            case ast.Attribute(_, attribute) if attribute in methods:
                 found.append((node.lineno, attribute))
             case ast.ImportFrom(str(module), names):
                 found += [(a.lineno, a.name) for a in names if not is_portable(module, a.name)]
-            case ast.keyword(str(name)) if name in ARGUMENTS.split():
+            case ast.keyword(str(name)) if name in arguments:
                 found.append((node.lineno, name))
     return [f"{line}: {name}" for line, name in sorted(found)]
 

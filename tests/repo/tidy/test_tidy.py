@@ -5,9 +5,7 @@ import re
 import shutil
 import subprocess
 import tomllib
-from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -138,35 +136,22 @@ WALL_CLOCK = {
 }  # fmt: skip
 
 
-class Facts(NamedTuple):
-    """What the tests need from the syntax tree of a module."""
-
-    strings: set[str]
-    wall_clock_lines: list[int]
-
-
-@cache
-def facts_of(path: Path) -> Facts:
-    tree = ast.parse(path.read_text("utf-8"))
-    facts = Facts(set(), [])
-    for node in ast.walk(tree):
-        if type(node) is ast.Constant and isinstance(node.value, str):
-            facts.strings.add(node.value)
-        elif (
-            type(node) is ast.Attribute and (getattr(node.value, "id", ""), node.attr) in WALL_CLOCK
-        ):
-            facts.wall_clock_lines.append(node.lineno)
-    return facts
+def nodes_of(path: Path, needle: re.Pattern[str]) -> list[ast.AST]:
+    """The syntax nodes of a module that contains the needle. Parsing all modules takes seconds."""
+    text = path.read_text("utf-8")
+    return list(ast.walk(ast.parse(text))) if needle.search(text) else []
 
 
 def test_wall_time_is_read_in_telemetry_only() -> None:
     """But for the uuid7 default of ids."""
     allowed = {SRC / "model" / "ids.py"}
+    needle = re.compile(r"\.\s*(time|time_ns|now|utcnow|today)\b")
     found = [
-        f"{path.relative_to(SRC)}:{line}"
+        f"{path.relative_to(SRC)}:{node.lineno}"
         for path in SOURCES
         if path not in allowed and SRC / "runtime" / "telemetry" not in path.parents
-        for line in facts_of(path).wall_clock_lines
+        for node in nodes_of(path, needle)
+        if type(node) is ast.Attribute and (getattr(node.value, "id", ""), node.attr) in WALL_CLOCK
     ]
     assert found == []
 
@@ -182,7 +167,9 @@ def test_every_sql_statement_is_named_once_and_used() -> None:
         assert code == [], "a statement without a name"
     names = [name for text in texts for name in STATEMENT.findall(text)]
     assert sorted(names) == sorted(set(names))
-    words = {word for path in SOURCES for word in facts_of(path).strings}
+    needle = re.compile(f'"({"|".join(names)})"')
+    nodes = (node for path in SOURCES for node in nodes_of(path, needle))
+    words = {node.value for node in nodes if type(node) is ast.Constant}
     assert [name for name in names if name not in words] == []
 
 

@@ -104,6 +104,7 @@ def test_a_repeated_run_changes_nothing_and_needs_no_key(shop: Path) -> None:
     assert "no certificate can be signed" in refusal(shop, "--renew")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [("--nodes", THREE), ("--nodes", FIVE, "--renew")])
 def test_a_run_that_was_interrupted_at_any_file_is_completed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: tuple[str, ...]

@@ -36,7 +36,7 @@ def test_every_change_is_safe_and_finishes(tmp_path: Path, monkeypatch: pytest.M
     run(tmp_path, monkeypatch, range(SEED, SEED + len(CLUSTERS)))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_every_change_is_safe_in_more_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -192,6 +192,7 @@ def test_sqlite_uses_transactions_even_on_an_autocommit_engine(
     kit.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["alchemy-postgres", "async-alchemy-postgres"])
 def test_postgres_without_transactions_is_refused(
     request: pytest.FixtureRequest, tmp_path: Path, kind: str

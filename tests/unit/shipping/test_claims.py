@@ -15,7 +15,7 @@ from tests.support.options import chosen
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
-    "run", [0, 1, *(pytest.param(run, marks=pytest.mark.release) for run in range(2, 30))]
+    "run", [0, *(pytest.param(run, marks=pytest.mark.release) for run in range(1, 30))]
 )
 def test_every_claim_holds(tmp_path: Path, clock: Clock, run: int) -> None:
     run_world(tmp_path, clock, run)
