@@ -44,11 +44,9 @@ def _parameter(where: str, expected: Parameter, actual: inspect.Parameter) -> It
         yield f"{where}: {expected.name} has no annotation"
 
 
-def parameters(
-    where: str, expected: Function, target: Callable[..., Any], pending: set[str]
-) -> Iterator[str]:
+def parameters(where: str, expected: Function, target: Callable[..., Any]) -> Iterator[str]:
     """Names, order, kinds, defaults and annotations of a call's parameters."""
-    wanted = [p for p in expected.parameters if f"{where}.{p.name}" not in pending]
+    wanted = expected.parameters
     actual = signature(target)
     names = [p.name for p in actual]
     if names != [p.name for p in wanted]:
@@ -92,25 +90,23 @@ def _binding(cls: type, expected: Function) -> Iterator[str]:
         yield f"{cls.__name__}.{expected.name} is no method"
 
 
-def sync_class(expected: Class, cls: type, pending: set[str]) -> Iterator[str]:
+def sync_class(expected: Class, cls: type) -> Iterator[str]:
     """A class of the sync half (or a shared one) against its description."""
     present = attributes(cls)
     keys = get_type_hints(cls) if expected.is_typed_dict else {}
     for name in expected.attributes:
-        if f"{expected.name}.{name}" not in pending and name not in {*present, *keys}:
+        if name not in {*present, *keys}:
             yield f"{expected.name}.{name} is missing"
     for name, method in expected.methods.items():
         where = f"{expected.name}.{name}"
-        if where in pending:
-            continue
         if name not in present and name != "__init__":
             yield f"{where} is missing"
             continue
         if name == "__init__":
-            yield from parameters(where, method, cls, pending)
+            yield from parameters(where, method, cls)
             continue
         yield from _binding(cls, method)
-        yield from parameters(where, method, getattr(cls, name), pending)
+        yield from parameters(where, method, getattr(cls, name))
 
 
 def is_awaited(target: Callable[..., Any]) -> bool:
@@ -122,23 +118,20 @@ def is_awaited(target: Callable[..., Any]) -> bool:
     )
 
 
-def async_class(expected: Class, cls: type, pending: set[str]) -> Iterator[str]:
+def async_class(expected: Class, cls: type) -> Iterator[str]:
     """An Async twin: same members, same parameters, awaited as api.pyi's header says."""
     present = attributes(cls)
     for name in expected.attributes:
-        if f"{expected.name}.{name}" not in pending and name not in present:
+        if name not in present:
             yield f"Async{expected.name}.{name} is missing"
     for name, method in expected.methods.items():
-        if f"{expected.name}.{name}" in pending:
-            continue
         twin = ASYNC_SPELLING.get(name, name)
         where = f"Async{expected.name}.{twin}"
         if twin not in present:
             yield f"{where} is missing"
             continue
         target = getattr(cls, twin)
-        renamed = {entry.replace(f"{expected.name}.{name}.", f"{where}.") for entry in pending}
-        yield from parameters(where, method, target, renamed)
+        yield from parameters(where, method, target)
         if is_awaited(target) == (name in NEVER_AWAITED):
             yield f"{where} must {'not ' if name in NEVER_AWAITED else ''}be awaited"
         returns = str(inspect.signature(target).return_annotation)

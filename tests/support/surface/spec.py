@@ -1,4 +1,4 @@
-"""What the binding surface says: api.pyi, the error tree and the list of what is still pending."""
+"""What the binding surface says: api.pyi and the error tree."""
 
 import ast
 import re
@@ -165,9 +165,3 @@ def load_errors() -> dict[str, ErrorClass]:
         for name, builtin in leaves:
             tree[name] = ErrorClass(name, branch[0], builtin)
     return tree
-
-
-def load_pending() -> list[str]:
-    """What later releases deliver: one dotted name per line, `#` starts a comment."""
-    lines = (HERE / "pending.txt").read_text("utf-8").splitlines()
-    return [text for line in lines if (text := line.partition("#")[0].strip())]
