@@ -177,7 +177,7 @@ def test_a_node_exits_if_the_others_have_deleted_its_stream(
     # no entry is delivered
     monkeypatch.setattr(watched.queue.follower.log._stream, "_dispatch", lambda: None)
     monkeypatch.setattr(watched.watch, "_differs_from", lambda _: False)
-    until(lambda: periods.drop_erased_texts() or node_of(database).system.applier.end.entry)
+    until(lambda: periods.drop_erased_texts() or node_of(database).system.applier.known.end.entry)
     for _ in range(3):
         assert not periods.drop_erased_texts()
         watched.watch.check()
@@ -197,7 +197,8 @@ def test_a_node_exits_if_the_others_have_deleted_its_stream(
     # If all logs are lost, the next start must copy the catalog, or recovery would lack this node.
     for stream in periods.names():
         periods.delete(stream)
-    assert node_of(database).system.applier.end.entry in nodes.replications[2].catalog_closes(0)
+    end = node_of(database).system.applier.known.end
+    assert end.entry in nodes.replications[2].catalog_closes(0)
 
 
 def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(

@@ -104,14 +104,14 @@ def test_a_rotation_closes_the_files_of_idle_stores_only(nodes: Nodes, node: Any
     drop_runtime(node)
     write(nodes, "busy")
     busy, records = node.running("busy"), node.periods.records
-    connection, (key,) = busy.applier._connection, records.listed.streams
+    connection, (key,) = busy.applier.file.connection, records.listed.streams
     records.retire([key], lambda _: None)
     soon(lambda: not records.stores_in(key))
     soon(lambda: node.reconciler._unsettled.keys().isdisjoint(["shop", "busy"]))
     soon(lambda: node.running("shop") not in node.open_stores)
     node.open_stores.close_idle()
     write(nodes, "busy")
-    assert node.running("busy").applier._connection is connection is not None
+    assert node.running("busy").applier.file.connection is connection is not None
 
 
 def test_a_listing_opens_no_closed_replica(nodes: Nodes, node: Any) -> None:

@@ -159,7 +159,7 @@ def test_an_idle_replica_empties_its_log_before_it_closes_unless_its_file_was_re
     runtime, prepared = node.runtime("shop"), list[Any]()
     real = Connection.empty_wal
     monkeypatch.setattr(Connection, "empty_wal", lambda one: (prepared.append(one), real(one)))
-    writer = runtime.applier._connection
+    writer = runtime.applier.file.connection
     if is_replaced:
         shutil.copy(runtime.path, runtime.path.with_name("copy")).replace(runtime.path)
     until(lambda: node.open_stores.close(runtime))

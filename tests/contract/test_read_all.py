@@ -172,7 +172,7 @@ def test_a_page_that_ends_at_its_byte_limit_leaves_no_transaction_open(
     events = own_store.read_all()
     assert next(events).position == 1
     own_store.append("s", one())
-    writer = applier_of(own_store)._connection
+    writer = applier_of(own_store).file.connection
     assert writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall() == [(0, 0, 0)]
     assert positions(events) == list(range(2, 301))
 

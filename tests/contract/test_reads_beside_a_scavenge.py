@@ -50,7 +50,7 @@ def test_an_event_without_a_name_is_reported_as_damage(db: Any) -> None:
     store = db.create_store("shop")
     store.append("s", NewEvent("E"))
     runtime = store._store().runtime
-    runtime.applier._connection.execute("DELETE FROM type")
+    runtime.applier.file.connection.execute("DELETE FROM type")
     runtime.names = NameCache()
     with pytest.raises(pyesdb.Corrupt):
         store.read_all().to_list()

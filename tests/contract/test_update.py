@@ -207,7 +207,7 @@ def test_durability_applies_from_the_next_commit(data_dir: Path) -> None:
         for n, (durability, pragma) in enumerate((("os", 1), ("fsync", 2), ("os", 1))):
             db.update_store("a", durability=durability)
             assert store.append("s", one()).version == n
-            connection = store._store().runtime.applier._connection
+            connection = store._store().runtime.applier.file.connection
             assert connection is not None
             assert connection.execute("PRAGMA synchronous").get == pragma
             assert versions(store.read("s")) == list(range(n + 1))

@@ -68,8 +68,8 @@ class Member:
     def end(self) -> tuple[bytes, str]:
         self.applier.begin()
         self.applier.rollback()
-        assert self.applier._tx is not None
-        return self.applier._tx.state.chain, repr(logical_digest(self.applier._connection))
+        assert self.applier.known.tx is not None
+        return self.applier.known.tx.state.chain, repr(logical_digest(self.applier.file.connection))
 
 
 class Clock:
@@ -192,7 +192,7 @@ def test_all_files_defer_alike(tmp_path: Path, seed: int) -> None:
     for number in range(1, 400):
         chosen = random.choice(members)
         clock.now += SECOND
-        tx = members[0].applier._tx
+        tx = members[0].applier.known.tx
         assert tx is not None
         states.update(row[1] for row in tx.all("next_deliveries", 1, 0, 1000))
         cursor = tx.all("subscription_at", 1)[0][3]
@@ -293,7 +293,7 @@ def test_a_closed_member_gets_nothing_more(tmp_path: Path) -> None:
     second.log.close()
     first.propose(some_command(Random(11), 11), START)
     sim.settle()
-    assert first.applier.applied == len(sim.entries) > second.applier.applied >= 9
+    assert first.applier.known.applied == len(sim.entries) > second.applier.known.applied >= 9
     for member in (first, second):
         member.applier.close()
 
@@ -315,7 +315,7 @@ def test_commands_wait_without_a_leader_and_are_ordered_later(tmp_path: Path) ->
     assert set(told) == {State.NO_LEADER}
     sim.status = LogStatus(State.OPEN)
     sim.settle()
-    assert member.applier.applied == len(sim.entries) >= 1
+    assert member.applier.known.applied == len(sim.entries) >= 1
     member.applier.close()
 
 

@@ -60,7 +60,7 @@ class Steps:
 
     def __init__(self, store: pyesdb.Store) -> None:
         self.count = 0
-        connection = store._store().runtime.applier._connection
+        connection = store._store().runtime.applier.file.connection
         assert connection is not None
         connection.set_progress_handler(self._step, 10)
 

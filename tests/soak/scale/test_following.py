@@ -402,7 +402,7 @@ def test_stalled_followers_do_not_block_checkpoints(
     runtime = runtime_of(store)
     assert len(runtime.queue._queued) == 0
     assert runtime.changes.head.waiting == {}
-    connection = runtime.applier._connection
+    connection = runtime.applier.file.connection
     pages, moved = connection.wal_checkpoint(mode=0)
     assert pages == moved
     assert [follower.position for follower in still] == [1] * 100

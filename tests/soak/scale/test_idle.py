@@ -285,7 +285,7 @@ def test_an_interrupt_right_after_the_close_leaves_the_store_usable(data_dir: Pa
         store = db.store()
         store.append("s", NewEvent("E"))
         runtime = store._store().runtime
-        runtime.applier._connection = InterruptedClose(runtime.applier._connection)
+        runtime.applier.file.connection = InterruptedClose(runtime.applier.file.connection)
         with pytest.raises(KeyboardInterrupt):
             runtime.close_if_idle()
         assert store.append("s", NewEvent("E")).version == 1

@@ -38,15 +38,15 @@ def put_fault(
 ) -> None:
     """Let `fault(statement, run)` decide what becomes of the statements of this store's writes."""
     mine = applier_of(store)
-    real_open = applier.Applier._open
+    real_open = applier.WriteConnection.open
 
-    def opened(self: applier.Applier) -> Any:
+    def opened(self: applier.WriteConnection) -> Any:
         connection = real_open(self)
-        if self is mine:
-            self._connection = Connection(connection, fault)  # type: ignore[assignment]
-        return self._connection
+        if self is mine.file:
+            self.connection = Connection(connection, fault)  # type: ignore[assignment]
+        return self.connection
 
-    patch.setattr(applier.Applier, "_open", opened)
+    patch.setattr(applier.WriteConnection, "open", opened)
     mine.close()
 
 

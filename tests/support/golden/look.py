@@ -134,10 +134,10 @@ def continued(base: Path) -> dict[str, Any]:
     for path in sorted((base / "stores").glob("*/store.db")):
         applier = Applier(path, "os")
         seq, clock = applier.begin()
-        assert applier._tx is not None
-        before = applier._tx.state.chain.hex()
+        assert applier.known.tx is not None
+        before = applier.known.tx.state.chain.hex()
         outcomes = applier.apply(entry(seq, clock))
-        after = applier._tx.state.chain.hex()
+        after = applier.known.tx.state.chain.hex()
         applier.close()
         found[path.parent.name] = [seq, before, after, [repr(outcome) for outcome in outcomes]]
     return found

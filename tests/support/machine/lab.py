@@ -134,15 +134,15 @@ class Lab:
 
     @property
     def tx(self) -> Any:
-        if self.applier._tx is None:
+        if self.applier.known.tx is None:
             self.applier.begin()
             self.applier.rollback()
-        return self.applier._tx
+        return self.applier.known.tx
 
     def rows(self, text: str, *args: Any) -> list[tuple[Any, ...]]:
         assert self.tx is not None
-        assert self.applier._connection is not None
-        return self.applier._connection.execute(text, args).fetchall()
+        assert self.applier.file.connection is not None
+        return self.applier.file.connection.execute(text, args).fetchall()
 
     def meta(self) -> dict[str, Any]:
         return dict(self.rows("SELECT key, value FROM meta"))
@@ -167,13 +167,13 @@ class Lab:
         assert self.tx is not None
         return [
             line
-            for line in dump(self.applier._connection)
+            for line in dump(self.applier.file.connection)
             if not line.startswith(("state ", "command ", "mark "))
         ]
 
     def end(self) -> tuple[bytes, dict[str, str]]:
         """Chain and digests of the whole file."""
-        return self.tx.state.chain, logical_digest(self.applier._connection)
+        return self.tx.state.chain, logical_digest(self.applier.file.connection)
 
     def reopen(self) -> None:
         """Forget everything that is not in the file."""

@@ -190,8 +190,8 @@ def recording(recorder: Recorder, patch: pytest.MonkeyPatch) -> None:
 
     def close(self: Any) -> None:
         try:
-            if self._connection is not None:
-                recorder.closing(self._connection)
+            if self.file.connection is not None:
+                recorder.closing(self.file.connection)
         finally:
             real_close(self)
 

@@ -86,8 +86,8 @@ def apply_all(path: Path, identity: dict[str, Any], entries: Sequence[bytes]) ->
     applier = Applier(path, "os")
     for number, encoded in enumerate(entries):
         applier.deliver(decode_entry(encoded))
-        if number % FORGET_EVERY == 0 and applier._tx is not None:
-            applier._tx.reload()
+        if number % FORGET_EVERY == 0 and applier.known.tx is not None:
+            applier.known.tx.reload()
     return applier
 
 
@@ -136,15 +136,15 @@ def check(run: dict[str, Any], entries: Sequence[bytes], folder: Path, page: byt
     path = folder / "store.db"
     applier = apply_all(path, run["identity"], entries)
     try:
-        if applier._tx is None or applier._connection is None:
+        if applier.known.tx is None or applier.file.connection is None:
             return ""
         where = f"{run['identity']}, {len(entries)} entries"
-        if applier._tx.state.chain != run["chain"]:
+        if applier.known.tx.state.chain != run["chain"]:
             return f"{where}: the chain differs; last entry: {decode_entry(entries[-1])!r:.1500}"
-        found = logical_digest(applier._connection)
+        found = logical_digest(applier.file.connection)
         differing = [name for name, digest in found.items() if digest != run["digest"].get(name)]
         if differing or len(found) != len(run["digest"]):
-            here = [line for line in dump(applier._connection) if line.startswith(differing[0])]
+            here = [line for line in dump(applier.file.connection) if line.startswith(differing[0])]
             text = "\n".join(here[:40])
             return f"{where}: the chain is equal, {differing} differ; here:\n{text:.4000}"
     finally:

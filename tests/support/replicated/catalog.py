@@ -49,13 +49,13 @@ class Node:
         self.applier = Applier(self.path, "os")
         self.applier.begin()
         self.applier.rollback()
-        if has_missed_close(self.applier.newest, [node.applier.end.entry for node in others]):
+        if has_missed_close(self.applier.newest, [node.applier.known.end.entry for node in others]):
             source = max(others, key=lambda node: node.applier.newest)
             source.sync()
             self.applier.close()
             shutil.copy(source.disk, self.path)
         world, applier = self._world, self.applier
-        self.log = CatalogLog(lambda: applier.end, world.follow, world.call_later)
+        self.log = CatalogLog(lambda: applier.known.end, world.follow, world.call_later)
         self.proposer = Proposer(applier, self.log, run_here, Internal, world.applied, now_us)
         self.runs = True
         self.proposer.follow()

@@ -95,9 +95,9 @@ class Member:
 
     def fail_a_commit(self, *, stored: bool) -> None:
         """Let the next COMMIT fail."""
-        if self.applier._connection is not None:
-            self.applier._connection = FailingOnce(  # type: ignore[assignment]
-                self.applier._connection, stored=stored
+        if self.applier.file.connection is not None:
+            self.applier.file.connection = FailingOnce(  # type: ignore[assignment]
+                self.applier.file.connection, stored=stored
             )
 
     def close(self) -> None:
@@ -108,8 +108,8 @@ class Member:
         applier = Applier(self.path, "os")
         applier.begin()
         applier.rollback()
-        assert applier._tx is not None
-        state = applier._tx.state
+        assert applier.known.tx is not None
+        state = applier.known.tx.state
         applier.close()
         return state.seq, state.chain
 

@@ -81,13 +81,13 @@ def test_a_full_disk_stores_nothing_and_the_store_stays_usable(
     victim: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     victim.append("s", NewEvent("E", "second"))
-    connection = applier_of(victim)._connection
+    connection = applier_of(victim).file.connection
     pages = connection.execute("PRAGMA page_count").get
     connection.execute(f"PRAGMA max_page_count={pages + 2}").fetchall()
     with pytest.raises(pyesdb.DiskFull, match="nothing was stored"):
         victim.append("s", [NewEvent("E", "x" * 2000) for _ in range(40)])
     assert [row[3] for row in contents(victim)] == ["first", "second"]
-    applier_of(victim)._connection.execute("PRAGMA max_page_count=100000").fetchall()
+    applier_of(victim).file.connection.execute("PRAGMA max_page_count=100000").fetchall()
     assert victim.append("s", [NewEvent("E", "x" * 2000) for _ in range(40)]).position == 42
 
 

@@ -40,7 +40,7 @@ def db(data_dir: Path) -> Any:
 def test_the_writer_waits_for_the_disk(db: Any, durability: str, wanted: int) -> None:
     store = db.create_store("x", durability=durability)
     store.append("s", NewEvent("E"))
-    connection = applier_of(store)._connection
+    connection = applier_of(store).file.connection
     asked = {
         name: connection.execute(f"PRAGMA {name}").get for name in ("synchronous", "fullfsync")
     }

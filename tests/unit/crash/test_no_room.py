@@ -24,8 +24,8 @@ def failing(store: Any, system_errno: int, kind: int, statement: str) -> Any:
         if not text.startswith(statement) or not left:
             return run()
         left.clear()
-        applier_of(store)._connection.system_errno = system_errno
-        applier_of(store)._connection._real.execute("ROLLBACK")
+        applier_of(store).file.connection.system_errno = system_errno
+        applier_of(store).file.connection._real.execute("ROLLBACK")
         error = apsw.IOError("disk I/O error")
         error.extendedresult = kind
         raise error

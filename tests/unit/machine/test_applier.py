@@ -180,7 +180,7 @@ def test_a_failed_commit_is_resolved_from_the_recorded_state(lab: Lab, after: bo
     command = lab.appending(("s", ANY, events(1)))
     lab.applier.begin()
     lab.applier.rollback()
-    lab.applier._connection = FailingCommit(lab.applier._connection, after=after)  # type: ignore[assignment]
+    lab.applier.file.connection = FailingCommit(lab.applier.file.connection, after=after)  # type: ignore[assignment]
     with pytest.raises(CommitInDoubtError):
         lab.send(command)
     assert len(lab.answers) == 1  # nobody was answered

@@ -52,7 +52,7 @@ def test_deferred_events_add_no_cost_to_a_poll_a_claim_or_an_ack(tmp_path: Path,
         lab.append("s", 40)
         new, steps = tuple(range(count + 1, count + 41)), list[None]()
         reader = Reader(lab.path, read_only=False, keys=None)
-        for connection in reader.connection, lab.applier._connection:
+        for connection in reader.connection, lab.applier.file.connection:
             connection.set_progress_handler(lambda steps=steps: bool(steps.append(None)), 10)
         source, clock = OneConnection(reader, Origin("lab", 1)), LogClock(lambda lab=lab: lab.now)
         assert len(poll(reader, source, clock, q.Poll(1, A, None, 100, 0, 0, 0)).events) == 40

@@ -51,8 +51,8 @@ def pages_of(lab: Lab, *commands: c.Command) -> int:
 def steps_of(lab: Lab, work: Callable[[], object]) -> int:
     """How many steps of SQLite's virtual machine some work takes."""
     counted = count()
-    assert lab.applier._connection is not None
-    lab.applier._connection.set_progress_handler(lambda: next(counted) < 0, 1)
+    assert lab.applier.file.connection is not None
+    lab.applier.file.connection.set_progress_handler(lambda: next(counted) < 0, 1)
     work()
     return next(counted)
 
@@ -262,7 +262,9 @@ def test_the_view_of_events_uses_the_indexes(
 ) -> None:
     if sandbox:
         ((definition,),) = new.rows(statement("sandbox_events"))
-        new.applier._connection.create_scalar_function("text_if_json", max, 2, deterministic=True)
+        new.applier.file.connection.create_scalar_function(
+            "text_if_json", max, 2, deterministic=True
+        )
         new.rows(statement("sandbox_views"))
         new.rows(definition.replace("CREATE VIEW", "CREATE TEMP VIEW"))
     plan = new.rows(f"EXPLAIN QUERY PLAN SELECT * FROM events WHERE {condition}")

@@ -82,7 +82,7 @@ def _plan(lab: Lab, text: str) -> list[str]:
         if part.strip():
             holes = len(set(re.findall(r"\?\d+", part))) or part.count("?")
             assert lab.tx is not None
-            cursor = lab.applier._connection.cursor()
+            cursor = lab.applier.file.connection.cursor()
             cursor.execute(f"EXPLAIN QUERY PLAN {part}", (None,) * holes)
             found += [row[3] for row in cursor.fetchall()]
     return _without_recent(found)

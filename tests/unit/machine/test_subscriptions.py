@@ -88,7 +88,7 @@ class Steps:
     def __init__(self, lab: Lab) -> None:
         assert lab.tx is not None
         self.count = 0
-        lab.applier._connection.set_progress_handler(self._step, 10)  # type: ignore[union-attr]
+        lab.applier.file.connection.set_progress_handler(self._step, 10)  # type: ignore[union-attr]
 
     def _step(self) -> bool:
         self.count += 1

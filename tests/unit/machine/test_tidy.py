@@ -191,14 +191,14 @@ def test_a_store_finishes_pending_work_and_answers_correctly_meanwhile(data_dir:
         assert len(list(store.read_all(select=select.payload({"a": 3})))) == wanted
         applier = node_of(db).runtime("default").applier
         before = store.append("s", NewEvent("E", {"a": 3})).token.applied
-        while applier.has_pending_work:
+        while applier.known.has_pending_work:
             assert applier.open
         assert len(list(store.read_all(select=select.payload({"a": 3})))) == wanted + 1
         assert store.append("s", NewEvent("E")).token.applied > before
         assert store.verify().problems == ()
         db.freeze_store("default")
         db.update_store("default", indexed_payload=["b"])  # a frozen store is tidied, too
-        while applier.has_pending_work:
+        while applier.known.has_pending_work:
             assert applier.open
 
 
@@ -217,7 +217,7 @@ def test_the_next_process_finishes_pending_work(
         assert len(list(store.read_all(select=select.payload({"a": 3})))) == 333
         store.append("s", NewEvent("E"))
         applier = node_of(db).runtime("default").applier
-        while applier.has_pending_work:
+        while applier.known.has_pending_work:
             assert applier.open
         assert store.verify().problems == ()
         assert store.append("s", NewEvent("E"), expected=pyesdb.StreamState.EXISTS).version == 3001

@@ -268,7 +268,7 @@ def test_settings_are_due_also_while_the_file_is_closed(cluster: Cluster) -> Non
     while_open = applier.required_commands()
     assert [type(command) for command in while_open] == [c.Configure]
     assert member.proposer.run_if_idle(applier.close)
-    assert not applier.is_loaded
+    assert not applier.known.is_loaded
     assert applier.required_commands() == while_open
     member.post(appending(1))
     cluster.log.settle()
@@ -362,7 +362,7 @@ def test_an_entry_that_cannot_be_applied_stops_the_store_here(
     real = applier_module.apply
 
     def defect(tx: Any, entry: c.Entry) -> Any:
-        if entry.seq == 2 and tx is first.applier._tx:
+        if entry.seq == 2 and tx is first.applier.known.tx:
             raise ZeroDivisionError("a defect")
         return real(tx, entry)
 

@@ -94,7 +94,7 @@ def test_a_restore_has_every_row_of_its_time(
         site.clock.move(seconds=10)
         with suppress(pyesdb.ConflictError, pyesdb.NotFound):
             actions(site.db, store_id, random)[number]()
-        until(lambda: not node.runtime(store_id).applier.has_pending_work)  # noqa: B023
+        until(lambda: not node.runtime(store_id).applier.known.has_pending_work)  # noqa: B023
         states.append((store_id, to_us(site.clock.now), rows_of(node.layout.file(store_id))))
         if random.random() < 0.25:
             random.choice([*[site.shipper.ship] * 3, site.shipper.fold, site.restart_shipper])()

@@ -319,7 +319,7 @@ class PeriodCloser:
     def _is_active(self, runtime: StoreRuntime, period: Period) -> bool:
         """Whether a store that leaves its stream will soon write to a shared stream again."""
         applier = runtime.applier
-        is_recent = self._records.now() - applier.clock < ACTIVE_S * 1e6
+        is_recent = self._records.now() - applier.known.clock < ACTIVE_S * 1e6
         has_repeated = applier.newest - period.after > 1
         return is_recent and has_repeated and self._periods.shares(runtime.incarnation)
 

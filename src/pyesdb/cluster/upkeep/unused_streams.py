@@ -36,7 +36,7 @@ def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bo
     if not any(is_unused(stream, records.now()) for stream in streams):
         return []
     node.system.catch_up(_CATALOG_S)
-    clock = node.system.applier.clock  # no later entry has an earlier time
+    clock = node.system.applier.known.clock  # no later entry has an earlier time
     records.refresh()
     return [stream for stream in streams if is_unused(stream, clock)]
 

@@ -64,7 +64,7 @@ def sync_behind(scene: Scene) -> None:
 def begin_anew(scene: Scene) -> None:
     """Then the old header and old frames, all of them whole, lie where SQLite says is nothing."""
     store = scene.db.store(HURT)
-    applier_of(store)._connection.execute("PRAGMA wal_checkpoint").fetchall()
+    applier_of(store).file.connection.execute("PRAGMA wal_checkpoint").fetchall()
     with faults(Fault("xWrite", LOG, apsw.SQLITE_IOERR_WRITE, times=1)):
         scene.append()
         store._store().runtime.readers._close_idle()

@@ -14,7 +14,7 @@ from weakref import WeakSet
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
 from pyesdb.engine.store import runtime
 from pyesdb.engine.store.cache_sizes import SMALL
-from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.applier import Applier, WriteConnection
 from tests.support.crash.power import vfs
 
 PHASES = ("opening", "promotion", "shrinking", "small checkpoint", "lent read", "eviction")
@@ -29,7 +29,7 @@ class Phases:
         self._stack = ["other"]
         self._small_connections: WeakSet[Any] = WeakSet()
         vfs.kind_of = self._phase_of
-        _wrap(Applier, "_open", self._open)
+        _wrap(WriteConnection, "open", self._open)
         _wrap(Applier, "run_commit", self._commit)
         _wrap(OpenStores, "trim", self._trim)
         _wrap(runtime.StoreRuntime, "shrink", self._shrink)
@@ -48,13 +48,13 @@ class Phases:
         vfs.operation("end", "", None, vfs.nothing)
         self.completed[self._stack.pop()] += has_effect()
 
-    def _open(self, original: Any, applier: Applier) -> Any:
+    def _open(self, original: Any, file: WriteConnection) -> Any:
         with self._phase("opening"):
-            return original(applier)
+            return original(file)
 
     def _commit(self, original: Any, applier: Any) -> None:
         """A promotion is the first commit with a large cache, on a connection that was small."""
-        connection, name = applier._connection, "large commit"
+        connection, name = applier.file.connection, "large commit"
         if connection.pragma("cache_size") == -SMALL.writer_kib:
             self._small_connections.add(connection)
             name = "small commit"
@@ -79,7 +79,7 @@ class Phases:
 
     def _read(self, original: Any, queue: Any, applier: Any, path: Any, question: Any) -> Any:
         def ask(reader: Any) -> Any:
-            with self._phase("lent read", lambda: reader.connection is applier._connection):
+            with self._phase("lent read", lambda: reader.connection is applier.file.connection):
                 return question(reader)
 
         return original(queue, applier, path, ask)

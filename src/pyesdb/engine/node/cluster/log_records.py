@@ -82,13 +82,13 @@ class LogRecords:
     def of(self, incarnation: int) -> LogRecord:
         """The record of a store's log. Never blocks."""
         if incarnation == 0:
-            return to_log_record(self._system.applier.end)
+            return to_log_record(self._system.applier.known.end)
         record = self._records.get(incarnation)
         return record or (NEVER_WRITTEN if incarnation in self._streamless else ONLY_FIRST)
 
     def owner(self, stream: str) -> tuple[int, Period] | None:
         """The incarnation and the period of a stream that is not shared. Never blocks."""
-        catalog = period_of(self._system.applier.end)
+        catalog = period_of(self._system.applier.known.end)
         return (0, catalog) if stream == catalog.stream else self._owners.get(stream)
 
     def with_streams(self) -> set[int]:
@@ -132,12 +132,12 @@ class LogRecords:
 
     def now(self) -> int:
         """The earliest time (us) that the catalog's next entry can have, if clocks agree."""
-        return max(now_us(), self._system.applier.clock)
+        return max(now_us(), self._system.applier.known.clock)
 
     def refresh(self) -> None:
         """Read the records that have changed, and notify the listeners."""
         with self._mutex:
-            is_current = self._system.applier.log_records == self.version
+            is_current = self._system.applier.known.log_records == self.version
             rows = [] if is_current else self._system.peek(self._read_changes)
             for version, incarnation, encoded in rows:
                 if incarnation == SHARED_LIST:

@@ -53,19 +53,19 @@ class StorePeriodSource:
 
     def end(self) -> End:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.end
+        return self.runtime.applier.known.end
 
     def chain(self, entry: int) -> bytes:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.chain_after(entry)
+        return self.runtime.applier.known.chain_after(entry)
 
     def is_sealed(self) -> bool:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.is_sealed
+        return self.runtime.applier.known.is_sealed
 
     def seal_revision(self) -> int:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.seal_revision
+        return self.runtime.applier.known.seal_revision
 
     def due(self) -> list[Command]:
         """See `log.periods.PeriodSource`."""

@@ -131,11 +131,11 @@ class SavedPeriods:
             applier.rollback()
             try:
                 for period in self.of(incarnation):
-                    if period.after <= applier.applied < period.last:
+                    if period.after <= applier.known.applied < period.last:
                         self._apply_period(period, applier, codec)
             except CommitInDoubtError as error:
                 raise error.error from error
-            last = applier.applied
+            last = applier.known.applied
             with typed_errors(path), suppress(FileNotFoundError):
                 files.sync(Path(f"{path}-wal"))
         self.delete(incarnation, last)
@@ -148,9 +148,9 @@ class SavedPeriods:
             logger.error("%s", error)
             return
         for number, (time_us, batch) in enumerate(batches, period.after + 1):
-            if number > applier.applied:
+            if number > applier.known.applied:
                 applier.deliver(Entry(number, time_us, codec.decode(batch)))
-            elif time_us > applier.clock:  # the replica has applied an entry that the log lost
+            elif time_us > applier.known.clock:  # the log has lost an entry of the replica
                 logger.error("%s does not continue its store's replica.", self._path(period))
                 return
 

@@ -104,7 +104,7 @@ def _stale_since(node: Node, store_id: str, incarnation: int, created: datetime)
     outage = node.replication.stale_since(incarnation)
     times = [] if outage is None else [to_datetime(outage)]
     halted = [r for r in (node.running(store_id), node.system) if r and r.health.is_halted]
-    times += [max(to_datetime(r.applier.clock), created) for r in halted]
+    times += [max(to_datetime(r.applier.known.clock), created) for r in halted]
     return min(times, default=None)
 
 

@@ -68,7 +68,7 @@ def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
         return False
     if request.settings.keys() & {"replicas", *unsupported_settings(node)}:
         return False
-    if abs(now_us() - node.system.applier.clock) > _RECENT_US:
+    if abs(now_us() - node.system.applier.known.clock) > _RECENT_US:
         return False
     has_room = max_stores is None or node.catalog.count()[0] < max_stores
     return has_room and node.catalog.get(request.store_id) is None

@@ -296,7 +296,7 @@ def _write_catalog(
     with closing(Applier(path, "os")) as applier:
         connection = files.create_staging(path, identity, keyring.for_new(SYSTEM))
         begin_after(connection, position, now_us())
-        applier.adopt(connection)
+        applier.file.adopt(connection)
         commands = [_to_append_command(stream) for stream in changes]
         for start in range(0, len(commands), _BATCH_SIZE):
             outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]

@@ -408,10 +408,11 @@ def _cached_state(
 def remember_state(node: Context, runtime: StoreRuntime) -> None:
     """Cache the state of a replica that was just closed, which saves opening it again."""
     applier, stamp = runtime.applier, content_stamp(runtime.path)
-    entry, is_clean = applier.newest, applier.cleaned_count == local_cleaned_count(runtime.path)
-    chain = applier.chain_after(entry)
+    entry = applier.newest
+    is_clean = applier.known.cleaned_count == local_cleaned_count(runtime.path)
+    chain = applier.known.chain_after(entry)
     # the file of another store, or a new copy, may have taken the place of this one
-    is_same_file = applier.is_in_place() and runtime.end_error is None
+    is_same_file = applier.file.is_in_place() and runtime.end_error is None
     if chain and is_same_file and not (runtime.open or runtime.health.is_halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
@@ -505,7 +506,7 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
     kept = _stays_on_node(node, runtime.incarnation)
     problem, _ = message_of(runtime.health.current_failure).split_advice()
     cause = _failure_cause(runtime) if problem else ""
-    closed = runtime.applier.end.entry if runtime is node.system else 0
+    closed = runtime.applier.known.end.entry if runtime is node.system else 0
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
 
 

@@ -308,7 +308,7 @@ class Reconciler:
         health = runtime.health
         if runtime.incarnation != record.incarnation or health.is_halted or health.problem:
             return None
-        entry, cleaned = runtime.applier.newest, runtime.applier.cleaned_count
+        entry, cleaned = runtime.applier.newest, runtime.applier.known.cleaned_count
         return (
             entry
             if cleaned == 0 or cleaned == leftovers.local_cleaned_count(runtime.path)

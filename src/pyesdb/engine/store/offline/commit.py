@@ -31,7 +31,7 @@ def commit_into(
 ) -> None:
     """Durably commit an entry to a closed file whose WAL was written with `durability`."""
     applier = Applier(path, "fsync", keys=keys)
-    applier.synced = durability == "fsync"
+    applier.file.synced = durability == "fsync"
     applier.journals = journals or JournalSwitch()
     try:
         applier.commit(commands)

@@ -29,14 +29,14 @@ def read_with_writer(
 
     def read() -> None:
         with in_sqlite():
-            if (reader := applier.as_reader()) is None:
+            if (reader := applier.file.as_reader()) is None:
                 return
-            applier.must_reopen = True  # stays set after a signal or a defect
+            applier.file.must_reopen = True  # stays set after a signal or a defect
             try:
                 answers.append(question(reader))
             except (*FAILURES, PyesdbError) as error:  # raising here would start a new leader
                 errors.append(error)
-            applier.must_reopen = bool(reader.connection.txn_state())
+            applier.file.must_reopen = bool(reader.connection.txn_state())
 
     queue.run_if_idle(read)
     if not errors:
