@@ -225,7 +225,7 @@ def test_scrubbing_replaces_a_damaged_replica(keyed: Nodes) -> None:
     create(keyed, *data)
     node = node_of(keyed.databases[2])
     runtime = node.runtime("shop")
-    until(runtime.close_if_idle)
+    until(runtime.files.close_if_idle)
     damage(runtime.path)
     ReplicaScrubber(node, keyed.replications[2].placement).scrub()
     assert runtime.health.damaged

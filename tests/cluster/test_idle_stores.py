@@ -17,7 +17,7 @@ def test_an_idle_replica_stays_closed_until_an_entry_arrives(nodes: Nodes) -> No
         clean_replicas(node)
         node.open_stores.close(copy)
         clean_replicas(node)
-        return not copy.open
+        return not copy.files.open
 
     until(stays_closed)
     entry = nodes.databases[0].store("shop").append("s", NewEvent("E")).token.applied

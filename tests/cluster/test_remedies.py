@@ -370,7 +370,7 @@ def damage_copies(nodes: Nodes, names: str) -> None:
     """Damage the copies of these nodes, and let the nodes find that."""
     for name in names:
         runtime = node_of(nodes.databases[nodes.names.index(name)]).runtime("shop")
-        until(runtime.close_if_idle)
+        until(runtime.files.close_if_idle)
         damage(runtime.path)
     for name in names:
         assert not overview(nodes).verify(name, "shop", None).ok

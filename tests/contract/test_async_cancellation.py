@@ -14,7 +14,7 @@ import pytest
 import pyesdb
 from pyesdb import select
 from pyesdb.embedded.database import EmbeddedDatabase
-from pyesdb.engine.store import runtime
+from pyesdb.engine.node import scavenging
 from pyesdb.engine.store.reading.read import Read
 from tests.support.contract.tools import new_events, one
 from tests.support.crash.faults import Gate, queue_of
@@ -290,7 +290,7 @@ async def _opened(data_dir: Path) -> Any:
 def test_a_cancelled_scavenge_ends_at_its_next_step(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runtime, "_SWEEP", 5)
+    monkeypatch.setattr(scavenging, "_SWEEP", 5)
     entered, go_on = threading.Event(), threading.Event()
 
     def held(done: int, total: int) -> None:

@@ -373,7 +373,7 @@ def test_flush_and_close_have_a_deadline(
     consumer = sub.consume("sub")
     event = consumer.get(0)
     runtime = _runtime(consumer)
-    lock, holder = runtime._lock, object()
+    lock, holder = runtime.files._lock, object()
     until(lambda: lock.try_acquire(holder))
     monkeypatch.setattr(runtime, "config", replace(runtime.config, timeout=0.03))
     consumer.ack(event)  # not before: it could be stored already

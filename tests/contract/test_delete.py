@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import StreamState, select
-from pyesdb.engine.store import runtime
+from pyesdb.engine.node import scavenging
 from tests.support.contract.tools import everything, head, new_events, one, positions, versions
 
 NO_STREAM, EXISTS = StreamState.NO_STREAM, StreamState.EXISTS
@@ -183,7 +183,7 @@ def test_scavenge_reports_progress_and_a_second_one_finds_nothing(store: Any) ->
 def test_large_events_are_scavenged_a_few_at_a_time(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(runtime, "_SWEEP_BYTES", 20_000)
+    monkeypatch.setattr(scavenging, "_SWEEP_BYTES", 20_000)
     own_store.append("s", [one(data=b"x" * 5000) for _ in range(60)])
     own_store.delete_stream("s")
     done = [0]

@@ -29,7 +29,7 @@ def overtaken(db: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
         learn(self, *args)
 
     monkeypatch.setattr(NameCache, "load", late)
-    store._store().runtime.names = NameCache()
+    store._store().runtime.files.names = NameCache()
     return store
 
 
@@ -51,6 +51,6 @@ def test_an_event_without_a_name_is_reported_as_damage(db: Any) -> None:
     store.append("s", NewEvent("E"))
     runtime = store._store().runtime
     runtime.applier.file.connection.execute("DELETE FROM type")
-    runtime.names = NameCache()
+    runtime.files.names = NameCache()
     with pytest.raises(pyesdb.Corrupt):
         store.read_all().to_list()

@@ -91,7 +91,7 @@ class LocalStore:
     def on_submitted(self, command: Command) -> None:
         """Set `has_max_age` if the command may have given a stream a `max_age`."""
         if isinstance(command, SetStreamMetadata):
-            self.runtime.has_max_age = True
+            self.runtime.expiry.has_max_age = True
 
     def with_trace(self, command: Command, trace: str) -> Command:
         """Add the caller's span to an append, if the store records spans and all nodes can."""

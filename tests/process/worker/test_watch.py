@@ -251,4 +251,4 @@ def test_the_expiry_leaves_a_store_closed_that_a_worker_closes_meanwhile(
         with monkeypatch.context() as patch:
             patch.setattr(opened, "visit", close_and_visit)
             opened.expire()
-        assert [runtime.open for runtime in listed] == [False]
+        assert [runtime.files.open for runtime in listed] == [False]

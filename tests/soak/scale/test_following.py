@@ -635,7 +635,7 @@ def test_a_store_may_be_written_while_another_process_holds_its_lock_file(
     store.append("s", one())
     lock = next((tmp_path / "data" / "locks").glob(f"{store.id}.lock"))
     runtime = runtime_of(store)
-    assert not runtime.may_be_written
+    assert not runtime.files.may_be_written()
     with subprocess.Popen(
         [sys.executable, "-c", HOLDING, str(lock)],
         stdin=subprocess.PIPE,
@@ -644,11 +644,11 @@ def test_a_store_may_be_written_while_another_process_holds_its_lock_file(
     ) as holding:
         assert holding.stdout is not None
         assert holding.stdout.readline() == "locked\n"
-        assert runtime.may_be_written
+        assert runtime.files.may_be_written()
         holding.communicate("end\n")
-    assert not runtime.may_be_written
+    assert not runtime.files.may_be_written()
     with pyesdb.open(tmp_path / "data", read_only=True) as reading:
-        assert runtime_of(reading.store()).may_be_written  # it cannot tell
+        assert runtime_of(reading.store()).files.may_be_written()  # it cannot tell
 
 
 def test_polling_an_idle_store_leaves_its_files_unchanged(data_dir: Path) -> None:
@@ -661,8 +661,8 @@ def test_polling_an_idle_store_leaves_its_files_unchanged(data_dir: Path) -> Non
         stamps = []
         for _ in range(3):
             runtime.poll()
-            while runtime.open:
-                runtime.close_if_idle()
+            while runtime.files.open:
+                runtime.files.close_if_idle()
             stamps.append(content_stamp(runtime.path))
     assert stamps[0] == stamps[1] == stamps[2]
 

@@ -259,7 +259,7 @@ def test_an_interrupt_while_a_store_closes_leaves_it_usable(data_dir: Path) -> N
             before = store.append("s", NewEvent("E")).version
             runtime = store._store().runtime
             with suppress(KeyboardInterrupt):
-                at_step(step, interrupt, lambda runtime=runtime: runtime.close_if_idle())
+                at_step(step, interrupt, lambda runtime=runtime: runtime.files.close_if_idle())
             assert store.append("s", NewEvent("E"), timeout=60).version == before + 1
 
 
@@ -287,7 +287,7 @@ def test_an_interrupt_right_after_the_close_leaves_the_store_usable(data_dir: Pa
         runtime = store._store().runtime
         runtime.applier.file.connection = InterruptedClose(runtime.applier.file.connection)
         with pytest.raises(KeyboardInterrupt):
-            runtime.close_if_idle()
+            runtime.files.close_if_idle()
         assert store.append("s", NewEvent("E")).version == 1
 
 

@@ -12,6 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.node.catalog import catalog as c
+from pyesdb.engine.store.runtime import Expiry
 from tests.support.scale.tools import let_rest, node_of, rests
 
 TWO = [NewEvent("E"), NewEvent("E")]
@@ -96,7 +97,7 @@ def test_an_error_after_opening_closes_the_file_again(
         patch.setattr(node.catalog, "count", count)
         with pytest.raises(pyesdb.Unavailable):
             store.append("s", NewEvent("E")) if use == "append" else store.version("s")
-        assert not runtime.open
+        assert not runtime.files.open
     assert store.append("s", NewEvent("E")).version == 1
 
 
@@ -145,11 +146,11 @@ def test_a_failed_expiry_is_retried(clock: Any, db: Any, monkeypatch: pytest.Mon
     let_rest(store)
     clock.move(seconds=61)
 
-    def broken(_: float) -> None:
+    def broken(*_: object) -> None:
         raise pyesdb.Unavailable("the disk hiccups")
 
     with monkeypatch.context() as patch:
-        patch.setattr(store._store().runtime, "expire", broken)
+        patch.setattr(Expiry, "expire", broken)
         node.periodic_tasks.run("age")
     node.periodic_tasks.run("age")
     assert store.read("s").to_list() == []
@@ -163,10 +164,10 @@ def test_a_frozen_store_needs_no_expiry(clock: Any, db: Any) -> None:
     clock.move(seconds=61)
     node.periodic_tasks.run("age")
     runtime = store._store().runtime
-    assert not runtime.open
-    assert not runtime.needs_expiry
+    assert not runtime.files.open
+    assert not runtime.expiry.is_due
     db.thaw_store("ageing")
-    assert runtime.needs_expiry
+    assert runtime.expiry.is_due
 
 
 def test_a_read_that_outlasts_its_store_leaves_nothing_open(db: Any) -> None:

@@ -63,7 +63,7 @@ def take_key(nodes: Nodes, names: str, store_id: str = "shop") -> None:
     for name in names:
         del nodes.keys[name][store_id]
         if runtime := node_of(nodes.databases[nodes.names.index(name)]).running(store_id):
-            until(runtime.close_if_idle)
+            until(runtime.files.close_if_idle)
 
 
 def saved_files(base: Path) -> list[str]:

@@ -213,7 +213,7 @@ def test_an_error_reaches_only_the_caller_of_its_store(
 
 @pytest.mark.usefixtures("patient")
 def test_a_locked_store_does_not_delay_the_others(tenants: Tenants) -> None:
-    lock, holder = runtime_of(tenants.stores[ODD])._lock, object()
+    lock, holder = runtime_of(tenants.stores[ODD]).files._lock, object()
     lock.acquire(holder)
     try:
         tenants.post("locked")

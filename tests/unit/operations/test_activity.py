@@ -65,13 +65,13 @@ def test_statistics_keep_no_store_open(tmp_path: Path, monkeypatch: pytest.Monke
         db.store().append("s", pyesdb.NewEvent("E"))
         used = runtime.used
         sample(db)
-        assert (runtime.used, runtime.open) == (used, True)
-        assert runtime.close_if_idle()
+        assert (runtime.used, runtime.files.open) == (used, True)
+        assert runtime.files.close_if_idle()
         sample(db)  # closing has written the file
-        assert runtime.close_if_idle()
+        assert runtime.files.close_if_idle()
         read = reads(monkeypatch)
         assert sample(db).stores[0].events == 1
-        assert (read, runtime.open) == ([], False)
+        assert (read, runtime.files.open) == ([], False)
 
 
 def test_a_damaged_store_is_reported_and_hides_no_other(tmp_path: Path) -> None:

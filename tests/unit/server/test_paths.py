@@ -101,7 +101,7 @@ def test_the_errors_of_a_failed_store_show_no_path(
     follower = store.follow()
     next(follower)
     runtime = database._backend.node.runtime("tenant-7")
-    assert runtime.close_if_idle()
+    assert runtime.files.close_if_idle()
     file = Path(database.get_store_config("tenant-7").data_dir, "store.db")
     if how == "damaged":
         damage(file)

@@ -105,7 +105,7 @@ def test_commands_for_a_closed_store_keep_their_order(database: Any) -> None:
             store = db.store()
             await store.stats()
             runtime = database._backend.node.runtime("default")
-            assert runtime.close_if_idle()
+            assert runtime.files.close_if_idle()
             await asyncio.gather(*[store.append("s", NewEvent("E", n)) for n in range(50)])
 
     with serving(database, open_to_all=True) as server:

@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.engine.node.upkeep import budget
-from pyesdb.engine.store.runtime import StoreRuntime
+from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.operations.backup_schedule import BackupSchedule
 from pyesdb.operations.scavenge_schedule import ScavengeSchedule
 from pyesdb.platform import resources
@@ -62,8 +62,8 @@ def test_the_counted_descriptors_are_the_open_descriptors(database: Any, data_di
 def test_opening_a_store_examines_no_other(database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     written_stores(database, 4)
     examined: set[str] = set()
-    counting = property(lambda runtime: examined.add(runtime.store_id) or 5)
-    monkeypatch.setattr(StoreRuntime, "descriptors", counting)
+    counting = property(lambda files: examined.add(files._applier.store_id) or 5)
+    monkeypatch.setattr(OpenFiles, "descriptors", counting)
     database.store().append("s", NewEvent("E"))
     assert examined == {"default"}
 

@@ -19,10 +19,11 @@ WRITTEN_S = 1_000_000_000
 
 
 class FakeStore:
-    store_id, end_error, may_be_written, is_watched = "shop", None, False, True
+    store_id, end_error, is_locked, is_watched = "shop", None, False, True
 
     def __init__(self, lab: "Lab") -> None:
-        self.path, self.changes = lab.path, self
+        self.path, self.changes, self.files = lab.path, self, self
+        self.may_be_written = lambda: self.is_locked
         self.poll = lambda: lab.queries.append(lab.now)
 
 
@@ -82,10 +83,10 @@ def test_queries_continue_while_another_process_may_be_committing(lab: Lab) -> N
     """It was stopped between its write and the end of its commit, which changes no file."""
     lab.write()
     store = lab.watch()
-    store.may_be_written = True
+    store.is_locked = True
     intervals = [later - earlier for earlier, later in pairwise(lab.run(700))]
     assert intervals[-3:] == pytest.approx([commit_detector.REPEAT_MAX_S] * 3, abs=1)
-    store.may_be_written = False
+    store.is_locked = False
     assert lab.run(300) == [0]
 
 
@@ -100,7 +101,7 @@ def test_a_second_commit_within_a_coarse_tick_is_queried(lab: Lab) -> None:
 def test_an_idle_store_is_queried_once_and_later_when_a_call_begins_to_wait(lab: Lab) -> None:
     """An empty log has no commit in progress, even if the lock cannot be checked."""
     lab.write(b"")
-    lab.watch().may_be_written = True
+    lab.watch().is_locked = True
     assert lab.run(300) == pytest.approx([commit_detector.BUSY_S])
 
 
@@ -169,9 +170,9 @@ def test_a_change_without_a_notice_is_found(lab: Lab, monkeypatch: pytest.Monkey
 def test_a_store_with_a_commit_in_progress_waits_for_no_notice(lab: Lab) -> None:
     lab.write()
     store = lab.watch(501)
-    store.may_be_written = True
+    store.is_locked = True
     lab.run(3)
-    store.may_be_written = False
+    store.is_locked = False
     assert lab.run(1) == [0]
 
 

@@ -27,7 +27,7 @@ def write(store: Any, appends: int) -> None:
 def test_few_stores_are_large(database: Any) -> None:
     stores = written_stores(database, 2)
     node_of(database).periodic_tasks.run("resize")
-    assert [runtime_of(store).sizes for store in stores] == [LARGE, LARGE]
+    assert [runtime_of(store).files.sizes for store in stores] == [LARGE, LARGE]
 
 
 def test_the_log_is_long_only_while_a_store_is_busy(database: Any) -> None:
@@ -41,7 +41,7 @@ def test_the_log_is_long_only_while_a_store_is_busy(database: Any) -> None:
     for _ in range(20):
         opened.resize()
     assert log_of(store).stat().st_size < 1_000_000
-    assert (store.version("s"), runtime_of(store).sizes) == (300, SMALL)
+    assert (store.version("s"), runtime_of(store).files.sizes) == (300, SMALL)
 
 
 def test_the_busiest_stores_get_the_large_caches(database: Any) -> None:
@@ -50,19 +50,19 @@ def test_the_busiest_stores_get_the_large_caches(database: Any) -> None:
         for _ in range(reads):
             store.version("s")
     node_of(database).open_stores.resize()
-    assert [runtime_of(store).sizes for store in stores] == [LARGE, SMALL, LARGE, SMALL]
+    assert [runtime_of(store).files.sizes for store in stores] == [LARGE, SMALL, LARGE, SMALL]
 
 
 def test_cached_names_count_and_are_dropped(database: Any) -> None:
     store = written_stores(database, 6)[-1]
     runtime = runtime_of(store)
-    before = runtime.memory
+    before = runtime.files.memory
     store.append_many([Append(f"order-{n}", [NewEvent("E")]) for n in range(1000)])
     assert len(store.read_all().to_list()) == 1001
-    assert runtime.memory > before + 500_000
+    assert runtime.files.memory > before + 500_000
     node_of(database).open_stores.resize()
     assert store.append("order-7", NewEvent("E"), expected=0).version == 1
-    assert runtime.memory < before + 250_000
+    assert runtime.files.memory < before + 250_000
 
 
 def test_a_small_store_empties_its_wal_before_it_closes_unless_it_was_replaced(
@@ -98,7 +98,7 @@ def test_few_stores_are_large_again_after_the_others_became_idle(
     opened.resize()
     opened.close_idle(float("inf"))
     write(store, 1)
-    assert runtime_of(store).sizes is LARGE
+    assert runtime_of(store).files.sizes is LARGE
 
 
 def test_a_store_without_room_for_large_caches_opens_small(database: Any) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.engine.store import runtime
+from pyesdb.engine.node import scavenging
 from tests.support.contract.erasing import MARKER, found
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,7 @@ def test_only_deferred_events_stay(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     random, types, first = Random(seed), list[str](), 0
-    monkeypatch.setattr(runtime, "_SWEEP", (1, 3, 1000)[seed % 3])
+    monkeypatch.setattr(scavenging, "_SWEEP", (1, 3, 1000)[seed % 3])
     with pyesdb.open(tmp_path, durability="os") as db:
         store = db.create_store("shop", allow_redaction=True, indexed_payload=["n"])
         deferred: set[int] = set()

@@ -84,9 +84,9 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
 
 def _close_files(node: Node, runtime: StoreRuntime) -> None:
     """Close a store's files, so that Windows can rename their directory."""
-    runtime.close_files()
+    runtime.files.close()
     if reader := node.reading_twin and node.reading_twin.running(runtime.store_id):
-        reader.close_if_idle()
+        reader.files.close_if_idle()
 
 
 def _record_rekey(node: Node, store_id: str, incarnation: int) -> None:

@@ -180,7 +180,7 @@ class SharedState:
             must_follow = store.may_lag and not replica_files.may_lack_runtime(
                 node, store.incarnation
             )
-            if store.end_error is not None or not (must_follow or store.runtime.open):
+            if store.end_error is not None or not (must_follow or store.runtime.files.open):
                 self._stores.pop(store_id, None)
         self._prune_at = 2 * len(self._stores) + FORGET_AT
 

@@ -75,7 +75,7 @@ def other_process(scene: Scene) -> None:
     assert scene.append("aged", 3)
     scene.db._backend.node.open_stores.expire()
     runtime = scene.db.store("aged")._store().runtime
-    runtime.expire(10)
+    runtime.expiry.expire(10)
     assert len(scene.read("aged")) == 9
     again = scene.db.store("once").append("s", event, command_id=command)
     assert (again.position, again.duplicate) == (first.position, True)

@@ -18,12 +18,11 @@ from typing import Any
 
 import apsw
 
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, scavenging
 from pyesdb.engine.node.backups import backup
 from pyesdb.engine.sqlite import backup as pages
 from pyesdb.engine.sqlite import files, new_file
 from pyesdb.engine.sqlite.locks import LockFile
-from pyesdb.engine.store import runtime
 from pyesdb.engine.store.writing import applier
 from pyesdb.model.commands import AppendEvents, Entry, Scavenge, StreamAppend
 from pyesdb.transfer import engine
@@ -146,7 +145,7 @@ def _kind(part: StreamAppend) -> str:
 
 def _watch_calls(passed: Passed) -> None:
     store, put, run_steps = engine.BatchWriter.store, new_file.rename_into_place, pages.run_steps
-    scavenge = runtime.StoreRuntime.scavenge
+    scavenge = scavenging._remove_events
 
     def stored(self: engine.BatchWriter, batch: engine.ImportBatch) -> None:
         store(self, batch)
@@ -164,11 +163,11 @@ def _watch_calls(passed: Passed) -> None:
         put(part, target)
         passed("backup: in place")
 
-    def swept(self: runtime.StoreRuntime, timeout_s: float, _: object, *more: Any) -> Any:
-        return scavenge(self, timeout_s, lambda *_: passed("scavenge: between two steps"), *more)
+    def swept(store: Any, timeout_s: float, _: object, *more: Any) -> Any:
+        return scavenge(store, timeout_s, lambda *_: passed("scavenge: between two steps"), *more)
 
     reconcile.hook = passed
-    runtime.StoreRuntime.scavenge = swept  # type: ignore[method-assign]
+    scavenging._remove_events = swept
     engine.BatchWriter.store = stored  # type: ignore[method-assign]
     backup.backup.run_steps = copying
     new_file.rename_into_place = in_place

@@ -12,8 +12,8 @@ from typing import Any
 from weakref import WeakSet
 
 from pyesdb.engine.node.upkeep.open_stores import OpenStores
-from pyesdb.engine.store import runtime
 from pyesdb.engine.store.cache_sizes import SMALL
+from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.engine.store.writing.applier import Applier, WriteConnection
 from tests.support.crash.power import vfs
 
@@ -32,8 +32,8 @@ class Phases:
         _wrap(WriteConnection, "open", self._open)
         _wrap(Applier, "run_commit", self._commit)
         _wrap(OpenStores, "trim", self._trim)
-        _wrap(runtime.StoreRuntime, "shrink", self._shrink)
-        _wrap(runtime, "read_with_writer", self._read)
+        _wrap(OpenFiles, "shrink", self._shrink)
+        _wrap(OpenFiles, "read_with_writer", self._read)
 
     def _phase_of(self, what: str, name: str, node: object) -> str:
         if self._stack[-1] == "small commit" and name.endswith("store.db"):
@@ -67,22 +67,24 @@ class Phases:
     def _trim(self, original: Any, opened: OpenStores, *args: Any) -> None:
         if not opened.budget.exceeded_limit():
             return original(opened, *args)
-        stores = [store for store in opened.all() if store.open]
+        stores = [store.files for store in opened.all() if store.files.open]
         with self._phase("eviction", lambda: not all(store.open for store in stores)):
             return original(opened, *args)
 
-    def _shrink(self, original: Any, store: runtime.StoreRuntime) -> bool:
-        if not (store._must_close and store.applier.open):
+    def _shrink(self, original: Any, store: OpenFiles) -> bool:
+        if not (store.must_close and store._applier.open):
             return original(store)
         with self._phase("shrinking", lambda: not store.open):
             return original(store)
 
-    def _read(self, original: Any, queue: Any, applier: Any, path: Any, question: Any) -> Any:
+    def _read(self, original: Any, files: OpenFiles, question: Any) -> Any:
+        applier = files._applier
+
         def ask(reader: Any) -> Any:
             with self._phase("lent read", lambda: reader.connection is applier.file.connection):
                 return question(reader)
 
-        return original(queue, applier, path, ask)
+        return original(files, ask)
 
 
 def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:

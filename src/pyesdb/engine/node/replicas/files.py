@@ -352,7 +352,7 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
             return state if state.chain else keyless
         return keyless if path.exists() else None
     is_idle = runtime is None or not (
-        runtime.open or runtime.health.is_halted or runtime.health.problem
+        runtime.files.open or runtime.health.is_halted or runtime.health.problem
     )
     if is_idle and may_lack_runtime(node, record.incarnation):
         state = idle_state(node, record, durable=request.durable)
@@ -413,7 +413,7 @@ def remember_state(node: Context, runtime: StoreRuntime) -> None:
     chain = applier.known.chain_after(entry)
     # the file of another store, or a new copy, may have taken the place of this one
     is_same_file = applier.file.is_in_place() and runtime.end_error is None
-    if chain and is_same_file and not (runtime.open or runtime.health.is_halted):
+    if chain and is_same_file and not (runtime.files.open or runtime.health.is_halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
 
 

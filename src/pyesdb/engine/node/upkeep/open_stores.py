@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 
 from pyesdb.engine.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, ResourceBudget, Usage
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
+from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import return_free_memory
@@ -115,7 +116,7 @@ class OpenStores:
             is_first, visit = runtime not in self._open, self._visits.get(runtime.store_id)
             if is_first:
                 has_room = self.budget.used.stores < self.budget.large_stores
-                runtime.set_sizes(LARGE if has_room and not self._is_crowded() else SMALL)
+                runtime.files.set_sizes(LARGE if has_room and not self._is_crowded() else SMALL)
                 self._open[runtime] = _Account(runtime.operations)
                 if visit is not None:
                     visit.opened = runtime
@@ -140,7 +141,7 @@ class OpenStores:
         """Update a store's share of the budget. The caller holds the mutex."""
         account = self._open.get(runtime)
         if account is not None and not self._is_open_for_visit(runtime):
-            usage = Usage(1, runtime.descriptors, runtime.memory)
+            usage = Usage(1, runtime.files.descriptors, runtime.files.memory)
             if usage != account.usage:
                 self.budget.replace(account.usage, usage)
                 account.usage = usage
@@ -199,17 +200,17 @@ class OpenStores:
         Only a store that `was_used` is opened once more to expire its events.
         """
         try:
-            runtime.close_if_idle()
+            runtime.files.close_if_idle()
         except Exception as error:  # noqa: BLE001  (must not fail the call of another store)
             logger.warning("Closing the files of store %s failed: %s", runtime.store_id, error)
         with self._mutex:
-            if runtime.open:
+            if runtime.files.open:
                 return False
             was_open = runtime in self._open
             self._remove(runtime)
             if runtime.health.failure:
                 self._failed.add(runtime)
-            elif was_used and runtime.needs_expiry and not self._read_only:
+            elif was_used and runtime.expiry.is_due and not self._read_only:
                 self._closed.add(runtime)
         if was_open:
             self.on_closed(runtime)
@@ -230,7 +231,7 @@ class OpenStores:
         if len(self._open) > LARGE_MAX:
             # Failures are ignored, because the node closes any remaining stores afterwards.
             with suppress(RuntimeError), ThreadPoolExecutor(_CLOSERS) as closers:
-                closers.map(StoreRuntime.close_if_idle, self._open.copy())
+                closers.map(OpenFiles.close_if_idle, [store.files for store in self._open.copy()])
 
     # -- periodic tasks
 
@@ -245,21 +246,22 @@ class OpenStores:
         large = self._choose_large(accounts)
         for runtime, account in accounts:
             sizes = LARGE if runtime in large else SMALL
-            if account.has_changed or sizes is not runtime.sizes:
-                account.has_changed, was_open = False, runtime.open
-                runtime.set_sizes(sizes)
+            if account.has_changed or sizes is not runtime.files.sizes:
+                account.has_changed, was_open = False, runtime.files.open
+                runtime.files.set_sizes(sizes)
                 try:
-                    if not runtime.shrink():
+                    if not runtime.files.shrink():
                         account.has_changed = True
                 except Exception as error:  # noqa: BLE001  (the other stores must shrink)
                     logger.warning("Shrinking store %s failed: %s", runtime.store_id, error)
-                if was_open and not runtime.open:
+                if was_open and not runtime.files.open:
                     self.close(runtime)
                 with self._mutex:
                     self._update_usage(runtime)
                     if runtime in self._open:
                         self._unmeasured.add(runtime)
-            if runtime.open and (account.has_changed or sizes is LARGE or account.rate >= _QUIET):
+            is_active = account.has_changed or sizes is LARGE or account.rate >= _QUIET
+            if is_active and runtime.files.open:
                 self._due.add(runtime)
         self.trim()
 
@@ -281,11 +283,12 @@ class OpenStores:
         scores = {
             runtime: score
             for runtime, account in accounts
-            if (score := account.rate * (_HYSTERESIS if runtime.sizes is LARGE else 1)) >= min_score
+            if (score := account.rate * (_HYSTERESIS if runtime.files.sizes is LARGE else 1))
+            >= min_score
         }
         large: set[StoreRuntime] = set()
         for runtime in sorted(scores, key=scores.__getitem__, reverse=True)[:large_max]:
-            if (needed := max(runtime.memory, LARGE_BYTES)) <= memory:
+            if (needed := max(runtime.files.memory, LARGE_BYTES)) <= memory:
                 memory -= needed
                 large.add(runtime)
             else:
@@ -328,7 +331,7 @@ class OpenStores:
         return closed
 
     def _measure(self, runtime: StoreRuntime) -> None:
-        if runtime.apply_sizes():
+        if runtime.files.apply_sizes():
             with self._mutex:
                 self._update_usage(runtime)
 
@@ -337,12 +340,12 @@ class OpenStores:
         with self._mutex:
             closed = self._closed.difference(self._open)
             self._closed.clear()
-            expiring = [runtime for runtime in self._open if runtime.may_expire]
+            expiring = [runtime for runtime in self._open if runtime.expiry.may_expire]
         for runtime in [*expiring, *closed]:
             try:
                 with self.visit(runtime.store_id):
-                    runtime.expire_if_used()
+                    runtime.expiry.expire_if_used()
             except Exception as error:  # noqa: BLE001  (only this store; the next run tries again)
                 logger.warning("The expiry check of store %s failed: %s", runtime.store_id, error)
-                if not runtime.open:
+                if not runtime.files.open:
                     self.close(runtime)

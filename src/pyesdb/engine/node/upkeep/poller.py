@@ -89,7 +89,7 @@ class StorePoller:
             if now >= self._polled_all_at + POLL_ALL_S:
                 added, self._polled_all_at = set(self._watched), now
         for runtime in added:
-            if detector.add(runtime, runtime.path, lambda own=runtime: own.may_be_written, now):
+            if detector.add(runtime, runtime.path, runtime.files.may_be_written, now):
                 self.query(runtime)
         if now >= self._next_poll_at():
             self._polled_at = now

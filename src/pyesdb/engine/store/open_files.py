@@ -1,0 +1,178 @@
+"""The files and caches that a store holds open: what they cost, and how they shrink and close."""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from pyesdb.engine.sqlite.errors import FAILURES, translate
+from pyesdb.engine.sqlite.forking import in_sqlite
+from pyesdb.engine.sqlite.locks import LockFile, NoLockFile
+from pyesdb.engine.store.cache_sizes import LARGE, NAME_BYTES, SMALL, STORE_BYTES, CacheSizes
+from pyesdb.engine.store.reader import NameCache, Reader
+from pyesdb.engine.store.reading.connections import ReaderPool
+from pyesdb.engine.store.writing.applier import Applier
+from pyesdb.engine.store.writing.group_commit import WriteQueue
+from pyesdb.engine.store.writing.proposer import Proposer
+from pyesdb.model.errors import (
+    PyesdbError,
+)
+
+T = TypeVar("T")
+_READER_KEPT_S = 10.0
+"""How long a quiet store keeps its read connection after a read found the write connection busy."""
+
+
+class OpenFiles:
+    """The connections and caches of one store. The leader calls `before_close()` to close them."""
+
+    def __init__(
+        self,
+        queue: WriteQueue | Proposer,
+        applier: Applier,
+        readers: ReaderPool,
+        lock: LockFile | None,
+        before_close: Callable[[], None],
+    ) -> None:
+        self._queue, self._applier, self._readers, self._lock = queue, applier, readers, lock
+        self._before_close = before_close
+        self._is_replica = isinstance(queue, Proposer)
+        self.names = NameCache()
+        self.sizes = LARGE
+        self.configured = False
+        """Whether the settings were checked against the catalog since the files were opened."""
+        self.must_close = False
+        """Whether the store should be small, but holds resources that only a close frees."""
+        self._last_collision = -_READER_KEPT_S
+        """When a read last found the write connection in use (monotonic seconds)."""
+
+    @property
+    def open(self) -> bool:
+        """Whether the store has any file open."""
+        return self._applier.open or self._readers.open > 0
+
+    @property
+    def descriptors(self) -> int:
+        """The store's descriptors: file and WAL per connection, the WAL index, and locks."""
+        reader_descriptors = self._readers.peak + self._readers.open
+        has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
+        has_journal = self._applier.journals.is_on and self.sizes is LARGE
+        connections = max(2, 2 * self._applier.open + reader_descriptors)
+        return 3 + connections + has_lock + has_journal + 3 * self.must_close
+
+    @property
+    def memory(self) -> int:
+        """An estimate of the store's memory while it is open, in bytes."""
+        return (
+            STORE_BYTES
+            + self._applier.file.memory
+            + self._readers.memory
+            + self.names.count * NAME_BYTES
+        )
+
+    def may_be_written(self) -> bool:
+        """Whether another process may be in the middle of a commit; True if that is unknown."""
+        try:
+            return self._lock is None or self._lock.holder() is not None
+        except (PyesdbError, OSError):
+            return True
+
+    def set_sizes(self, sizes: CacheSizes) -> None:
+        """Set the sizes of the caches, from the next commit or read on."""
+        if sizes is not self.sizes:
+            self.must_close = sizes is SMALL and self.open
+        self.sizes = self._applier.file.sizes = self._readers.sizes = sizes
+        self._applier.file.must_resize = True
+
+    def apply_sizes(self) -> bool:
+        """Limit and measure the writer's caches if that is due; returns whether that was done."""
+        file = self._applier.file
+        return file.must_resize and self._applier.open and self._queue.run_if_idle(file.resize)
+
+    def shrink(self) -> bool:
+        """Shrink the caches to `sizes`. Returns False if this must be repeated later.
+
+        A store that was large is closed, because only that frees its statements and descriptors. A
+        store is also closed after long work such as a backup, because SQLite keeps that work's
+        descriptors until then.
+        """
+        if self.sizes is LARGE:
+            return True
+        if self.must_close:
+            return self.close_if_idle()
+        if self.names.count > self.sizes.names:
+            self.names = NameCache()
+        if self._is_replica or not (self._readers.open and self._applier.open):
+            return True
+        return (
+            time.monotonic() > self._last_collision + _READER_KEPT_S
+            and self._readers.close_if_idle()
+        )
+
+    def close_if_idle(self) -> bool:
+        """Close unused files until the next call; return True if all are closed."""
+        self._queue.run_if_idle(self.close)
+        return not self.open
+
+    def close(self) -> None:
+        """As the leader: close the files until the next call, unless a read uses them."""
+        self._before_close()
+        if self._readers.close_if_idle():
+            self.configured = self.must_close = False
+            if self._applier.open and (self._is_replica or self.sizes is SMALL):
+                self._empty_wal()
+            self._applier.close()
+            if self._lock is not None:
+                self._lock.close_if_unused()
+            self._readers.peak = self._readers.open
+            self.names = NameCache()
+
+    def _empty_wal(self) -> None:
+        """As the leader: do the syncs of a close first, without holding the interpreter lock.
+
+        Only replicas and small stores do this. Others leave the checkpoint to the close, which
+        skips that step if another process has the file open.
+        """
+        lock = self._lock or NoLockFile()
+        try:
+            with suppress(PyesdbError):  # the store must close even without a free descriptor
+                if lock.try_acquire(self._applier):
+                    self._applier.file.empty_wal()
+        finally:
+            lock.release(self._applier)
+
+    def lend(self, question: Callable[[Reader], T]) -> list[T]:
+        """See `Lend`. A replica lends nothing, because callers would delay the applying thread."""
+        return [] if self._is_replica else self.read_with_writer(question)
+
+    def read_with_writer(self, question: Callable[[Reader], T]) -> list[T]:
+        """Return [answer], or [] if the write connection is in use. Commands wait for the answer.
+
+        A second connection would nearly double a store's memory, and lose its cache at each commit.
+        The read runs as the write queue's leader, so no transaction is open before or after it.
+        """
+        file = self._applier.file
+        if file.connection is None:
+            return []
+        results: list[T] = []
+        errors: list[BaseException] = []
+
+        def read() -> None:
+            with in_sqlite():
+                if (reader := file.as_reader()) is None:
+                    return
+                file.must_reopen = True  # stays set after a signal or a defect
+                try:
+                    results.append(question(reader))
+                except (*FAILURES, PyesdbError) as error:  # raising here would start a new leader
+                    errors.append(error)
+                file.must_reopen = bool(reader.connection.txn_state())
+
+        self._queue.run_if_idle(read)
+        if not errors:
+            if not results:
+                self._last_collision = time.monotonic()
+            return results
+        if isinstance(errors[0], PyesdbError):
+            raise errors.pop()
+        raise translate(errors[0], file.path) from errors.pop()
