@@ -24,7 +24,7 @@ help: ## list the targets
 
 # test, ci, check, release-check, and each of their stages.
 $(CHECKS):
-	@$(RUNNER) $@ $(if $(RESUME),--resume) $(STAGES:%=--only=%) $(AS:%=--as=%)
+	@$(RUNNER) $@ $(if $(RESUME),--resume) $(STAGES:%=--only=%) $(IN:%=--in=%)
 
 demo: $(VENV)/.demo ## run the demo on a whole year of New York flights
 	$(BIN)/pyesdb demo --year

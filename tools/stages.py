@@ -203,7 +203,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("name", nargs="?", choices=entries, metavar="NAME", help="a run or a stage")
-    add("--as", dest="run", choices=table.runs, help="run a stage with the variables of this run")
+    add("--in", dest="run", choices=table.runs, help="run a stage with the variables of this run")
     add("--only", action="append", default=[], help="run only this stage; may be repeated")
     add("--resume", action="store_true", help="skip the stages that have passed")
     add("--slots", type=int, choices=range(1, 9), default=2, help="how many stages run at a time")

@@ -64,3 +64,19 @@ def test_the_makefile_has_every_target_that_a_stage_needs() -> None:
     commands = [line.split() for line in list_commands("release-check") if line.startswith("make ")]
     targets = {word for command in commands for word in command[1:] if not word.startswith("-")}
     output_of("make", "--dry-run", f"PYTHON={sys.executable}", *sorted(targets))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "stages"),
+    [
+        (["test"], ["test"]),
+        (["unit", "IN=ci"], ["unit"]),
+        (["check", "RESUME=1", "STAGES=lint soak"], ["lint", "soak"]),
+    ],
+)
+def test_the_runner_accepts_the_options_that_make_passes(
+    arguments: list[str], stages: list[str]
+) -> None:
+    command = output_of("make", "--dry-run", f"PYTHON={sys.executable}", *arguments)
+    output = output_of(*shlex.split(command), "--dry-run")
+    assert re.findall(r"^# (.+)", output, re.MULTILINE) == stages

@@ -110,9 +110,9 @@ def test_a_single_stage_returns_its_exit_code() -> None:
     ("arguments", "variables", "words"),
     [
         ("plain", {}, ["x-default"]),
-        ("plain --as check", {}, ["x-run"]),
-        ("own --as check", {}, ["x-a", "x-b"]),
-        ("own --as check", {"WORD": "user"}, ["x-user"]),
+        ("plain --in check", {}, ["x-run"]),
+        ("own --in check", {}, ["x-a", "x-b"]),
+        ("own --in check", {"WORD": "user"}, ["x-user"]),
     ],
 )
 def test_the_user_overrides_the_stage_and_the_stage_overrides_the_run(
