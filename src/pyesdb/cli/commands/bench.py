@@ -43,7 +43,7 @@ def _interrupt_on_signals() -> Generator[None]:
     type=float,
     default=1.5,
     show_default=True,
-    help="How long each case is measured, all rounds together.",
+    help="How long each case is measured, all runs together.",
 )
 @bench_data_option
 @refuse_url("the benchmark measures a local disk: run it on the server's machine, with --data")
@@ -52,7 +52,7 @@ def bench(seconds: float) -> None:
     """Measure whether the disk is fast enough.
 
     It takes a quarter of a minute. It measures appends of one caller and of threads, batches and
-    the creation of stores, in rounds that alternate with plain writes to the disk. Every write is
+    the creation of stores, in runs that alternate with plain writes to the disk. Every write is
     durable. The command uses a temporary directory inside DIRECTORY, removes it, and touches no
     database.
     """
