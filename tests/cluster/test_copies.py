@@ -112,7 +112,7 @@ def test_a_lost_replica_is_copied_from_another_node_if_the_log_is_truncated(
     assert [event.version for event in nodes.databases[1].store("shop").read("s")] == [*range(21)]
 
 
-def test_a_node_that_was_away_for_long_copies_the_store(
+def test_a_node_that_was_down_for_long_copies_the_store(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 5)
@@ -193,7 +193,7 @@ def test_a_restored_store_is_on_all_nodes_when_the_call_returns(
     until(lambda: are_equal(nodes, "again"))
 
 
-def test_a_damaged_catalog_is_made_again_from_its_log(nodes: Nodes, data_dir: Path) -> None:
+def test_a_damaged_catalog_is_rebuilt_from_its_log(nodes: Nodes, data_dir: Path) -> None:
     for name in ("a", "b"):
         nodes.databases[0].create_store(name).append("s", NewEvent("E"))
     nodes.databases[0].remove_store("a", purge=True)

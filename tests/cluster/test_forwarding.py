@@ -267,7 +267,7 @@ def test_other_nodes_wake_a_store_while_the_catalog_of_one_cannot_be_written(
 
 
 @pytest.mark.slow
-def test_a_store_that_cannot_be_written_occupies_no_thread(
+def test_an_unwritable_store_occupies_no_thread(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a full disk, a node has more such stores than threads that apply entries."""

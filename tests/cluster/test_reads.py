@@ -51,7 +51,7 @@ def urls(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
         yield [server.url() for server in servers]
 
 
-def test_a_linearizable_read_sees_what_was_acknowledged_on_another_node(urls: list[str]) -> None:
+def test_a_linearizable_read_sees_writes_acknowledged_on_another_node(urls: list[str]) -> None:
     with pyesdb.open(urls[0]) as here, pyesdb.open(urls[1]) as there:
         written = here.create_store("shop")
         read = there.store("shop")
@@ -110,7 +110,7 @@ def _other_routes_are_fresh(here: Shop, there: Shop) -> None:
     assert positions(ok(there.send("POST", "/subscription/claim", name="n"))) == [last]
 
 
-def test_a_read_that_gets_no_confirmation_has_no_unknown_outcome(
+def test_a_read_without_a_confirmation_never_reports_an_unknown_outcome(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = nodes.databases[0].store()

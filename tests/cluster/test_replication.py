@@ -97,7 +97,7 @@ def test_a_page_of_unresponsive_logs_does_not_end_the_list() -> None:
     assert [stream["config"]["name"] for stream in found] == ["pyesdb-2"]
 
 
-def test_a_log_learns_from_the_list_that_it_has_a_leader() -> None:
+def test_a_log_learns_of_its_leader_from_the_list_of_logs() -> None:
     answers: Any = Answers(page("a", ""))
     logs, led, other = Replication(answers, PLACED, answers), Mock(after=0), Mock(after=0)
     logs._receiver.logs = {"pyesdb-0": led, "pyesdb-1": other}

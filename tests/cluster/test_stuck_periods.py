@@ -191,7 +191,7 @@ def test_a_damaged_stream_is_kept_for_a_store_without_its_key(keyed: Nodes, tmp_
 
 
 @pytest.mark.encryption
-def test_upkeep_counts_an_open_replica_and_no_missing_file(keyed: Nodes) -> None:
+def test_upkeep_counts_an_open_replica_but_not_a_missing_file(keyed: Nodes) -> None:
     del keyed.keys["c"]["shop"]
     keyed.raise_machine()
     store = keyed.databases[0].create_store("shop")

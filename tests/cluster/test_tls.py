@@ -78,7 +78,7 @@ def test_a_node_is_as_strict_as_nats_server(
         (True, "authorityKeyIdentifier=none", "Missing Authority Key Identifier"),
     ],
 )
-def test_only_a_node_on_a_strict_python_refuses_what_that_python_refuses(
+def test_certificates_are_checked_strictly_only_on_a_strict_python(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_key_usage: bool, more: str, why: str
 ) -> None:
     authority = Authority(tmp_path / "lax", has_key_usage=has_key_usage)

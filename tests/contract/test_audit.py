@@ -13,7 +13,7 @@ import pyesdb
 from tests.support.contract.tools import types
 
 
-def test_the_life_of_a_store_is_in_the_audit(db: Any) -> None:
+def test_the_audit_records_the_lifecycle_of_a_store(db: Any) -> None:
     db.create_store("a", description="Acme")
     db.remove_store("a")
     db.create_store("a")

@@ -74,7 +74,9 @@ def versions(events: Any) -> list[int]:
     return [event.version for event in events]
 
 
-def test_a_class_stands_for_all_its_names(store: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_class_selects_all_its_registered_names(
+    store: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     enrolled, other = select.event_type(Enrolled), select.event_type("Other")
     cases: list[tuple[Selector, list[int]]] = [
         (enrolled, [0, 1, 2]),

@@ -900,7 +900,7 @@ def test_a_snapshot_is_not_continued_across_a_gap(
     assert handled.state == Seats(list(range(left, 18)))
 
 
-def test_truncating_what_a_snapshot_covers_leaves_the_state(own_store: Any) -> None:
+def test_truncating_events_that_a_snapshot_covers_keeps_the_state(own_store: Any) -> None:
     own_store.handle(SEATS, "s", lambda seats: [sold(n) for n in range(10)], snapshot_every=10)
     own_store.append("s", sold(10))
     own_store.truncate_stream("s", before_version=10)

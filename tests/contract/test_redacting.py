@@ -187,7 +187,9 @@ class Registered:
 
 
 @pytest.mark.parametrize("target", [select.stream("a"), range(1, 7)])
-def test_a_typed_store_refuses_what_its_class_cannot_read(db: Any, shop: Any, target: Any) -> None:
+def test_a_typed_store_refuses_a_redaction_that_its_class_cannot_read(
+    db: Any, shop: Any, target: Any
+) -> None:
     types = pyesdb.EventTypes()
     types.add(Registered)
     unreadable = NewEvent("Registered", {"email": 1})

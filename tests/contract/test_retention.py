@@ -112,7 +112,7 @@ def test_the_time_given_by_the_writer_expires_nothing(clock: Any, own_store: Any
     assert versions(own_store.read("s")) == [0]
 
 
-def test_a_clock_set_back_expires_nothing_and_created_stands_still(
+def test_a_clock_set_back_expires_nothing_and_created_does_not_decrease(
     clock: Any, own_store: Any
 ) -> None:
     own_store.append("s", one())

@@ -51,7 +51,7 @@ def test_the_events_view_has_the_promised_columns(file: str) -> None:
     assert [row[1] for row in sql(file, "PRAGMA table_info(events)")] == columns.split()
 
 
-def test_the_events_view_shows_what_a_read_shows(file: str) -> None:
+def test_the_events_view_shows_the_same_events_as_a_read(file: str) -> None:
     rows = sql(file, "SELECT position, stream, version, type FROM events ORDER BY position")
     assert rows == [
         [1, "s", 0, "Placed"],

@@ -23,7 +23,7 @@ def left(store: Any) -> int:
     return info.lag + info.in_flight
 
 
-def test_the_figures_count_unacknowledged_events(ten: Any) -> None:
+def test_lag_and_in_flight_count_unacknowledged_events(ten: Any) -> None:
     assert left(ten) == 10
     with ten.consume("sub") as consumer:
         consumer.ack(consumer.get(0))
@@ -36,7 +36,7 @@ def test_the_figures_count_unacknowledged_events(ten: Any) -> None:
     assert left(ten) == 0
 
 
-def test_the_figures_count_events_that_wait_for_a_retry(ten: Any) -> None:
+def test_lag_and_in_flight_count_events_that_wait_for_a_retry(ten: Any) -> None:
     with ten.consume("sub") as consumer:
         consumer.nack(consumer.get(0), delay=3600)
         consumer.flush()

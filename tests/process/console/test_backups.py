@@ -156,7 +156,7 @@ def test_erasing_from_the_trash_reports_an_unreachable_bucket(
     assert "cannot be checked" in page.one(".sheet").one(".banner").text
 
 
-def test_an_erasure_names_the_former_bucket(site: Site, operator: Browser) -> None:
+def test_an_erasure_names_the_previous_bucket(site: Site, operator: Browser) -> None:
     former, site.url = site.url, site.bucket.with_name("new").as_uri()
     site.restart_shipper()
     site.shipper.ship()

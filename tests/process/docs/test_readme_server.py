@@ -22,7 +22,7 @@ README = (ROOT / "README.md").read_text("utf-8")
 INSTALL, SERVE = map(shlex.split, COMMANDS.splitlines())
 
 
-def test_the_extras_exist() -> None:
+def test_the_extras_in_the_readme_exist() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     assert INSTALL == ["pip", "install", ".[server,client]"]
     assert {"server", "client"} <= set(project["optional-dependencies"])

@@ -161,7 +161,7 @@ class TestDCBRecorder(InFolder, dcb.DCBRecorderTestCase):
     def test_append_read(self) -> None:
         self._test_append_read(PyesdbDCBRecorder(self.datastore()))
 
-    def test_append_read_behind_others(self) -> None:
+    def test_append_read_after_other_events(self) -> None:
         recorder = PyesdbDCBRecorder(self.datastore())
         recorder.store.append(None, [NewEvent("Other") for _ in range(7)])
         self._test_append_read(recorder, initial_position=7)
@@ -169,7 +169,7 @@ class TestDCBRecorder(InFolder, dcb.DCBRecorderTestCase):
     def test_append_subscribe(self) -> None:
         self._test_append_subscribe(PyesdbDCBRecorder(self.datastore()))
 
-    def test_append_subscribe_behind_others(self) -> None:
+    def test_append_subscribe_after_other_events(self) -> None:
         recorder = PyesdbDCBRecorder(self.datastore())
         recorder.store.append(None, [NewEvent("Other") for _ in range(7)])
         self._test_append_subscribe(recorder, initial_position=7)

@@ -128,7 +128,7 @@ def test_errors_explain_the_problem(call: Call) -> None:
     assert "after" in call("read_events", after=2**70)
 
 
-def test_a_token_limits_what_the_assistant_reads(tmp_path: Path) -> None:
+def test_a_token_limits_the_stores_that_the_assistant_reads(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         db.create_store("mine").append("s", NewEvent("E"))
         token = operations.add_token(db, "assistant", stores=["mine"], may=["read"])

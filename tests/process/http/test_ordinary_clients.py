@@ -26,7 +26,7 @@ def test_the_etag_of_a_compressed_response_guards_a_write(shop: Shop, form: str)
     )
 
 
-def test_null_stands_for_an_omitted_field(shop: Shop) -> None:
+def test_null_counts_as_an_omitted_field(shop: Shop) -> None:
     body = """{"events": [
         {"type": "A", "metadata": null, "tags": null, "data": {"tags": null, "n": 1.10}},
         {"type": "B", "data": null, "data_base64": "/w=="},

@@ -18,7 +18,9 @@ from pyesdb.operations.webhook_connection import HttpConnection
         (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 500 Error\r\n?\r\n\r\nHTTP/1.1 200 OK\r\n", 500),
     ],
 )
-def test_the_status_counts_despite_malformed_headers(response: bytes, status: int) -> None:
+def test_the_status_of_a_webhook_response_is_used_despite_malformed_headers(
+    response: bytes, status: int
+) -> None:
     end = time.monotonic() + 30
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,

@@ -30,7 +30,9 @@ def test_a_stream_that_can_never_have_events_takes_no_subscription(client: Any, 
         client.subscribe_to_stream(name)
 
 
-def test_an_index_among_other_prefixes_is_refused(open_server: KurrentServer) -> None:
+def test_a_filter_that_mixes_an_index_with_other_prefixes_is_refused(
+    open_server: KurrentServer,
+) -> None:
     options = {"all": {}, "count": 1, "filter": {"stream": {"prefixes": ["$idx-ce-a", "b"]}}}
     with RawClient(open_server) as raw:
         response = raw.call(STREAMS + "Read", framed(messages().ReadRequest(options=options)))

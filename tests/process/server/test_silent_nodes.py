@@ -103,7 +103,7 @@ def test_a_host_that_answers_pings_may_take_its_time(
     ("urgent", "unanswered", "ticks"),
     [(True, 300, 8), (True, 1 << 20, 72), (False, 300, 30), (False, 1 << 20, 94)],
 )
-def test_a_ping_behind_large_calls_gets_more_time(
+def test_a_ping_queued_after_large_calls_gets_more_time(
     urgent: bool, unanswered: int, ticks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "TICK_S", 0)

@@ -423,7 +423,9 @@ def test_a_released_server_refuses_newer_arguments_and_a_released_client_reads_t
 
 
 @pytest.mark.slow
-def test_a_released_server_takes_classes_but_refuses_what_needs_version_5(server: Server) -> None:
+def test_a_released_server_accepts_classes_but_refuses_features_of_version_5(
+    server: Server,
+) -> None:
     server.start("c22b414e")
     with school.open_database(server.url()) as db:
         store, enrolled = db.store(), pyesdb.select.event_type(school.Enrolled)

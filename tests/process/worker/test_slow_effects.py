@@ -276,7 +276,7 @@ def test_a_batch_of_a_class_has_bodies_and_may_change_its_list(local: Harness) -
 
 
 @pytest.mark.parametrize("is_live", [False, True], ids=["backlog", "live"])
-def test_parallel_runs_that_many_streams_at_once(rig: Harness, *, is_live: bool) -> None:
+def test_parallel_limits_how_many_streams_run_at_once(rig: Harness, *, is_live: bool) -> None:
     store, worker = rig.db.create_store("t-1"), rig.worker(concurrency=6)
     appends = [pyesdb.Append(stream, [NewEvent("Hang"), NewEvent("E")]) for stream in "abcdef"]
     if not is_live:

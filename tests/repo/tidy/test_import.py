@@ -53,7 +53,7 @@ def test_logging_is_silent_until_asked_for() -> None:
     assert run(code).split("\n")[:2] == ["['NullHandler']", "[]"]
 
 
-def test_version_comes_from_one_place() -> None:
+def test_the_version_is_defined_in_one_place() -> None:
     code = (
         "import pyesdb as p, importlib.metadata as m; print(p.__version__ == m.version('pyesdb'))"
     )

@@ -38,7 +38,7 @@ def visited(store: pyesdb.Store, events: Any) -> set[str]:
 
 
 @pytest.mark.parametrize("listed", [False, True])
-def test_an_append_visits_few_files(
+def test_an_append_calls_code_in_few_modules(
     tmp_path: Path, listed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delitem(sys.modules, OPENTELEMETRY, raising=False)  # other tests import it

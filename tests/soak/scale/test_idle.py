@@ -95,7 +95,7 @@ def test_creating_many_stores_leaves_nothing_open(data_dir: Path) -> None:
 
 
 @pytest.mark.slow
-def test_threads_use_many_more_stores_than_may_be_open(crowd: Path) -> None:
+def test_threads_can_use_more_stores_than_may_be_open(crowd: Path) -> None:
     """Every answer is right, whoever's file was closed at that moment."""
     errors: list[BaseException] = []
     answers: dict[str, list[int]] = {store_id: [] for store_id in CROWD[:MANY]}
@@ -125,7 +125,7 @@ def test_threads_use_many_more_stores_than_may_be_open(crowd: Path) -> None:
         assert len(node_of(db).open_stores) <= 4
 
 
-def test_tasks_use_many_more_stores_than_may_be_open(crowd: Path) -> None:
+def test_tasks_can_use_more_stores_than_may_be_open(crowd: Path) -> None:
     async def work() -> None:
         async with await pyesdb.open_async(crowd, config={"max_open_stores": 4}) as db:
             stores = [db.store(store_id) for store_id in CROWD[:100]]

@@ -39,7 +39,7 @@ def test_a_file_with_a_log_and_a_removed_store_are_not_saved(tmp_path: Path) -> 
     assert [cache.get(1, CLOSED.stamp), cache.get(2, WITH_LOG.stamp)] == [None, None]
 
 
-def test_any_damage_loses_the_states_and_changes_none(tmp_path: Path) -> None:
+def test_a_damaged_file_loses_its_states_and_never_alters_one(tmp_path: Path) -> None:
     saved(tmp_path, {1: CLOSED})
     whole = (tmp_path / FILE).read_bytes()
     for place in range(len(whole)):

@@ -354,7 +354,7 @@ def test_an_entry_that_only_another_server_has_is_not_applied(
     run(test)
 
 
-def test_a_reminder_calls_the_store_without_an_entry() -> None:
+def test_a_reminder_notifies_the_store_without_an_entry() -> None:
     async def test() -> None:
         log, sizes = Store(Server(10)).log, list[int]()
         log.start(0, 0, lambda entries: sizes.append(len(entries)))

@@ -107,7 +107,7 @@ def test_the_status_warns_while_an_old_server_endangers_the_majority(
     assert Remedy.REMOVE_STOPPED in world["a"].describe().problem  # 5 of 8
 
 
-def test_before_the_upgrade_a_new_node_waits_until_no_node_omits_it(make_world: MakeWorld) -> None:
+def test_before_the_upgrade_a_new_node_waits_until_all_nodes_list_it(make_world: MakeWorld) -> None:
     world = make_world(machine=4)
     for name in "deab":
         world.start(name, "abcde")
@@ -281,7 +281,9 @@ def test_a_growth_never_abandons_its_new_logs(make_world: MakeWorld) -> None:
     assert (world.servers.generation, world.servers.logs) == (2, {}), "it has called recover"
 
 
-def test_a_snapshot_of_the_single_node_finds_the_grown_cluster(make_world: MakeWorld) -> None:
+def test_a_restored_snapshot_of_the_single_node_finds_the_grown_cluster(
+    make_world: MakeWorld,
+) -> None:
     world = make_world("a")
     home = world.homes["a"]
     world.tick()

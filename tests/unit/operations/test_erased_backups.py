@@ -127,7 +127,7 @@ def test_a_store_that_the_catalog_has_lost_keeps_its_backups(
     assert "acme" in newest_backups(folder)
 
 
-def test_an_erasure_in_another_database_marks_nothing(shop: Any, folder: Path) -> None:
+def test_an_erasure_in_another_database_marks_no_backup(shop: Any, folder: Path) -> None:
     """Released versions give the same small incarnations to the stores of different databases."""
     rounds(shop, folder, 1)
     erased_backups.mark(folder, "another", {"acme": [shop.store("acme").info().incarnation]})

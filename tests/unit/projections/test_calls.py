@@ -509,7 +509,7 @@ def test_optional_drivers_are_imported_only_on_demand(lite: Kit) -> None:
         _ = projections.Projektion  # type: ignore[attr-defined]
 
 
-def test_without_psycopg_the_address_says_what_to_install(
+def test_without_psycopg_the_error_says_what_to_install(
     lite: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "psycopg", None)

@@ -432,7 +432,7 @@ def test_a_release_reports_the_event_that_another_has_skipped(workers: Workers) 
     assert workers.kit.totals() == {"a": (3, 2), "b": (4, 1)}
 
 
-def test_the_gap_check_covers_what_the_other_release_does_meanwhile(workers: Workers) -> None:
+def test_the_gap_check_covers_concurrent_work_of_the_other_release(workers: Workers) -> None:
     old, new = workers.new(), workers.new(wider(workers.kit, version=1))
     old.start("a")
     old.finish(old.append("a", 1))

@@ -69,7 +69,7 @@ def damage_entries(path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", [Path.unlink, damage_entries])
-def test_a_lost_pack_leaves_the_time_before_it(
+def test_times_before_a_lost_pack_stay_restorable(
     site: Site, damage: Callable[[Path], object]
 ) -> None:
     site.write("acme", "a")

@@ -67,7 +67,7 @@ def test_importing_the_end_and_then_the_whole_export_loses_nothing(
     assert kept(b) == kept(a, after=7) + kept(a)
 
 
-def test_another_selection_is_another_source(two: Two, tmp_path: Path) -> None:
+def test_an_export_of_another_selection_counts_as_another_source(two: Two, tmp_path: Path) -> None:
     a, b = two
     fill(a, 9)
     some = select.tags("n:0")
