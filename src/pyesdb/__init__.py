@@ -143,11 +143,13 @@ _LAZY_IMPORTS = {
 if not TYPE_CHECKING:  # hidden from type checkers, so that they report misspelt names
 
     def __getattr__(name: str) -> _Any:
-        from importlib import import_module, metadata
+        from importlib import import_module
 
         if name in _LAZY_IMPORTS:
             found: _Any = getattr(import_module(_LAZY_IMPORTS[name]), name)
         elif name == "__version__":
+            from importlib import metadata
+
             try:
                 found = metadata.version("pyesdb")
             except metadata.PackageNotFoundError:  # run from a source tree that is not installed

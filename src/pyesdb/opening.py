@@ -21,6 +21,7 @@ if TYPE_CHECKING:  # asyncio would take a third of the package's import time
 
     from pyesdb.api.aio.database import AsyncDatabase
     from pyesdb.client.address import Address
+    from pyesdb.embedded.aio import AsyncEmbeddedDatabase
     from pyesdb.embedded.database import EmbeddedDatabase
 
 _DEFAULT_TIMEOUT = float("15")
@@ -161,24 +162,29 @@ class Opening:
         from concurrent.futures import Future
 
         from pyesdb.api.aio.database import AsyncDatabase
-        from pyesdb.embedded.aio import AsyncEmbeddedDatabase
-        from pyesdb.embedded.database import open_directory
         from pyesdb.runtime.concurrency.loops import BoundLoop, on_thread
 
         loop = BoundLoop()
         running_loop = loop.check()
         future: Future[EmbeddedDatabase] = Future()
+
+        def open_on_thread() -> AsyncEmbeddedDatabase:
+            """Import the engine here too, because that would block the loop for 100 ms."""
+            from pyesdb.embedded.aio import AsyncEmbeddedDatabase
+            from pyesdb.embedded.database import open_directory
+
+            future.set_result(database := open_directory(**self._arguments))
+            return AsyncEmbeddedDatabase(database, loop)
+
         try:
-            await on_thread(
-                running_loop, None, lambda: future.set_result(open_directory(**self._arguments))
-            )
+            backend = await on_thread(running_loop, None, open_on_thread)
         except BaseException:  # if the call was cancelled, no one else holds this handle
             if future.done():
                 threading.Thread(target=_close, args=(future,), name="pyesdb-unwanted").start()
             else:
                 future.add_done_callback(_close)  # on the thread that opens the directory
             raise
-        return AsyncDatabase(AsyncEmbeddedDatabase(future.result(), loop), self._types)
+        return AsyncDatabase(backend, self._types)
 
     async def __aenter__(self) -> AsyncDatabase:
         if self._entered:  # one `async with` could close only the last of two databases

@@ -1,4 +1,4 @@
-"""The command `pyesdb`: its groups, and the only place where errors become exit codes."""
+"""The command `pyesdb`: its group, and the only place where errors become exit codes."""
 
 import io
 import os
@@ -12,45 +12,14 @@ import click
 
 import pyesdb
 from pyesdb.cli import exits, failures
-from pyesdb.cli.commands.access import access
-from pyesdb.cli.commands.append import append
-from pyesdb.cli.commands.audit import audit
-from pyesdb.cli.commands.backup import backup
-from pyesdb.cli.commands.bench import bench
-from pyesdb.cli.commands.cluster import cluster
-from pyesdb.cli.commands.completion import completion
-from pyesdb.cli.commands.config import config
-from pyesdb.cli.commands.console import console
-from pyesdb.cli.commands.doctor import doctor
-from pyesdb.cli.commands.export_import import export, import_, kurrent_position
-from pyesdb.cli.commands.key import key, rekey
-from pyesdb.cli.commands.mcp import mcp
-from pyesdb.cli.commands.read import read, streams
-from pyesdb.cli.commands.redact import redact
-from pyesdb.cli.commands.schema import schema
-from pyesdb.cli.commands.serve import serve
-from pyesdb.cli.commands.snapshot import snapshot
-from pyesdb.cli.commands.sql import sql
-from pyesdb.cli.commands.store import backup_and_copy, lifecycle
-from pyesdb.cli.commands.store.stats import stats
-from pyesdb.cli.commands.store.stores import store
-from pyesdb.cli.commands.store.template import template
-from pyesdb.cli.commands.store.verify import verify
-from pyesdb.cli.commands.stream import stream
-from pyesdb.cli.commands.sub import sub
-from pyesdb.cli.commands.sub_push import push
-from pyesdb.cli.commands.tail import tail
-from pyesdb.cli.commands.top import top
-from pyesdb.cli.commands.work import work
-from pyesdb.cli.demo.command import demo
-from pyesdb.cli.options.settings import NO_DATABASE, common_options, json_option, refuse_url
-from pyesdb.cli.output import show
-from pyesdb.cli.output.documents import Version
+from pyesdb.cli.command_table import Commands
+from pyesdb.cli.options.settings import common_options
 from pyesdb.platform.console import is_closed_pipe, use_utf8_in_pipes
 from pyesdb.platform.files import READ_WRITE
 
 _ALIASES = {"subscription": "sub", "follow": "tail"}
 """Python API terms accepted as command aliases, since click's typo hints would not match them."""
+_COMMANDS = Commands()
 
 
 class ExitCodeGroup(click.Group):
@@ -86,6 +55,10 @@ class ExitCodeGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Look up a command by name or alias. Aliases are not listed in the help."""
         return super().get_command(ctx, _ALIASES.get(cmd_name, cmd_name))
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands without importing them."""
+        click.Group(commands=_COMMANDS.summaries()).format_commands(ctx, formatter)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command. A closed output pipe causes a quiet exit; click would exit with 1."""
@@ -129,12 +102,27 @@ def _exit_help() -> str:
     return "\b\nExit codes:\n" + "\n".join(lines)
 
 
+def _print_version(context: click.Context, _: click.Parameter, is_given: bool) -> None:
+    """Handle --version. click's own option needs the version in advance, and reading it is slow."""
+    if is_given and not context.resilient_parsing:
+        click.echo(f"pyesdb {pyesdb.__version__}")
+        context.exit()
+
+
 @click.group(
     cls=ExitCodeGroup,
+    commands=_COMMANDS,
     epilog=_exit_help(),
     context_settings={"max_content_width": 100, "help_option_names": ["-h", "--help"]},
 )
-@click.version_option(pyesdb.__version__, prog_name="pyesdb", message="%(prog)s %(version)s")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help="Show the version and exit.",
+)
 @common_options
 def main() -> None:
     """Manage and use event stores.
@@ -142,22 +130,3 @@ def main() -> None:
     Start with `pyesdb demo`. Without --data and --url, PYESDB_URL names the server, or
     PYESDB_DATA_DIR the directory.
     """
-
-
-@main.command(cls=show.JsonCommand, prints=Version)
-@refuse_url(NO_DATABASE)
-@json_option
-def version() -> None:
-    """Print the version of pyesdb."""
-    show.print_result(f"pyesdb {pyesdb.__version__}", Version(version=pyesdb.__version__))
-
-
-for _command in (*lifecycle.COMMANDS, *backup_and_copy.COMMANDS, stats, template, verify, rekey):
-    store.add_command(_command)
-sub.add_command(push)
-for _command in (
-    demo, store, append, read, tail, streams, stream, sub, snapshot, export, import_, audit, config,
-    doctor, bench, key, schema, completion, serve, console, cluster, access, top, work, sql, mcp,
-    kurrent_position, backup, redact,
-):  # fmt: skip
-    main.add_command(_command)

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
-from pyesdb.engine.node import full_disk, redaction, scavenging
+from pyesdb.engine.node import full_disk
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.stream_recovery import recover_stream
 from pyesdb.engine.sqlite.forking import detect_fork
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.store.checking import verify as checking
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.answers import BRIEF, answer
@@ -161,7 +161,8 @@ class EmbeddedStore(LocalStore):
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> SqlResult:
         """Run a user's statement. `check_cancelled` is called regularly, and raises to abort."""
-        from pyesdb.engine.store.reading.sql import run_sql  # imports `subprocess`
+        with importing():
+            from pyesdb.engine.store.reading.sql import run_sql
 
         limit = self.timeout_s if timeout_s is None else timeout_s
         return run_sql(self.runtime, query, limit, check_cancelled)
@@ -185,6 +186,9 @@ class EmbeddedStore(LocalStore):
         """Run a long job. `check_cancelled` is called between steps, and raises to cancel."""
         typed_job = cast(Verify | Scavenge | Redaction | RecoverStream, job)
         if isinstance(typed_job, RecoverStream):
+            with importing():
+                from pyesdb.engine.node.stream_recovery import recover_stream
+
             self.node.check_writable()
             return cast(T, recover_stream(self.node, self.runtime, typed_job))
         if isinstance(typed_job, Redaction):
@@ -201,12 +205,18 @@ class EmbeddedStore(LocalStore):
             if on_progress is not None:
                 on_progress(done, total)
 
+        with importing():
+            from pyesdb.engine.node import redaction
+
         self.node.check_writable()
         return redaction.redact(self.node, self.runtime, job, on_step)
 
     def _scavenge(
         self, job: Scavenge, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
     ) -> ScavengeResult:
+        with importing():
+            from pyesdb.engine.node import scavenging
+
         limit = self.runtime.config.timeout
         return scavenging.scavenge(
             self.node, self.runtime, limit, on_progress, check_cancelled, rewrite=job.rewrite

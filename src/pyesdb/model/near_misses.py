@@ -18,6 +18,7 @@ from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import RecordedEvent, raw_metadata
 from pyesdb.model.formats.encoding import decode_json, payload_key, payload_value, scalar_of_key
 from pyesdb.model.formats.json_paths import find_values
+from pyesdb.model.patterns import compile_later
 from pyesdb.model.redaction import DATA
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, glob_to_regex
 from pyesdb.model.wording import plural
@@ -25,8 +26,8 @@ from pyesdb.model.wording import plural
 Search = Callable[[Selector], Iterable[RecordedEvent]]
 """Returns the events of a selector, lazily."""
 _WARNINGS_MAX, _POSITIONS_MAX, _CLAUSES_PER_SEARCH, _VARIED_FIELDS_MAX = 10, 20, 64, 3
-_BRACKETS = re.compile(r"""\[['"]?([^\]]*?)['"]?\]""")
-_SCALAR = re.compile(r"true|false|null|-?(?:0|[1-9][0-9]{0,40})(?:\.[0-9]{1,40})?")
+_BRACKETS = compile_later(r"""\[['"]?([^\]]*?)['"]?\]""")
+_SCALAR = compile_later(r"true|false|null|-?(?:0|[1-9][0-9]{0,40})(?:\.[0-9]{1,40})?")
 _BY_POSITION = "Select them by their positions:"
 
 

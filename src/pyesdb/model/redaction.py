@@ -4,7 +4,6 @@ A redacted event lists its replaced paths in its metadata. So the mark reaches e
 export and the clients of earlier releases.
 """
 
-import re
 from typing import NamedTuple
 
 import msgspec
@@ -13,6 +12,7 @@ from pyesdb.model import limits
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.formats.encoding import encode_metadata, json_problem
 from pyesdb.model.formats.json_paths import Span, find_values
+from pyesdb.model.patterns import compile_later
 from pyesdb.model.refusals import over_limit
 
 REDACTION_SINCE = 4
@@ -20,7 +20,7 @@ REDACTION_SINCE = 4
 MARK = "$redacted"
 DATA, METADATA = "data", "metadata"
 _QUOTED_MARK = b'"$redacted"'
-_PATH = re.compile(rf"data|(data|metadata)(\.[^.]+){{1,{limits.REDACTION_DEPTH_MAX}}}")
+_PATH = compile_later(rf"data|(data|metadata)(\.[^.]+){{1,{limits.REDACTION_DEPTH_MAX}}}")
 
 Replacements = dict[str, bytes]
 """The new JSON text by path, such as "data.customer.email". The path "data" takes any bytes."""

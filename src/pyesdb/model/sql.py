@@ -1,7 +1,6 @@
 """Validates users' SQL statements and parameters, and formats results as JSON or CSV."""
 
 import math
-import re
 from base64 import b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, cast
@@ -10,6 +9,7 @@ import msgspec
 
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSql
+from pyesdb.model.patterns import compile_later
 
 SqlValue = int | float | str | bytes | None
 Parameters = list[Any] | dict[str, Any]
@@ -24,7 +24,7 @@ VIEWS = {
 }  # fmt: skip
 """The views that a statement may read, with their columns."""
 
-_FORMULA = re.compile(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
+_FORMULA = compile_later(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
 """Prefixes that spreadsheets treat as formulas. Some also accept the full-width signs."""
 
 

@@ -1,11 +1,11 @@
 """Formats text and results for people, in terminals and on web pages."""
 
-import re
 from collections.abc import Iterator
 
+from pyesdb.model.patterns import compile_later
 from pyesdb.model.results import RecoveryResult, RedactionResult
 
-_HARMFUL = re.compile(
+_HARMFUL = compile_later(
     "[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
 """Control characters, line ends, surrogates, and characters that change the text direction."""

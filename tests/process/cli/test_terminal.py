@@ -158,26 +158,6 @@ def test_a_system_error_is_one_line(shell: Shell, monkeypatch: pytest.MonkeyPatc
     assert shell("store", "list", "--json", code=1).error["code"] == "system"
 
 
-def test_help_loads_no_unneeded_modules() -> None:
-    """Every command, and every TAB of a shell, waits for what is imported here."""
-    program = (
-        "import sys, pyesdb; print('click' in sys.modules); import pyesdb.cli; print(*sys.modules)"
-    )
-    done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60
-    )
-    first, found = done.stdout.splitlines()
-    assert first == "False"
-    heavy = {
-        "rich",
-        "pyesdb.transfer",
-        "pyesdb.operations",
-        "tests.support.cli.command_tree",
-        "tomllib",
-    }
-    assert not (heavy | {"pyesdb.cli.demo.story"}) & set(found.split())
-
-
 def test_the_version_needs_no_database() -> None:
     assert run_here("--version").out == f"pyesdb {pyesdb.__version__}\n"
 

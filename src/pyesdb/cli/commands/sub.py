@@ -10,6 +10,7 @@ import click
 
 import pyesdb
 from pyesdb import select
+from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
@@ -343,3 +344,6 @@ def _to_document(info: pyesdb.SubscriptionInfo) -> Subscription:
 def _print_summary(info: pyesdb.SubscriptionInfo) -> None:
     text = f"{info.name} is at {info.position}, lag {info.lag}"
     show.print_result(text, _to_document(info))
+
+
+sub.add_command(push)

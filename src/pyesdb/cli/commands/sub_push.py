@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 import click
 
 from pyesdb.cli import failures
-from pyesdb.cli.commands.sub import name_argument
+from pyesdb.cli.options.completion import complete_subscription_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import DURATION
 from pyesdb.cli.output import show
@@ -21,7 +21,7 @@ _SECRET_FILE_BYTES = 64 << 10
 
 
 @click.command(cls=show.JsonCommand, prints=Pushing)
-@name_argument
+@click.argument("name", shell_complete=complete_subscription_names)
 @click.argument("endpoint_url", metavar="URL")
 @click.option(
     "--secret-file",

@@ -19,6 +19,7 @@ from pyesdb.cli.options.settings import current, data_option, json_option, url_o
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Document
 from pyesdb.cli.output.progress import progress
+from pyesdb.cli.preloading import preload
 from pyesdb.model.access import mask_secrets
 
 if TYPE_CHECKING:
@@ -124,6 +125,7 @@ def work(
     elif remove_consumer is not None:
         _remove_consumer(worker, target, remove_consumer, discard_pending=discard_pending, yes=yes)
     else:
+        preload("projections", "worker")
         probes = nullcontext() if listen is None else _serving_probes(worker, listen)
         with probes, stop_on_signal(signal.SIGINT, worker.stop):
             run_in_loop(worker.run(target))

@@ -10,7 +10,6 @@ swap/<id>.new, .old  stores whose key is being changed (sqlite.replace_directory
 
 import errno
 import os
-import socket
 import stat
 import time
 import warnings
@@ -47,7 +46,7 @@ from pyesdb.platform.files import (
     write_synced,
 )
 from pyesdb.platform.mounts import ALWAYS_REFUSED, file_system
-from pyesdb.platform.processes import command_of
+from pyesdb.platform.processes import command_of, host_name
 
 FORMAT = 5
 """The format of a directory. The machine version of its stores is at most this number."""
@@ -101,7 +100,7 @@ class Holder(msgspec.Struct):
 def this_process(*, upgrading: bool = False) -> Holder:
     """Describe this process for other processes that find the database locked."""
     pid = os.getpid()
-    return Holder(pid, socket.gethostname(), command_of(pid), upgrading)
+    return Holder(pid, host_name(), command_of(pid), upgrading)
 
 
 class Layout:
@@ -337,7 +336,7 @@ def wait_for_upgrade(lock: LockFile) -> bool:
 def locked_error(base: Path, lock: LockFile) -> DatabaseLocked:
     """Build an error that names the process holding the database lock."""
     pid = lock.holder() if lock.writable or IS_WINDOWS else None
-    holder = Holder(pid or 0, socket.gethostname(), command_of(pid) if pid else "unknown")
+    holder = Holder(pid or 0, host_name(), command_of(pid) if pid else "unknown")
     try:
         recorded_holder = msgspec.json.decode(lock.read(), type=Holder)
         if pid in (None, recorded_holder.pid):

@@ -5,7 +5,6 @@ Invariants: a directory never has two writing nodes; a forked child never uses i
 
 import atexit
 import os
-import socket
 import tempfile
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -19,7 +18,7 @@ from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import remove_tree
 from pyesdb.platform.mutexes import new_rlock
-from pyesdb.platform.processes import command_of
+from pyesdb.platform.processes import command_of, host_name
 from pyesdb.runtime.concurrency.groups import close_members
 
 _registry: dict[tuple[int, int, bool], Node] = {}
@@ -159,7 +158,7 @@ def _already_open_error(node: Node) -> DatabaseLocked:
     return DatabaseLocked(
         f"{node.base} is already open in this process: close it first.",
         pid=os.getpid(),
-        host=socket.gethostname(),
+        host=host_name(),
         command=command_of(os.getpid()),
     )
 

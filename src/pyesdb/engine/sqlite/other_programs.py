@@ -10,7 +10,6 @@ Invariant: no plain `open()` of a file in use, because its close would drop SQLi
 file in this process.
 """
 
-import re
 import struct
 from collections.abc import Collection, Generator, Mapping
 from contextlib import closing, contextmanager
@@ -28,6 +27,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
 from pyesdb.engine.sqlite.forking import in_sqlite, track_raw_file
 from pyesdb.engine.sqlite.statements import statement, texts
+from pyesdb.model.patterns import compile_later
 
 _MODULUS = 1 << 32
 _READ = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
@@ -36,7 +36,7 @@ _LEAF_OF_TABLE = 13
 _SMALLEST_PAGE = 512
 _CHECKSUM = struct.Struct("<II")
 _LAST_WRITER_FIELDS = struct.Struct(">24xI64xII")
-_CREATED_NAME = re.compile(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
+_CREATED_NAME = compile_later(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
 _WORDS = (4096 - CHECKSUM_BYTES) // 4
 
 

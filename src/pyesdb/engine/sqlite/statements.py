@@ -26,8 +26,9 @@ more than 64 rows are no faster alone, and slower beside a busy thread (measured
 def texts() -> dict[str, str]:
     """The texts of all statements by name."""
     statements: dict[str, str] = {}
+    folder = files("pyesdb.engine.sqlite")
     for name in FILES:
-        parts = _NAME.split((files("pyesdb.engine.sqlite") / f"{name}.sql").read_text("utf-8"))
+        parts = _NAME.split((folder / f"{name}.sql").read_text("utf-8"))
         for key, text in zip(parts[1::2], parts[2::2], strict=True):
             if key in statements:
                 raise KeyError(f"two statements are named {key}")

@@ -9,12 +9,14 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from pyesdb.model.patterns import compile_later
+
 _STRING = rb'"(?:[^"\\]++|\\.)*+"'
-_SPACE = re.compile(rb"[ \t\r\n]*+")
-_KEY = re.compile(rb"(%b)\s*+:\s*+" % _STRING)
-_SCALAR = re.compile(rb"%b|[-+.\w]++" % _STRING)
-_TO_BRACKET = re.compile(rb'(?:[^"\[\]{}]++|%b)*+[\[\]{}]' % _STRING)
-_SEPARATOR = re.compile(rb"\s*+([,\]}])\s*+")
+_SPACE = compile_later(rb"[ \t\r\n]*+")
+_KEY = compile_later(rb"(%b)\s*+:\s*+" % _STRING)
+_SCALAR = compile_later(rb"%b|[-+.\w]++" % _STRING)
+_TO_BRACKET = compile_later(rb'(?:[^"\[\]{}]++|%b)*+[\[\]{}]' % _STRING)
+_SEPARATOR = compile_later(rb"\s*+([,\]}])\s*+")
 
 
 class Span(NamedTuple):

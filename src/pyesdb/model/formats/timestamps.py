@@ -7,6 +7,8 @@ alone guesses: it reads 14.30 as 14:00:00.3, and the offset in 2024-01-31+01:00 
 import re
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 
+from pyesdb.model.patterns import compile_later
+
 _ADVICE = "Use ISO 8601, such as 2024-01-31T14:30:00Z."
 _MONTHS = (
     "january", "february", "march", "april", "may", "june", "july", "august", "september",
@@ -16,14 +18,14 @@ _MONTHS = (
 _OFFSET_MAX = timedelta(hours=16)
 """No place has had a larger offset."""
 
-_USUAL = re.compile(
+_USUAL = compile_later(
     r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:[0-5]\d(?:\.\d+)?(?:Z|[-+]0\d(?::[0-5]\d)?)",
     re.ASCII,
 )
 """What programs write. `fromisoformat` reads it correctly, and imports need its speed."""
 _WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
 _DATES = [
-    re.compile(form + r"(?!\d)", re.ASCII)
+    compile_later(form + r"(?!\d)", re.ASCII)
     for form in (
         r"(?P<year>\d{4})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?)",
         r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
@@ -33,11 +35,11 @@ _DATES = [
         _WEEKDAY + r"(?P<month>[a-z]{3,9})\.? (?P<day>\d\d?),? (?P<year>\d{4})",
     )
 ]
-_DAY_OR_MONTH_FIRST = re.compile(r"\d\d?[-/]\d\d?[-/]\d{2,4}(?!\d)")
-_BEFORE_CLOCK = re.compile(r"(?:,? |[-t_/,@:])(?=\d)")
+_DAY_OR_MONTH_FIRST = compile_later(r"\d\d?[-/]\d\d?[-/]\d{2,4}(?!\d)")
+_BEFORE_CLOCK = compile_later(r"(?:,? |[-t_/,@:])(?=\d)")
 _FRACTION = r"(?:(?:[.,]|:(?=\d{3}))(?P<fraction>\d+))?"
 _CLOCKS = [
-    re.compile(form + r"(?![\d.,:])(?: ?(?P<half>[ap])\.?m\b\.?)?", re.ASCII)
+    compile_later(form + r"(?![\d.,:])(?: ?(?P<half>[ap])\.?m\b\.?)?", re.ASCII)
     for form in (
         rf"(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d){_FRACTION})?",
         rf"(?P<hour>\d\d?)\.(?P<minute>\d\d)\.(?P<second>\d\d){_FRACTION}",
@@ -45,9 +47,11 @@ _CLOCKS = [
         r"(?P<hour>\d\d|\d(?= ?[ap]\.?m))",
     )
 ]
-_CLOCK_ALONE = re.compile(r"\d\d?(?:[:.,]\d\d(?![.,]?\d)|[:,]\d| ?[ap]\.?m\b)")
-_UNCLEAR_CLOCK = re.compile(r"\d\d?(?:[.,]\d+|-\d\d|:?\d\d[.,]\d+)(?![\d.:])")
-_OFFSET = re.compile(r"(?:utc|gmt)?([-+])(\d\d|\d(?!\d))(?::?([0-5]\d))?(?::?([0-5]\d))?", re.ASCII)
+_CLOCK_ALONE = compile_later(r"\d\d?(?:[:.,]\d\d(?![.,]?\d)|[:,]\d| ?[ap]\.?m\b)")
+_UNCLEAR_CLOCK = compile_later(r"\d\d?(?:[.,]\d+|-\d\d|:?\d\d[.,]\d+)(?![\d.:])")
+_OFFSET = compile_later(
+    r"(?:utc|gmt)?([-+])(\d\d|\d(?!\d))(?::?([0-5]\d))?(?::?([0-5]\d))?", re.ASCII
+)
 
 
 def parse_timestamp(text: str, zone: tzinfo | None = None, now: datetime | None = None) -> datetime:

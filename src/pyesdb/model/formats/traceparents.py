@@ -4,17 +4,17 @@ The machine calls these functions, so their results must never change. They work
 decoding and encoding would change the other values.
 """
 
-import re
+from pyesdb.model.patterns import compile_later
 
 _VALUE = "00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
 _KEY = b'"traceparent"'
-_VALID = re.compile(_VALUE)
-_FIELD = re.compile(rb'%s\s*:\s*"(%s)"' % (_KEY, _VALUE.encode()))
+_VALID = compile_later(_VALUE)
+_FIELD = compile_later(rb'%s\s*:\s*"(%s)"' % (_KEY, _VALUE.encode()))
 _STATE = r"[ !#-\[\]-~]{1,512}"
 """What needs no escapes in JSON or in a header. W3C Trace Context allows dropping a longer one."""
 _STATE_KEY = b'"tracestate"'
-_VALID_STATE = re.compile(_STATE)
-_STATE_FIELD = re.compile(rb'%s\s*:\s*"(%s)"' % (_STATE_KEY, _STATE.encode()))
+_VALID_STATE = compile_later(_STATE)
+_STATE_FIELD = compile_later(rb'%s\s*:\s*"(%s)"' % (_STATE_KEY, _STATE.encode()))
 
 
 def is_traceparent(text: str) -> bool:

@@ -15,7 +15,8 @@ import threading
 import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.platform.mutexes import new_lock
@@ -29,8 +30,7 @@ _STAGGER_S = 0.013
 """The offset between task start times. Tasks that are due together would need a thread each."""
 
 
-@dataclass(eq=False)
-class _Task:
+class _Task(Struct, eq=False):
     name: str
     function: Callable[[], object]
     pause_s: float

@@ -1,7 +1,6 @@
 """The actor of a catalog change: user, host, process, program. Shown in the audit."""
 
 import os
-import socket
 import sys
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager
@@ -9,7 +8,7 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, TypeVar
 
-from pyesdb.platform.processes import user_name
+from pyesdb.platform.processes import host_name, user_name
 
 T = TypeVar("T")
 _reason: ContextVar[str] = ContextVar("pyesdb_reason", default="")
@@ -22,7 +21,7 @@ _request: ContextVar[str] = ContextVar("pyesdb_request", default="")
 def _process_identity(pid: int) -> dict[str, Any]:
     return {
         "user": user_name(),
-        "host": socket.gethostname(),
+        "host": host_name(),
         "pid": pid,
         "program": os.path.basename(sys.argv[0]) if sys.argv else "",
     }

@@ -2,17 +2,19 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from pyesdb.engine.log.contract import Log
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
 from pyesdb.engine.node.catalog.nodes import PlacementRules
-from pyesdb.engine.node.cluster.log_records import LogRecords
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.calls.administration import EraseTraces
 from pyesdb.model.errors import PyesdbError, StoreStarting
 from pyesdb.model.results import CopyState
+
+if TYPE_CHECKING:
+    from pyesdb.engine.node.cluster.log_records import LogRecords
 
 
 class StoreElsewhere(StoreStarting):
@@ -90,7 +92,7 @@ class Replication(Protocol):
         """
         ...
 
-    def follow_records(self, records: LogRecords) -> None:
+    def follow_records(self, records: "LogRecords") -> None:
         """Use `records` from now on to look up each store's NATS streams."""
         ...
 

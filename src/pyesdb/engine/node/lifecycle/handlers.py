@@ -1,8 +1,9 @@
 """Defines `Handler`, which runs and resumes one type of request. Modules list their `HANDLERS`."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Any, Generic, NamedTuple, TypeVar
+
+from msgspec import Struct
 
 from pyesdb.engine.node.lifecycle.repeated import RequestEvent
 from pyesdb.engine.node.node import Node
@@ -25,8 +26,7 @@ class RequestContext(NamedTuple):
     """Returns whether the caller may see a store id."""
 
 
-@dataclass(frozen=True)
-class Handler(Generic[R]):
+class Handler(Struct, Generic[R], frozen=True):
     """The implementation of one type of request."""
 
     kind: type[R]

@@ -31,7 +31,7 @@ from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.leftovers import local_cleaned_count
-from pyesdb.engine.store.offline import commit, unpacking
+from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers, progress
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -229,6 +229,8 @@ def renew_replica(node: Context, record: c.Record, deadline: float) -> None:
 def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: bool) -> None:
     if node.replication is None:
         return
+    from pyesdb.engine.store.offline import unpacking  # only a cluster node needs this module
+
     store_id, key = record.store_id, node.replica_keys.find(record)
     with staging.new_draft(node) as draft:
         backup = draft.folder / "backup"

@@ -17,11 +17,12 @@ Invariant: a store is reported after each commit of another process has become v
 import math
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import islice
 from os.path import dirname
 from pathlib import Path
 from typing import Generic, TypeVar
+
+from msgspec import Struct
 
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.sqlite.locks import LockFile
@@ -43,8 +44,7 @@ _OLD_NS = 10_000_000_000
 """A commit that was written this long ago is visible, unless its process or its disk hangs."""
 
 
-@dataclass(slots=True)
-class _PollState:
+class _PollState(Struct):
     """The polling state of one store's files. Times are monotonic seconds."""
 
     path: str

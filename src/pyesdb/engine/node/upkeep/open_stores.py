@@ -12,7 +12,8 @@ import time
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from pyesdb.engine.node.upkeep.budget import LARGE_BYTES, LARGE_MAX, ResourceBudget, Usage
 from pyesdb.engine.store.cache_sizes import LARGE, SMALL
@@ -39,8 +40,7 @@ _CLOSERS = 8
 _NOTHING = Usage()
 
 
-@dataclass(slots=True)
-class _Account:
+class _Account(Struct):
     """The activity and resource usage of one open store."""
 
     operations: int
@@ -51,8 +51,7 @@ class _Account:
     """Whether the next `resize` must examine the store, even if it was not used."""
 
 
-@dataclass(slots=True)
-class _Visit:
+class _Visit(Struct):
     """The work of a periodic task on one store."""
 
     began: float = field(default_factory=time.monotonic)

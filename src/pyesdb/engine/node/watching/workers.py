@@ -11,9 +11,9 @@ Invariants:
 import time
 from collections import Counter
 from collections.abc import Collection
-from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from pyesdb.engine.node.watching.feed import Feed
@@ -41,8 +41,7 @@ _STORE_BYTES, _PROJECTION_BYTES, _FAILURE_BYTES, _CHARACTER_BYTES = 250, 150, 40
 """The estimated memory of the parts of a report."""
 
 
-@dataclass(eq=False, slots=True)
-class _Worker:
+class _Worker(Struct, eq=False):
     id: bytes
     token: str
     identity: WorkerIdentity

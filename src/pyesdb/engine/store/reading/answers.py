@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from datetime import datetime
+from functools import cache
 from typing import Any
 
 from msgspec.structs import asdict
@@ -10,8 +11,9 @@ from pyesdb.engine.log.clock import LogClock
 from pyesdb.engine.machine.control import SEALING
 from pyesdb.engine.machine.erased import MARK
 from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.reading.browsing import causes, deliveries, lists, previews
+from pyesdb.engine.store.reading.browsing import lists
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.poll import events_at, poll
 from pyesdb.engine.store.reading.progress import head, last_applied, state
@@ -45,7 +47,7 @@ from pyesdb.runtime.telemetry.log import logger
 
 def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) -> Any:
     """Answer a query with the result type that it declares. `clock` is the log's clock."""
-    handler = _ANSWERS.get(query.__class__)
+    handler = _ANSWERS.get(query.__class__) or _browsing_answers().get(query.__class__)
     if handler is None:
         raise NewerFormat(f"This pyesdb does not know the query {query!r:.80}: upgrade pyesdb.")
     return handler(reader, store, clock, query)
@@ -279,25 +281,35 @@ _ANSWERS: dict[type, _Answer] = {
         reader, store, query.name, query.after, query.limit
     ),
     q.Poll: poll,
-    b.Previews: _as_query_handler(previews.read_previews),
-    b.TextSearch: _as_query_handler(previews.text_search),
-    b.PositionOfId: _as_query_handler(previews.position_of_id),
-    b.PositionsAt: _as_query_handler(previews.positions_at),
-    b.Related: _as_query_handler(causes.find_related),
-    b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
-    b.StreamRows: _as_query_handler(lists.stream_rows),
-    b.StreamSearch: lambda reader, _, __, query: lists.stream_rows(
-        reader, query.within, query.text
-    ),
-    b.SnapshotRows: _as_query_handler(lists.snapshot_rows),
-    b.SubscriptionStates: _as_query_handler(deliveries.subscription_states),
-    b.DeliveriesOf: _as_query_handler(deliveries.deliveries_of),
-    b.ParkedGroups: _as_query_handler(deliveries.parked_groups),
-    b.ParkedPositions: _as_query_handler(deliveries.parked_positions),
-    b.ParkedPreviews: _as_query_handler(deliveries.parked_previews),
 }
 """The handler of each query. A `match` would be slower, because it calls the metaclass of structs
 for each case."""
 
 BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - {q.Snapshots}
 """The queries that read one page at most. Browsing continues until its deadline instead."""
+
+
+@cache
+def _browsing_answers() -> dict[type, _Answer]:
+    """The handlers of the console's queries, which few programs need."""
+    with importing():
+        from pyesdb.engine.store.reading.browsing import causes, deliveries, previews
+
+    return {
+        b.Previews: _as_query_handler(previews.read_previews),
+        b.TextSearch: _as_query_handler(previews.text_search),
+        b.PositionOfId: _as_query_handler(previews.position_of_id),
+        b.PositionsAt: _as_query_handler(previews.positions_at),
+        b.Related: _as_query_handler(causes.find_related),
+        b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
+        b.StreamRows: _as_query_handler(lists.stream_rows),
+        b.StreamSearch: lambda reader, _, __, query: lists.stream_rows(
+            reader, query.within, query.text
+        ),
+        b.SnapshotRows: _as_query_handler(lists.snapshot_rows),
+        b.SubscriptionStates: _as_query_handler(deliveries.subscription_states),
+        b.DeliveriesOf: _as_query_handler(deliveries.deliveries_of),
+        b.ParkedGroups: _as_query_handler(deliveries.parked_groups),
+        b.ParkedPositions: _as_query_handler(deliveries.parked_positions),
+        b.ParkedPreviews: _as_query_handler(deliveries.parked_previews),
+    }

@@ -1,0 +1,112 @@
+"""The commands of `pyesdb`. Each is imported when it is used, so that the others cost no time."""
+
+# ruff: noqa: F401
+# pyright: reportUnusedImport=false
+
+from collections.abc import Iterator, MutableMapping
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING, NamedTuple
+
+import click
+
+if TYPE_CHECKING:  # for programs that find modules by their import statements, like PyInstaller
+    # isort: off
+    from pyesdb.cli.commands import (
+        access, append, audit, backup, bench, cluster, completion, config, console, doctor,
+        export_import, key, mcp, read, redact, schema, serve, snapshot, sql, stream, sub, tail, top,
+        version, work,
+    )  # fmt: skip
+    from pyesdb.cli.commands.store import stores
+    from pyesdb.cli.demo import command
+
+
+class Entry(NamedTuple):
+    """What `pyesdb` knows about a command before it is imported."""
+
+    place: str
+    """The command's module below `pyesdb.cli`, and its name in that module."""
+    summary: str
+    """The first sentence of the command's docstring, for `pyesdb --help`."""
+
+
+TABLE = {
+    "access": Entry("commands.access:access", "Access tokens for clients of `pyesdb serve`."),
+    "append": Entry(
+        "commands.append:append", "Append to STREAM an event of TYPE with DATA (JSON)."
+    ),
+    "audit": Entry("commands.audit:audit", "Print who changed stores, when, and from where."),
+    "backup": Entry("commands.backup:backup", "Continuous backup to a bucket."),
+    "bench": Entry("commands.bench:bench", "Measure whether the disk is fast enough."),
+    "cluster": Entry(
+        "commands.cluster:cluster", "Set up, change or inspect a cluster, or try one locally."
+    ),
+    "completion": Entry(
+        "commands.completion:completion", "Print the script that completes `pyesdb` in a SHELL."
+    ),
+    "config": Entry("commands.config:config", "Show the settings, and where each comes from."),
+    "console": Entry("commands.console:console", "Show the stores of a directory in a browser."),
+    "demo": Entry("demo.command:demo", "Load real flights and check every figure."),
+    "doctor": Entry(
+        "commands.doctor:doctor", "Check a database and its environment, and suggest fixes."
+    ),
+    "export": Entry(
+        "commands.export_import:export", "Write the events of a store to FILE, in order."
+    ),
+    "import": Entry(
+        "commands.export_import:import_", "Store the events of FILE, in order; - is stdin."
+    ),
+    "key": Entry("commands.key:key", "Keys of encrypted stores."),
+    "kurrent-position": Entry(
+        "commands.export_import:kurrent_position",
+        "Convert a checkpoint of KurrentDB, after an import.",
+    ),
+    "mcp": Entry("commands.mcp:mcp", "Serve read-only tools to an AI assistant (MCP on stdio)."),
+    "read": Entry("commands.read:read", "Print the events of a STREAM, or of the store (--all)."),
+    "redact": Entry("commands.redact:redact", "Replace values inside stored events."),
+    "schema": Entry(
+        "commands.schema:schema", "Print the JSON Schema of what COMMAND prints with --json."
+    ),
+    "serve": Entry("commands.serve:serve", "Serve a directory to other processes and machines."),
+    "snapshot": Entry("commands.snapshot:snapshot", "Record and show snapshots of streams."),
+    "sql": Entry("commands.sql:sql", "Run one SELECT on the views `events` and `streams`."),
+    "store": Entry("commands.store.stores:store", "Create, remove and inspect event stores."),
+    "stream": Entry("commands.stream:stream", "Inspect a stream, delete it, limit what it keeps."),
+    "streams": Entry("commands.read:streams", "Print the names of the streams of a store."),
+    "sub": Entry("commands.sub:sub", "Create, watch and replay persistent subscriptions."),
+    "tail": Entry("commands.tail:tail", "Print the newest events, then each new one."),
+    "top": Entry("commands.top:top", "Show what all stores are doing, until Ctrl-C."),
+    "version": Entry("commands.version:version", "Print the version of pyesdb."),
+    "work": Entry("commands.work:work", "Run consumers and projections for all stores."),
+}
+
+
+class Commands(MutableMapping[str, click.Command]):
+    """The commands of `TABLE` by name, for `click.Group`. Only reading a value imports a module."""
+
+    def __init__(self) -> None:
+        self._commands: dict[str, Entry | click.Command] = dict(TABLE)
+
+    def __getitem__(self, name: str) -> click.Command:
+        found = self._commands[name]
+        if isinstance(found, Entry):
+            return resolve_name(f"pyesdb.cli.{found.place}")
+        return found
+
+    def __setitem__(self, name: str, value: click.Command) -> None:
+        self._commands[name] = value
+
+    def __delitem__(self, name: str) -> None:
+        del self._commands[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._commands)
+
+    def __len__(self) -> int:
+        return len(self._commands)
+
+    def summaries(self) -> list[click.Command]:
+        """Return the commands for a list in the help. Most have only a name and a summary."""
+        return [
+            click.Command(name, help=found.summary) if isinstance(found, Entry) else found
+            for name, found in self._commands.items()
+        ]

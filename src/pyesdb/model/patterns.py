@@ -1,0 +1,21 @@
+"""Regular expressions that are compiled on first use, because compiling delays every start."""
+
+import re
+from collections.abc import Callable
+from typing import AnyStr, cast
+
+
+class _LazyPattern:
+    def __init__(self, compile_now: Callable[[], object]) -> None:
+        self._compile = compile_now
+
+    def __getattr__(self, name: str) -> object:
+        """Keep the compiled pattern's attribute, so that later calls cost nothing extra."""
+        value = getattr(self._compile(), name)
+        setattr(self, name, value)
+        return value
+
+
+def compile_later(pattern: AnyStr, flags: int = 0) -> re.Pattern[AnyStr]:
+    """Like `re.compile`. Call the result's methods: the functions of `re` do not accept it."""
+    return cast("re.Pattern[AnyStr]", _LazyPattern(lambda: re.compile(pattern, flags)))

@@ -1,0 +1,277 @@
+"""What a program imports at its start, and that importing the rest later is safe."""
+
+from __future__ import annotations
+
+import ast
+import signal
+import subprocess
+import sys
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from http.client import HTTPConnection
+from importlib.util import find_spec
+from pathlib import Path
+from textwrap import dedent
+
+import click
+import pytest
+
+import pyesdb
+from pyesdb import NewEvent, select
+from pyesdb.cli import command_table, main
+from tests.support.cli.fixtures import run_here
+from tests.support.waiting import until
+
+RECORD_IMPORTS = """
+import sys
+
+class Recorder:
+    def find_spec(self, name, *_):
+        with open("imports", "a") as file:
+            print(name, file=file)
+
+sys.meta_path.insert(0, Recorder())
+"""
+COMMAND = "from pyesdb.cli import main; main(prog_name='pyesdb')"
+SCRIPT = """
+import pyesdb
+with pyesdb.open("data") as db:
+    db.store().append("s", pyesdb.NewEvent("E"))
+"""
+UNWANTED = (
+    "asyncio", "importlib.metadata", "rich", "socket", "ssl", "statistics", "subprocess", "tomllib",
+    "pyesdb.client", "pyesdb.cluster", "pyesdb.engine.node.backups", "pyesdb.engine.shipping",
+    "pyesdb.engine.node.cluster.periods", "pyesdb.operations", "pyesdb.server", "pyesdb.transfer",
+)  # fmt: skip
+"""None of the three quick programs imports these modules."""
+
+
+def run(folder: Path, program: str, *words: str) -> str:
+    command = [sys.executable, "-c", dedent(program), *words]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def imported(folder: Path, package: str = "") -> set[str]:
+    return {name for name in (folder / "imports").read_text().split() if name.startswith(package)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "words", "modules_max", "unwanted"),
+    [
+        (COMMAND, ["--help"], 105, ("apsw", "pyesdb.engine", "pyesdb.cli.commands")),
+        (COMMAND, ["append", "--data", "data", "s", "E"], 280, ("pyesdb.cli.commands.read",)),
+        (SCRIPT, [], 262, ("click", "pyesdb.cli")),
+    ],
+    ids=["help", "append", "script"],
+)
+def test_a_quick_program_imports_few_modules(
+    program: str, words: list[str], modules_max: int, unwanted: tuple[str, ...], tmp_path: Path
+) -> None:
+    """Each module of the package costs a start about half a millisecond."""
+    run(tmp_path, RECORD_IMPORTS + program, *words)
+    assert imported(tmp_path) & {*UNWANTED, *unwanted} == set()
+    assert 50 < len(imported(tmp_path, "pyesdb")) <= modules_max
+
+
+def test_the_help_lists_the_commands_as_they_describe_themselves() -> None:
+    assert [command.name for command in main.commands.values()] == list(command_table.TABLE)
+    context, lists = click.Context(main), list[str]()
+    for group in main, click.Group(commands=dict(main.commands)):
+        group.format_commands(context, formatter := click.HelpFormatter(width=200))
+        lists.append(formatter.getvalue())
+    assert lists[0] == lists[1]
+
+
+@pytest.mark.skipif(not hasattr(click, "NoSuchCommand"), reason="older click suggests nothing")
+def test_a_mistyped_command_gets_a_suggestion() -> None:
+    assert "'append'" in run_here("apend").err
+
+
+def import_statements(module: str, *, for_types: bool) -> set[str]:
+    """The package's modules that a module's source imports anywhere, also inside functions."""
+
+    def visit(node: ast.AST) -> Iterator[str]:
+        if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("pyesdb"):
+            yield from (node.module or "", *(f"{node.module}.{each.name}" for each in node.names))
+        elif for_types or not (isinstance(node, ast.If) and is_type_checking(node.test)):
+            for child in ast.iter_child_nodes(node):
+                yield from visit(child)
+
+    def is_type_checking(test: ast.expr) -> bool:
+        return isinstance(test, ast.Name) and test.id == "TYPE_CHECKING"
+
+    source = source_of(module)
+    assert source is not None, module
+    return set(filter(source_of, visit(ast.parse(source.read_text("utf-8")))))
+
+
+def source_of(module: str) -> Path | None:
+    path = Path(pyesdb.__file__).parent.joinpath(*module.split(".")[1:])
+    files = path / "__init__.py", path.with_suffix(".py")
+    return next((file for file in files if file.exists() and module.islower()), None)
+
+
+def test_a_bundler_finds_every_command_by_its_import_statement() -> None:
+    places = [entry.place.partition(":")[0] for entry in command_table.TABLE.values()]
+    found = import_statements(command_table.__name__, for_types=True)
+    assert {f"pyesdb.cli.{place}" for place in places} <= found
+
+
+@contextmanager
+def running(folder: Path, *words: str) -> Generator[subprocess.Popen[str]]:
+    command = [sys.executable, "-c", RECORD_IMPORTS + COMMAND, *words]
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.send_signal(signal.SIGTERM)
+
+
+def could_import_later(modules: set[str]) -> set[str]:
+    """The modules that are missing, although a loaded one outside `cli` imports them somewhere."""
+    library = [name for name in modules if source_of(name) and not name.startswith("pyesdb.cli")]
+    named = {each for name in library for each in import_statements(name, for_types=False)}
+    return named - modules - {"pyesdb.platform.win32"}
+
+
+@pytest.mark.slow
+def test_a_server_imports_no_module_of_the_package_after_its_start(tmp_path: Path) -> None:
+    with running(tmp_path, "serve", "--port", "0", "--data", "data", "--insecure") as server:
+        assert server.stdout is not None
+        url = server.stdout.readline().split()[-1]
+        at_start = imported(tmp_path, "pyesdb")
+        with pyesdb.open(url) as db:
+            store = db.create_store("shop", allow_redaction=True)
+            store.append("s", NewEvent("E", {"name": "Ada"}))
+            assert store.redact(select.stream("s"), data={"name": ""}, reason="asked").events == 1
+            assert store.sql("SELECT count(*) FROM events").rows
+            store.scavenge()
+            assert db.copy_store("shop", "copy").verify().ok
+        for path in "/", "/api/v1/stores", "/metrics":
+            connection = HTTPConnection(url.removeprefix("pyesdb://"))
+            connection.request("GET", path)
+            assert connection.getresponse().status < 400
+            connection.close()
+    assert imported(tmp_path, "pyesdb") == at_start
+    chosen_at_start = "pyesdb.cluster", "pyesdb.server.kurrent"
+    assert [n for n in could_import_later(at_start) if not n.startswith(chosen_at_start)] == []
+
+
+@pytest.mark.slow
+def test_a_worker_imports_no_module_of_the_package_after_its_start(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(
+        dedent("""
+        import shutil
+        from pyesdb import select
+        from pyesdb.worker import Worker
+
+        worker = Worker("data")
+
+        @worker.consumer("check", select.everything)
+        def check(store, event):
+            shutil.copy("imports", "first")
+            store.scavenge()
+            store.sql("SELECT 1")
+            open("done", "w").close()
+        """)
+    )
+    run(tmp_path, SCRIPT)
+    with running(tmp_path, "work", "shop:worker"):
+        until((tmp_path / "done").exists)
+    modules = imported(tmp_path, "pyesdb")
+    assert modules <= set((tmp_path / "first").read_text().split())
+    assert could_import_later(modules) == set()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(find_spec("resource") is None, reason="needs a limit of descriptors")
+def test_a_late_import_without_descriptors_raises_unavailable_and_works_later(
+    tmp_path: Path,
+) -> None:
+    program = """
+        import resource, pyesdb
+        with pyesdb.open("data") as db:
+            store = db.store()
+            store.append("s", pyesdb.NewEvent("E"))
+            calls = store.scavenge, lambda: db.copy_store("default", "copy")
+            limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+            resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+            for call in calls:
+                try:
+                    call()
+                except pyesdb.Unavailable as error:
+                    print(error)
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+            for call in calls:
+                call()
+    """
+    assert run(tmp_path, program).count("A module of PyESDB cannot be opened") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
+def test_a_fork_waits_for_a_late_import(tmp_path: Path) -> None:
+    program = """
+        import os, sys, threading, pyesdb
+        is_importing, is_forking = threading.Event(), threading.Event()
+
+        class Delay:
+            def find_spec(self, name, *_):
+                if name == "pyesdb.engine.node.backups":
+                    is_importing.set()
+                    is_forking.wait()
+
+        with pyesdb.open("data") as db:
+            os.register_at_fork(before=is_forking.set)
+            sys.meta_path.insert(0, Delay())
+            thread = threading.Thread(target=db.copy_store, args=("default", "copy"))
+            thread.start()
+            is_importing.wait()
+            if not os.fork():
+                os._exit(0 if hasattr(sys.modules["pyesdb.embedded.handlers"], "HANDLERS") else 1)
+            print(os.wait()[1])
+            thread.join()
+    """
+    assert run(tmp_path, program) == "0\n"
+
+
+@pytest.mark.slow
+def test_a_late_import_works_at_exit(tmp_path: Path) -> None:
+    program = """
+        import atexit, pyesdb
+        db = pyesdb.open("data")
+
+        @atexit.register
+        def finish():
+            db.store().scavenge()
+            print(db.copy_store("default", "copy").id)
+            db.close()
+    """
+    assert run(tmp_path, program) == "copy\n"
+
+
+@pytest.mark.slow
+def test_the_engine_is_never_imported_on_an_event_loop(tmp_path: Path) -> None:
+    program = """
+        import asyncio, sys, threading, pyesdb
+
+        class Watch:
+            def find_spec(self, name, *_):
+                if name.startswith("pyesdb.engine") and threading.current_thread() is loop_thread:
+                    print(name)
+
+        async def main():
+            async with pyesdb.open_async("data") as db:
+                await db.store().append("s", pyesdb.NewEvent("E"))
+                await db.store().scavenge()
+                await db.store().sql("SELECT 1")
+                await db.copy_store("default", "copy")
+
+        loop_thread = threading.current_thread()
+        sys.meta_path.insert(0, Watch())
+        asyncio.run(main())
+    """
+    assert run(tmp_path, program) == ""
