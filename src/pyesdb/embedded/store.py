@@ -18,7 +18,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing.pending import PostedCall
 from pyesdb.model.calls.administration import Job, RecoverStream, Redaction, Scavenge, Verify
 from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.calls.queries import Poll, Query, ReadAll, ReadStream, Sql
+from pyesdb.model.calls.queries import Poll, PollResult, Query, ReadAll, ReadStream, Sql
 from pyesdb.model.commands import (
     TRACES_SINCE,
     TRACESTATE_SINCE,
@@ -149,10 +149,10 @@ class EmbeddedStore(LocalStore):
         runtime = self.runtime
         ask = runtime.ask_short if query.__class__ in BRIEF else runtime.ask
         result = ask(partial(answer, self._source, runtime.clock, query))
-        if query.__class__ is Poll and result is not None:
+        if query.__class__ is Poll and isinstance(result, PollResult):
             # The file may still have an older machine version. The claim will upgrade the file.
-            result = replace(result, defers=runtime.applier.defers)
-        return cast(T, result)
+            return replace(result, defers=runtime.applier.defers)
+        return result
 
     def sql(
         self,

@@ -3,6 +3,12 @@
 import re
 from functools import lru_cache
 from importlib.resources import files
+from typing import Any
+
+Row = tuple[Any, ...]
+"""A row as SQLite returns it. Only the statement says which types its columns have."""
+Meta = dict[str, Any]
+"""The rows of the table `meta`, by key."""
 
 _NAME = re.compile(r"^-- name: (\w+)$", re.MULTILINE)
 FILES = (

@@ -3,14 +3,15 @@
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from pyesdb.engine.machine.erased import MARK, erased_name
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, ClosedError
-from pyesdb.engine.sqlite.statements import ROWS, repeat_rows, texts
+from pyesdb.engine.sqlite.statements import ROWS, Row, repeat_rows, texts
 from pyesdb.engine.store.cache_sizes import LARGE
+from pyesdb.model.sql import SqlValue
 
 T = TypeVar("T")
 NAMES_MAX = 200_000
@@ -60,7 +61,7 @@ class Reader:
         finally:
             self.connection.set_blocking(previous_limit)
 
-    def all(self, name: str, *args: Any) -> list[tuple[Any, ...]]:
+    def all(self, name: str, *args: SqlValue) -> list[Row]:
         """All rows of a named statement with these parameters."""
         return self.execute(self._texts[name], args).fetchall()
 
@@ -68,15 +69,15 @@ class Reader:
         """Close the connection."""
         self.connection.close()
 
-    def find(self, name: str, keys: Sequence[Any]) -> list[tuple[Any, ...]]:
+    def find(self, name: str, keys: Sequence[SqlValue]) -> list[Row]:
         """All rows of a named statement that ends in `IN (?)`, for any number of keys."""
-        result: list[tuple[Any, ...]] = []
+        result: list[Row] = []
         for start in range(0, len(keys), ROWS):
             chunk = keys[start : start + ROWS]
             result += self.execute(repeat_rows(name, len(chunk)), chunk).fetchall()
         return result
 
-    def erased_rows(self, name: str, stream: str) -> list[tuple[Any, ...]]:
+    def erased_rows(self, name: str, stream: str) -> list[Row]:
         """Run a named statement for a stream whose name was erased. The id and the end remain."""
         placeholder = erased_name(stream, dict(self.all("meta")))
         return [] if placeholder is None else self.all(name, placeholder)
@@ -127,5 +128,5 @@ class NameCache:
         self.types.update(_without_erased(reader.find("types_at", missing)))
 
 
-def _without_erased(name_rows: list[tuple[Any, ...]]) -> dict[int, str]:
+def _without_erased(name_rows: list[Row]) -> dict[int, str]:
     return {id_: name for id_, name in name_rows if not name.startswith(MARK)}

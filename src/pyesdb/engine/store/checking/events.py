@@ -5,7 +5,6 @@ transaction, so a scavenge that runs meanwhile takes effect between two pages, n
 """
 
 from collections.abc import Iterator
-from typing import Any
 
 import msgspec
 
@@ -14,15 +13,15 @@ from pyesdb.engine.machine.state import State, decode_state
 from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import encoded_bytes, events_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_json, is_json
+from pyesdb.model.sql import SqlValue
 
-Row = tuple[Any, ...]
 _PAGE_BYTES = 4 << 20
 _ROWS = 2000
 _ROWS_MAX = 20_000
@@ -150,7 +149,7 @@ class EventCheck:
         self._check_versions(first, last)
         self._check_indexes(first, last, payloads)
 
-    def _query(self, name: str, *args: Any) -> list[Row]:
+    def _query(self, name: str, *args: SqlValue) -> list[Row]:
         """Return a statement's rows. On a read error, record a problem and return no rows."""
         try:
             return self.reader.all(name, *args)

@@ -1,16 +1,15 @@
 """Reads the state of a store that may be damaged."""
 
-from typing import Any
-
 import msgspec
 
 from pyesdb.engine.machine.state import State, decode_state, newest_state
 from pyesdb.engine.sqlite.errors import FAILURES
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.reader import Reader
 
 
-def query_or_report(reader: Reader, findings: Findings, name: str) -> list[tuple[Any, ...]]:
+def query_or_report(reader: Reader, findings: Findings, name: str) -> list[Row]:
     """Run a store-wide query. On a read error, record a problem and return no rows."""
     try:
         return reader.all(name)

@@ -5,7 +5,6 @@ check of its table and is a problem. The other tables are still checked.
 """
 
 from collections.abc import Callable
-from typing import Any
 
 import msgspec
 
@@ -14,7 +13,7 @@ from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED
 from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.engine.machine.tidy import indexed_paths, unfinished_indexes
 from pyesdb.engine.sqlite.errors import FAILURES
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.engine.store.checking.problems import (
     COPY,
     FORGET,
@@ -29,7 +28,6 @@ from pyesdb.model.calls.outcomes import Appended, decode_outcome
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.formats.encoding import decode_json, is_json
 
-Row = tuple[Any, ...]
 _ROWS = 2000
 _BYTES = 4 << 20
 _LATER_TABLES = "stream_revision", "event_key", "stream_revival", "stream_hiding"
@@ -52,7 +50,7 @@ class TableCheck:
         self.complete = True
 
     def _check_rows(
-        self, name: str, key: tuple[Any, ...], bounds: tuple[int, ...], check: Callable[[Row], None]
+        self, name: str, key: Row, bounds: tuple[int, ...], check: Callable[[Row], None]
     ) -> int:
         """Check and count a statement's rows, paginating by their leading key columns."""
         count, width = 0, len(key)

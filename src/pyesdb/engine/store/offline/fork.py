@@ -13,7 +13,6 @@ Invariants:
 
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.machine.append import stored_digest
@@ -32,6 +31,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
 from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
 from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_bytes, events_digest
 from pyesdb.model.events import Record
@@ -40,7 +40,6 @@ from pyesdb.model.formats.encoding import decode_json
 _PAGE = 1000
 _EVENTS = 64
 """At most this many events are loaded at once, because each may be a megabyte."""
-Row = tuple[Any, ...]
 
 
 def truncate_events(path: Path, position: int, keys: Keys | None = None) -> None:

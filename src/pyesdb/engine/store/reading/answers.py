@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from datetime import datetime
 from functools import cache
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import asdict
 
@@ -12,6 +12,7 @@ from pyesdb.engine.machine.control import SEALING
 from pyesdb.engine.machine.erased import MARK
 from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
 from pyesdb.engine.sqlite.late_imports import importing
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing import lists
 from pyesdb.engine.store.reading.plan import TOP
@@ -44,8 +45,10 @@ from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.model.versions import version_of
 from pyesdb.runtime.telemetry.log import logger
 
+T = TypeVar("T")
 
-def answer(store: Source, clock: LogClock, query: q.Query[Any], reader: Reader) -> Any:
+
+def answer(store: Source, clock: LogClock, query: q.Query[T], reader: Reader) -> T:
     """Answer a query with the result type that it declares. `clock` is the log's clock."""
     handler = _ANSWERS.get(query.__class__) or _browsing_answers().get(query.__class__)
     if handler is None:
@@ -96,13 +99,13 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
             raise StreamNotFound(f"There is no stream {stream!r}: check the name.")
         revision = _metadata_revision(reader, rows[0])
     custom = rows[0][8]
-    decoded: dict[str, Any] = decode_json(custom, "custom") if custom else {}
+    decoded: dict[str, object] = decode_json(custom, "custom") if custom else {}
     fields = asdict(lists.stream_row(stream, rows[0]))
     stored = original_if_lossy(custom, decoded)
     return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
 
 
-def _metadata_revision(reader: Reader, row: tuple[Any, ...]) -> int:
+def _metadata_revision(reader: Reader, row: Row) -> int:
     """Return the revision of a stream's metadata, for a row of `stream_info`.
 
     In an older store, this is the revision that `first_revisions` will record. A directory is
@@ -134,7 +137,7 @@ def recorded_outcome(reader: Reader, command_id: bytes) -> q.Recorded:
     )
     if not isinstance(best, Appended):
         return q.Recorded(best, [], last)
-    names: dict[Any, str] = dict(reader.find("stream_names", [r[0] for r in best.results]))  # type: ignore[arg-type]
+    names = {row[0]: row[1] for row in reader.find("stream_names", [r[0] for r in best.results])}
     result_names = (names.get(result[0], "") for result in best.results)
     return q.Recorded(best, ["" if name.startswith(MARK) else name for name in result_names], last)
 
@@ -145,7 +148,7 @@ def tracked_position(reader: Reader, source: str) -> int | None:
     return rows[0][0] if rows else None
 
 
-def _to_snapshot(row: tuple[Any, ...]) -> Snapshot:
+def _to_snapshot(row: Row) -> Snapshot:
     source, stream, version_, data, metadata, created = row
     return snapshot_of(source, stream, version_, data, metadata, to_datetime(created))
 

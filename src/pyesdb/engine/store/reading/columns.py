@@ -6,15 +6,15 @@ error.
 """
 
 from functools import cache
-from typing import Any
 
 import msgspec
 
 from pyesdb.engine.sqlite.errors import FAILURES
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.model.calls import queries as q
 from pyesdb.model.events import ANSWER_BYTES
+from pyesdb.model.sql import SqlValue
 
 _decode_numbers = msgspec.json.Decoder(list[int]).decode
 _decode_ids = msgspec.json.Decoder(set[int]).decode
@@ -34,16 +34,16 @@ class JoinedPage:
 
     cut = False
 
-    def __init__(self, reader: Reader, name: str, *args: Any) -> None:
+    def __init__(self, reader: Reader, name: str, *args: SqlValue) -> None:
         text = _join_statement(name)
-        row: tuple[Any, ...]
+        row: Row
         try:
             (row,) = reader.run_nowait(
                 lambda _: reader.execute(text, args).fetchall(), ANSWER_BYTES
             )
         except FAILURES:  # usually because the events are too large
             raise NoColumnsError from None
-        self._values: list[Any] = [value or b"" for value in row[:-1]]
+        self._values: list[bytes] = [value or b"" for value in row[:-1]]
         self.size = sum(map(len, self._values))
         self._positions = _decode_numbers(b"[%b]" % self._values[0])
         self.count = len(self._positions)

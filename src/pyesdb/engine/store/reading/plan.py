@@ -7,12 +7,12 @@ in Python on the rows.
 
 from collections.abc import Sequence
 from json import dumps
-from typing import Any
 
 from pyesdb.engine.machine.tidy import indexed_paths
-from pyesdb.engine.sqlite.statements import repeat_rows, statement
+from pyesdb.engine.sqlite.statements import Row, repeat_rows, statement
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.selectors import Clause, Selector, glob_to_regex
+from pyesdb.model.sql import SqlValue
 
 WALKS_MAX = 400
 """SQLite allows 500 parts of a compound SELECT. A selector that needs more is matched in Python."""
@@ -36,12 +36,14 @@ class IndexWalk:
     order = "position"
     """The sort column of the walked index."""
 
-    def __init__(self, text: str, before: Sequence[Any], after: Sequence[Any] = ()) -> None:
+    def __init__(
+        self, text: str, before: Sequence[SqlValue], after: Sequence[SqlValue] = ()
+    ) -> None:
         self.text = text
         self.before = tuple(before)
         self.after = tuple(after)
 
-    def args(self, reader: Reader, low: int, high: int) -> tuple[Any, ...]:
+    def args(self, reader: Reader, low: int, high: int) -> tuple[SqlValue, ...]:
         """The parameters for positions between low and high, both exclusive."""
         del reader
         return (*self.before, low, high, *self.after)
@@ -56,7 +58,7 @@ class StreamWalk(IndexWalk):
         super().__init__(statement("pick_stream") + filters.text, (stream,), filters.args)
         self.stream = stream
 
-    def args(self, reader: Reader, low: int, high: int) -> tuple[Any, ...]:
+    def args(self, reader: Reader, low: int, high: int) -> tuple[SqlValue, ...]:
         """The parameters, with the range of positions also as a range of versions."""
         first = _version_after(reader, self.stream, low)
         last = _version_after(reader, self.stream, high - 1)
@@ -82,9 +84,9 @@ class _Filters:
 
     def __init__(self) -> None:
         self.text = ""
-        self.args: list[Any] = []
+        self.args: list[SqlValue] = []
 
-    def add(self, name: str, *args: Any, count: int = 0) -> None:
+    def add(self, name: str, *args: SqlValue, count: int = 0) -> None:
         self.text += " " + (repeat_rows(name, count) if count else statement(name))
         self.args += args
 
@@ -150,7 +152,7 @@ class SelectorPlan:
 
     def _add_walks(
         self,
-        walks: list[tuple[str, tuple[Any, ...]]],
+        walks: Sequence[tuple[str, tuple[SqlValue, ...]]],
         streams: list[int] | None,
         types: list[int] | None,
         filters: _Filters,
@@ -190,7 +192,7 @@ class SelectorPlan:
         text = f"SELECT DISTINCT position FROM ({' UNION ALL '.join(parts)})"
         args = [arg for walk in self.walks for arg in walk.args(reader, low, high)]
         text += f" ORDER BY position {order} LIMIT {limit}"
-        result: list[Any] = reader.execute(text, args).fetchall()
+        result: list[Row] = reader.execute(text, args).fetchall()
         return [row[0] for row in result]
 
 
@@ -215,7 +217,7 @@ class _SelectorIds:
             for kind, id_, name in reader.all("name_ids", *map(dumps, names_by_kind)):
                 ids_by_kind[kind][name] = id_
         self.streams, self.types, self.tags = ids_by_kind
-        self.all_types: list[tuple[Any, ...]] = []
+        self.all_types: list[Row] = []
         if any(c.type_patterns for c in clauses):
             self.all_types = reader.all("type_names")
 

@@ -6,13 +6,12 @@ the log decides which of them the consumer gets.
 Invariant: a poll examines a bounded part of the store.
 """
 
-from typing import Any
-
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.log.clock import LogClock
 from pyesdb.engine.machine.subscriptions import decode_rules
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.progress import state
 from pyesdb.engine.store.reading.read import AllRead, OneConnection, Source, build, visible_rows
@@ -26,8 +25,6 @@ PIECES = 16
 
 _LONGEST_WAIT_US = 3_600_000_000
 """Caps a consumer's wait between polls, because a deferred event may be centuries away."""
-
-Row = tuple[Any, ...]
 
 
 def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.PollResult | None:

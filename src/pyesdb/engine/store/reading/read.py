@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import islice
 from operator import itemgetter
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
 from pyesdb.engine.machine.state import ACTIVE, DELETED
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.columns import JoinedPage, NoColumnsError, join_at
 from pyesdb.engine.store.reading.plan import SelectorPlan
@@ -36,11 +36,11 @@ from pyesdb.model.events import Origin, RecordedEvent, count_fitting
 from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.selectors import Selector
+from pyesdb.model.sql import SqlValue
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import version_of
 
-Row = tuple[Any, ...]
-
+T = TypeVar("T")
 BYTES = 4 << 20
 STEP = 64
 """The number of rows fetched between two checks of a page's size. A page exceeds `BYTES` by at most
@@ -66,7 +66,7 @@ def bytes_of(rows: list[Row]) -> int:
     return sum([len(row[8]) + len(row[9]) for row in rows])
 
 
-def fetch_page(reader: Reader, name: str, *args: Any) -> Page:
+def fetch_page(reader: Reader, name: str, *args: SqlValue) -> Page:
     """One page of the rows of a named statement."""
     cursor = reader.connection.cursor()
     try:
@@ -116,7 +116,7 @@ class RetryableRead:
     The caller of a query sets `_saved` to None once it has the answer.
     """
 
-    _saved: dict[str, Any] | None = None
+    _saved: dict[str, object] | None = None
     """The attributes of the read before the query, if the query may be repeated."""
 
     advances = True
@@ -176,7 +176,7 @@ class Source(Protocol):
         """The cached names of streams and types."""
         ...
 
-    def ask_short(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_short(self, question: Callable[[Reader], T]) -> T:
         """Run a query on a read connection."""
         ...
 
@@ -189,7 +189,7 @@ class OneConnection:
         self.origin = origin
         self.names = names or NameCache()
 
-    def ask_short(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_short(self, question: Callable[[Reader], T]) -> T:
         """Run a query on the connection."""
         return question(self.reader)
 
@@ -628,7 +628,7 @@ class AllRead(Read):
 def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], data: bytes) -> bool:
     """Whether a selector matches an event. Data that is not JSON has no fields."""
 
-    def document() -> Any:
+    def document() -> object:
         try:
             return decode_json(data, "data")
         except InvalidEvent:

@@ -3,14 +3,12 @@
 from collections.abc import Callable, Generator
 from contextlib import closing
 from time import monotonic
-from typing import Any
 
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.calls.browsing import ROWS_MAX
 from pyesdb.model.checks import check_int
-
-Row = tuple[Any, ...]
+from pyesdb.model.sql import SqlValue
 
 SEARCH_S = 0.15
 """A query begins no new step after this time, so it ends within about 200 ms."""
@@ -35,7 +33,7 @@ def check_limit(limit: int) -> int:
     return check_int(limit, "limit", least=1, most=ROWS_MAX)
 
 
-def scan(reader: Reader, name: str, *args: Any) -> closing[Generator[Row]]:
+def scan(reader: Reader, name: str, *args: SqlValue) -> closing[Generator[Row]]:
     """Return the rows of a named statement one by one, in a block that may be left early."""
 
     def rows() -> Generator[Row]:

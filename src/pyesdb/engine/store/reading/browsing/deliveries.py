@@ -6,8 +6,9 @@ from hashlib import blake2b
 
 from pyesdb.engine.machine import deferring
 from pyesdb.engine.machine.subscriptions import PARKED, decode_rules
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.reading.browsing.bounds import Deadline, Row, check_limit, page_of, scan
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of, scan
 from pyesdb.engine.store.reading.browsing.previews import PreviewCollector, search
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.subscriptions import describe, subscription_row

@@ -3,8 +3,9 @@
 from datetime import timedelta
 
 from pyesdb.engine.machine.state import ACTIVE
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import NameCache, Reader
-from pyesdb.engine.store.reading.browsing.bounds import Deadline, Row, check_limit, page_of, scan
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of, scan
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.progress import state
 from pyesdb.model.calls import browsing as b
