@@ -16,11 +16,11 @@ from typing import Any
 import pyesdb
 from benchmarks import ours, prepared, served
 from benchmarks.callers import Appending, Tasks, Threads
-from benchmarks.sides import Missing, Opener
+from benchmarks.sides import Missing, Opener, Reader
 from benchmarks.work import EVENTS_PER_STREAM, Body, picks, stream_name
 
 STORED = 100_000
-"""Events of the store whose streams are replayed."""
+"""Events of the store that is read."""
 Round = Callable[[float], float]
 """Measures for so many seconds, and returns the figure."""
 
@@ -90,6 +90,21 @@ def _replays(side: Any) -> Round:
     return measure
 
 
+def _scans(side: Reader) -> Round:
+    for batch in prepared.many_streams(STORED):
+        side.fill(batch)
+
+    def measure(seconds: float) -> float:
+        count, start = 0, time.perf_counter()
+        while (elapsed := time.perf_counter() - start) < seconds or not count:
+            if (found := side.scan()[0]) != STORED:
+                raise ValueError(f"read {found} events of the store")
+            count += STORED
+        return count / elapsed
+
+    return measure
+
+
 def _latency(title: str, opener: Opener) -> Comparison:
     return Comparison(f"99th percentile, {title}", "us", opener, _percentile, at_most=True)
 
@@ -111,6 +126,8 @@ COMPARISONS = {
     "server-replay": Comparison(
         "server, replay of a stream", "streams/s", served.client, _replays, 0.9
     ),
+    "read-all": Comparison("embedded, read all", "events/s", ours.embedded, _scans, 0.9),
+    "server-read-all": Comparison("server, read all", "events/s", served.client, _scans, 0.9),
     "p99": _latency("embedded, one caller", ours.embedded),
     "p99-tasks": _latency("embedded, 64 tasks", ours.embedded_async),
     "server-p99": _latency("server, one caller", served.client),
