@@ -61,7 +61,7 @@ LABELS = {
     "pyesdb 100k": "PyESDB, 100k events",
     "pyesdb 1M": "PyESDB, 1M events",
     "pyesdb 10M": "PyESDB, 10M events",
-    "pyesdb append": "PyESDB, the append alone",
+    "pyesdb append": "PyESDB, append only",
     "pyesdb stream": "PyESDB, 1M events in one stream",
     "pyesdb 50 stores": "PyESDB, 50 stores",
     "pyesdb 300 stores": "PyESDB, 300 stores",
@@ -133,12 +133,13 @@ def _goal_text(verdict: Verdict) -> str:
     """The ratio if the goal is one, the goal, and the outcome."""
     goal = verdict.goal
     wanted = f"{'at most' if goal.at_most else 'at least'} {goal.factor:,g}"
+    other = goal.theirs and (goal.their_case or _short(goal.theirs))
     if verdict.met is None:
-        return f"{wanted}: not measured ({verdict.absent})"
+        return f"{wanted}{f'x {other}' if other else ''}: not measured ({verdict.absent})"
     outcome = "met" if verdict.met else "missed"
-    if goal.theirs is None:
+    if other is None:
         return f"{wanted}: {outcome}"
-    return f"{verdict.ratio:.2f}x {goal.their_case or _short(goal.theirs)} ({wanted}): {outcome}"
+    return f"{verdict.ratio:.2f}x {other} ({wanted}): {outcome}"
 
 
 def table(found: dict[str, Result]) -> str:

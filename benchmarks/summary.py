@@ -150,14 +150,14 @@ def _on_both_disks(text: str, load: str, stand_in: Line) -> list[Line]:
     real, emulated = (volume.case_name(load, disk) for disk in (volume.REAL, volume.EMULATED))
     line = Line(text, "volume", real, volume.OURS, (" threads",))
     return [
-        replace(line, stand_in=stand_in),
+        replace(line, stand_in=replace(stand_in, text=text)),
         replace(line, text=f"{text}, emulated cloud volume", case=emulated),
     ]
 
 
 _OVER_MANY = "64 asyncio tasks over 2,000 stores"
 _SERVED_TASKS, _SERVED_THREADS = _many("", "server")
-_ONE_STORE = _on_both_disks("64 asyncio tasks", volume.ONE, _SERVED_TASKS)
+_ONE_STORE = _on_both_disks("64 asyncio tasks on one store", volume.ONE, _SERVED_TASKS)
 _MANY_STORES = _on_both_disks(
     _OVER_MANY, volume.MANY, _tenants(_OVER_MANY, tenants.SERVER, tenants.APPEND)
 )

@@ -123,7 +123,7 @@ def test_a_workload_has_one_line_with_and_without_the_volume() -> None:
     found = with_journey_and_volume()
     for rows in (found, {row: found[row] for row in found.keys() - {"volume", "journey"}}):
         page = summary.page(rows)
-        for workload in ("", " over 50 stores", " over 2,000 stores"):
+        for workload in (" on one store", " over 50 stores", " over 2,000 stores"):
             assert page.count(f"| server | 64 asyncio tasks{workload} (") == 1
         assert ("emulated" in page) is ("volume" in rows)
 
