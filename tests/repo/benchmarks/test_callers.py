@@ -30,7 +30,7 @@ class Failing:
             raise pyesdb.Unavailable("not now")
 
 
-def test_a_caller_that_fails_is_heard() -> None:
+def test_the_error_of_a_caller_is_raised() -> None:
     with pytest.raises(pyesdb.Unavailable):
         callers.Threads(Failing(), 4).rate(0.01)
     with pytest.raises(pyesdb.Unavailable):

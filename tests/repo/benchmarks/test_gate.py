@@ -41,14 +41,14 @@ def landed(size: str = "full") -> Result:
     return results.load(results.place(bench.KEPT, size))[ROW]
 
 
-def test_what_holds_is_landed(run: Run, tmp_path: Path) -> None:
+def test_a_result_without_a_regression_is_recorded(run: Run, tmp_path: Path) -> None:
     assert run(result(size="full"), slowed(result(size="full"), 0.9)) == 0
     assert landed().cases[0].samples["pyesdb"][0] == 900
     assert "0.90" in (tmp_path / report.RESULTS).read_text("utf-8")
     assert "| 900 |" in (tmp_path / report.SUMMARY).read_text("utf-8")
 
 
-def test_what_is_worse_fails_and_is_not_landed(
+def test_a_regression_fails_and_is_not_recorded(
     run: Run, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(result(size="full"), slowed(result(size="full"), 0.5)) == 1
@@ -60,13 +60,15 @@ def test_what_is_worse_fails_and_is_not_landed(
     assert results.load(bench.LAST_OUT)[ROW].cases[0].samples["pyesdb"][0] == 500
 
 
-def test_unless_it_is_accepted(run: Run) -> None:
+def test_an_accepted_regression_is_recorded(run: Run) -> None:
     slow = slowed(result(size="full"), 0.5)
     assert run(result(size="full"), slow, words="--accept") == 0
     assert landed().cases[0].samples["pyesdb"][0] == 500
 
 
-def test_a_doubt_is_measured_once_more(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_uncertain_result_is_measured_once_more(
+    run: Run, capsys: pytest.CaptureFixture[str]
+) -> None:
     noisy = result([500.0, 1000.0, 600.0, 1010.0, 550.0], size="full")
     assert run(result(size="full"), noisy, result(size="full")) == 0
     assert "measured again, because rounds overlap: single-apsw" in capsys.readouterr().out
@@ -74,7 +76,7 @@ def test_a_doubt_is_measured_once_more(run: Run, capsys: pytest.CaptureFixture[s
     assert run(result(size="full"), noisy, noisy) == 1
 
 
-def test_a_quick_run_is_judged_and_landed_by_quick_ones(run: Run, tmp_path: Path) -> None:
+def test_a_quick_run_is_compared_and_recorded_with_quick_results(run: Run, tmp_path: Path) -> None:
     assert run(result(), slowed(result(), 0.5), words="--quick") == 1
     assert landed("quick").cases[0].samples["pyesdb"] == STEADY
     assert run(result(), slowed(result(), 0.9), words="--quick") == 0
@@ -86,7 +88,7 @@ def test_a_quick_run_is_judged_and_landed_by_quick_ones(run: Run, tmp_path: Path
         assert "quick runs" in (tmp_path / page).read_text("utf-8")
 
 
-def test_a_full_result_beside_it_changes_nothing_for_a_quick_run(run: Run) -> None:
+def test_a_full_result_does_not_affect_a_quick_run(run: Run) -> None:
     results.save(result(), results.place(bench.KEPT, "quick"))
     full = slowed(result(size="full"), 0.1)
     assert run(full, slowed(result(), 0.5), words="--quick") == 1
@@ -103,7 +105,7 @@ def test_a_full_run_is_not_compared_with_a_quick_one(
     assert (landed().size, landed("quick").size) == ("full", "quick")
 
 
-def test_what_goes_elsewhere_is_judged_and_not_landed(run: Run, tmp_path: Path) -> None:
+def test_a_result_for_another_folder_is_compared_but_not_recorded(run: Run, tmp_path: Path) -> None:
     words = f"--out {tmp_path / 'elsewhere'}"
     assert run(result(size="full"), slowed(result(size="full"), 0.5), words=words) == 1
     assert run(result(size="full"), slowed(result(size="full"), 0.9), words=words) == 0
@@ -112,7 +114,7 @@ def test_what_goes_elsewhere_is_judged_and_not_landed(run: Run, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("words", ["--out kept", "--out kept/quick", "--out else --accept"])
-def test_nothing_lands_but_by_the_gate(run: Run, words: str) -> None:
+def test_no_option_records_a_result_without_the_comparison(run: Run, words: str) -> None:
     with pytest.raises(SystemExit, match="2"):
         run(result(size="full"), result(size="full"), words=words)
     assert landed().cases[0].samples["pyesdb"] == STEADY

@@ -55,7 +55,7 @@ def test_a_store_that_could_not_be_filled_is_not_kept(tmp_path: Path) -> None:
     assert (folder / "events").stat().st_size == 5000
 
 
-def test_too_little_room_is_said_before_it_is_used(
+def test_a_lack_of_disk_space_is_reported_before_filling(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(prepared.shutil, "disk_usage", lambda _: SimpleNamespace(free=1_000_000))

@@ -16,7 +16,7 @@ HALVING = [500.0, 1000.0, 600.0, 1010.0, 550.0]
     ("factor", "outcome"),
     [(1.5, Outcome.HELD), (0.81, Outcome.HELD), (0.79, Outcome.REGRESSED)],
 )
-def test_a_fifth_is_the_line(factor: float, outcome: Outcome) -> None:
+def test_a_loss_of_more_than_a_fifth_is_a_regression(factor: float, outcome: Outcome) -> None:
     [change] = compare(LANDED, {ROW: slowed(result(), factor)})
     assert change.outcome is outcome
     assert change.factor == pytest.approx(factor)
@@ -28,12 +28,12 @@ def test_a_slow_machine_is_no_regression() -> None:
     assert (change.outcome, change.factor) == (Outcome.HELD, 1)
 
 
-def test_a_faster_limit_is_a_regression() -> None:
+def test_falling_behind_a_faster_baseline_is_a_regression() -> None:
     [change] = compare(LANDED, {ROW: result(STEADY, [sample * 2 for sample in STEADY])})
     assert change.outcome is Outcome.REGRESSED
 
 
-def test_every_landed_ratio_is_guarded() -> None:
+def test_every_recorded_ratio_is_guarded() -> None:
     """The negative control, on what is committed: held as it is, failed when ours is slowed."""
     landed = results.shown(results.KEPT)
     assert len(landed) >= 4
@@ -54,20 +54,20 @@ def _is_ours(who: str | None) -> bool:
     return who is not None and who.startswith("pyesdb")
 
 
-def test_what_is_landed_lies_with_its_kind() -> None:
+def test_recorded_results_are_stored_by_their_size() -> None:
     for size in ("full", "quick"):
         found = results.load(results.place(results.KEPT, size))
         assert {result.size for result in found.values()} <= {size}
 
 
-def test_rounds_that_overlap_are_in_doubt() -> None:
+def test_overlapping_rounds_are_uncertain() -> None:
     noisy = compare(LANDED, {ROW: result(HALVING)})
     sure = compare(LANDED, {ROW: slowed(result(), 0.6)})
     assert [len(regression.doubtful(changes)) for changes in (noisy, sure)] == [1, 0]
     assert regression.fails(noisy)
 
 
-def test_both_measurements_count() -> None:
+def test_a_repeated_measurement_is_pooled_with_the_first() -> None:
     both = regression.pooled(result(HALVING), result())
     assert both.rounds == 10
     assert both.cases[0].samples["pyesdb"] == HALVING + STEADY
@@ -76,14 +76,14 @@ def test_both_measurements_count() -> None:
     assert compare(LANDED, {ROW: still})[0].outcome is Outcome.REGRESSED
 
 
-def test_who_fails_the_second_time_has_no_figure() -> None:
+def test_a_contestant_that_fails_the_second_measurement_has_no_result() -> None:
     gone = result([], absent={"pyesdb": "failed: Fault"})
     [change] = compare(LANDED, {ROW: regression.pooled(result(), gone)})
     assert (change.outcome, change.why) == (Outcome.LOST, "pyesdb: failed: Fault")
     assert regression.fails([change])
 
 
-def test_a_peer_that_is_gone_fails_nothing_and_is_not_landed() -> None:
+def test_a_missing_peer_fails_nothing_and_prevents_recording() -> None:
     now = {ROW: result(None, [], absent={"apsw": "is not here"})}
     changes = compare(LANDED, now)
     assert changes[0].outcome is Outcome.ABSENT
@@ -92,7 +92,7 @@ def test_a_peer_that_is_gone_fails_nothing_and_is_not_landed() -> None:
     assert "apsw: is not here" in "\n".join(regression.lines(changes, LANDED, now))
 
 
-def test_sizes_are_not_mixed() -> None:
+def test_quick_and_full_results_are_not_compared() -> None:
     full = {ROW: result(size="full")}
     quick = {ROW: slowed(result(), 0.1)}
     assert compare(full, quick) == []
@@ -103,7 +103,7 @@ def test_sizes_are_not_mixed() -> None:
     assert len(regression.lines([], full, full)) == 1
 
 
-def test_absolute_goals_count_by_what_stands_beside_them() -> None:
+def test_an_absolute_goal_is_guarded_by_its_ratio_to_a_baseline() -> None:
     beside = Goal("beside", ROW, "1 event", "pyesdb", None, 100, beside="apsw")
     alone = Goal("alone", ROW, "1 event", "pyesdb", None, 100)
     slow = slowed(result(), 0.5)
@@ -113,7 +113,7 @@ def test_absolute_goals_count_by_what_stands_beside_them() -> None:
     assert compare_goal(alone, result(), slow) is None
 
 
-def test_sizes_are_compared_as_they_are() -> None:
+def test_sizes_are_compared_without_a_baseline() -> None:
     goal = Goal("size", ROW, "1 event", "pyesdb", None, 9000, at_most=True)
     then, now = result(), slowed(result(), 1.4)
     assert compare_goal(goal, then, now) is None
@@ -130,7 +130,7 @@ def test_sizes_are_compared_as_they_are() -> None:
     assert lost.outcome is Outcome.LOST
 
 
-def test_where_less_is_better_more_is_worse() -> None:
+def test_a_longer_time_is_a_regression() -> None:
     goal = Goal("ms", ROW, "1 event", "pyesdb", None, 100, beside="apsw", at_most=True)
     longer = compare_goal(goal, result(), slowed(result(), 1.4))
     assert longer is not None
@@ -140,7 +140,7 @@ def test_where_less_is_better_more_is_worse() -> None:
     assert shorter.outcome is Outcome.HELD
 
 
-def test_the_table_says_what_regressed() -> None:
+def test_the_table_names_each_regression() -> None:
     now = {ROW: slowed(result(), 0.5)}
     text = regression.lines(compare(LANDED, now), LANDED, now)
     assert text[0] == "0 of 1 ratios and sizes are at least 0.8 of what was landed"
@@ -149,7 +149,7 @@ def test_the_table_says_what_regressed() -> None:
     )
 
 
-def test_what_else_went_on_is_said_and_excuses_nothing() -> None:
+def test_background_load_is_reported_and_excuses_no_regression() -> None:
     quiet, busy = result(), slowed(result(), 0.5)
     quiet.machine = {"others_cores": 0.05, "fdatasync_us": 300.0}
     busy.machine = {"others_cores": 1.6, "fdatasync_us": 5000.0}

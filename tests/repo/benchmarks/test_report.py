@@ -20,7 +20,7 @@ from tests.support.benchmarks.samples import ROW, result, slowed
 SVG = "{http://www.w3.org/2000/svg}"
 
 
-def test_the_docs_are_what_the_results_say() -> None:
+def test_the_docs_match_the_recorded_results() -> None:
     found = results.shown(results.KEPT)
     assert report.stale(found) == []
     assert summary.headlines(found) in (report.ROOT / report.README).read_text("utf-8")
@@ -183,7 +183,7 @@ def test_a_bar_is_the_median_and_a_whisker_the_rounds() -> None:
     assert texts[:3] == ["1 event (appends/s)", "bare apsw (limit)", "400"]
 
 
-def test_where_less_is_better_the_least_is_first() -> None:
+def test_the_lowest_bar_is_first_where_less_is_better() -> None:
     picture = drawn(Case("start", "ms", {"pyesdb": [2.0], "apsw": [4.0]}, {"umadb": "not <here>"}))
     texts = [text.text for text in picture.iter(f"{SVG}text")]
     assert texts == [

@@ -49,7 +49,7 @@ def test_samples_keep_three_figures(sample: float, kept: float) -> None:
     assert results._short(sample) == kept
 
 
-def test_what_was_acknowledged_must_be_there() -> None:
+def test_acknowledged_appends_must_be_stored_after_a_recovery() -> None:
     assert recovery._check({0: 3, 5: 2}, {0: 3, 5: 3}) == 5
     with pytest.raises(ValueError, match="writer 5 was told of 2 appends, 1 are there"):
         recovery._check({0: 3, 5: 2}, {0: 3, 5: 1})
@@ -57,7 +57,7 @@ def test_what_was_acknowledged_must_be_there() -> None:
         recovery._check({0: 3}, {0: 5})
 
 
-def test_who_ignores_conditions_is_not_measured() -> None:
+def test_a_contestant_that_ignores_conditions_is_not_measured() -> None:
     class Careless:
         def append(self, stream: str, version: int, bodies: object) -> None:
             raise AssertionError("not called")
@@ -69,7 +69,7 @@ def test_who_ignores_conditions_is_not_measured() -> None:
         Deciding(Careless(), 10_000, 1)
 
 
-def test_eventsourcing_is_durable_whatever_its_sqlite_does() -> None:
+def test_eventsourcing_is_made_durable_regardless_of_its_sqlite_defaults() -> None:
     def careless() -> sqlite3.Connection:
         connection = sqlite3.connect(":memory:")
         connection.execute("PRAGMA synchronous=OFF")
@@ -115,7 +115,7 @@ LONG_ROWS = {
         for row in results.ROWS
     ],
 )
-def test_a_row_measures_us_and_says_why_others_are_missing(
+def test_a_row_measures_pyesdb_and_explains_missing_contestants(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if row == "disk_usage":  # tmpfs, where tests often run, writes nothing
