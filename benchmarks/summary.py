@@ -66,9 +66,9 @@ UmaDB and PostgreSQL always run as a single server on the same machine, and mess
 PostgreSQL. `eventsourcing` on SQLite is embedded. Each event has 256 bytes of JSON, and every
 append is on disk before it returns. Peers use threads where PyESDB uses asyncio tasks.
 
-Each figure is the median of alternating rounds. The best figure of a row is bold, and a dash means
-not measured. The last column is the ratio of PyESDB to the best peer. It is the median of the
-rounds' own ratios, so it can differ from the quotient of the two figures.
+The contestants take turns, and each figure is the median of several repetitions. The best figure of
+a row is bold, and a dash means not measured. The last column is the ratio of PyESDB to the best
+peer. It is the median of the repetitions' own ratios, so it can differ from the figures' quotient.
 
 ## Throughput
 
@@ -360,7 +360,7 @@ def headlines(found: dict[str, Result]) -> str:
     if any(result.size == results.QUICK for result in used.values()):
         notes.append("Some figures come from quick runs.")
     notes.append(
-        "A ratio is the median over alternating rounds. "
+        "A ratio is the median of several repetitions. "
         "The [benchmarks](docs/reference/benchmarks.md) have the method and more cases."
     )
     table = _markdown(["setup", "workload", "PyESDB", "best peer", "ratio"], rows)
