@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Generator, Mapping
 from os import PathLike
 from types import TracebackType
@@ -15,6 +14,7 @@ from pyesdb.api.typed import resolve_types
 from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import Duration, timeout_s
 from pyesdb.model.errors import RequestError
+from pyesdb.runtime.concurrency.threads import spawn_thread
 
 if TYPE_CHECKING:  # asyncio would take a third of the package's import time
     from concurrent.futures import Future
@@ -180,7 +180,7 @@ class Opening:
             backend = await on_thread(running_loop, None, open_on_thread)
         except BaseException:  # if the call was cancelled, no one else holds this handle
             if future.done():
-                threading.Thread(target=_close, args=(future,), name="pyesdb-unwanted").start()
+                spawn_thread("pyesdb-unwanted", _close, future, daemon=False)
             else:
                 future.add_done_callback(_close)  # on the thread that opens the directory
             raise

@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from pyesdb.model.errors import WrongEventLoop
-from pyesdb.runtime.concurrency.threads import run_on_thread
+from pyesdb.runtime.concurrency.threads import run_on_thread, spawn_thread
 
 T = TypeVar("T")
 _Events = list[tuple[selectors.SelectorKey, int]]
@@ -34,11 +34,7 @@ class LoopThread:
     def __init__(self) -> None:
         self._ending = False
         ready: Future[None] = Future()
-        arguments = threading.get_native_id(), ready
-        self._thread = threading.Thread(
-            target=self._run, args=arguments, name="pyesdb-client", daemon=True
-        )
-        self._thread.start()
+        self._thread = spawn_thread("pyesdb-client", self._run, threading.get_native_id(), ready)
         ready.result()
 
     def _run(self, creator: int, ready: Future[None]) -> None:

@@ -15,6 +15,7 @@ import msgspec
 
 from pyesdb.client.handshake import Dialer, HostPort
 from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.wire import messages as m
@@ -193,7 +194,7 @@ class Reconnector:
         self._calls.loop.call_later(0 if self._calls.busy else _RETRY_MAX_S, self.resume)
 
     async def _run(self) -> None:
-        pause_s = _RETRY_S
+        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         hosts = self.address.hosts
         attempt = failures = 0
         max_attempts = len(hosts)  # the limit for the first connection
@@ -207,7 +208,8 @@ class Reconnector:
                 await self._run_connection(
                     min(FIRST_CONNECT_S, self._host_timeout_s) if is_brief else _CONNECT_S
                 )
-                pause_s, failures = _RETRY_S, 0
+                backoff.reset()
+                failures = 0
             except PyesdbError as error:
                 if self._end_if_final(error):
                     return
@@ -226,8 +228,7 @@ class Reconnector:
                 self._skips_pause = False
             elif self._calls.closed is None:
                 self._log_connection_loss()
-                await asyncio.sleep(pause_s * (0.5 + random()))
-                pause_s = min(_RETRY_MAX_S, pause_s * 2)
+                await asyncio.sleep(backoff.take() * (0.5 + random()))
 
     def _end_if_final(self, error: PyesdbError) -> bool:
         """If a retry is pointless, fail all calls with the error and return True."""

@@ -4,6 +4,7 @@ A round begins at each multiple of the interval since 1970 (UTC). So a restart n
 postpones a round, and the nodes of a cluster agree on its time without any stored state.
 """
 
+import math
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager
@@ -12,6 +13,7 @@ import pyesdb
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.scavenging import is_worthwhile, scavenge
 from pyesdb.runtime.concurrency.background import run_periodic
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -36,7 +38,7 @@ class ScavengeSchedule:
         self._round = self._current_round()
         self._failed: set[int] = set()
         """The incarnations whose last scavenge did not finish."""
-        self._retry_s, self._retry_at = RETRY_S, 0.0
+        self._backoff, self._retry_at = Backoff(RETRY_S, math.inf), 0.0
         self._stop = threading.Event()
 
     def running(self) -> AbstractContextManager[None]:
@@ -51,7 +53,9 @@ class ScavengeSchedule:
         if not is_round and not (self._failed and now_us() / 1e6 >= self._retry_at):
             return []
         stores = self._db.list_stores().values()
-        self._round, self._retry_s = current, RETRY_S if is_round else 2 * self._retry_s
+        if is_round:
+            self._round = current
+            self._backoff.reset()
         failed, self._failed = self._failed, set()
         scavenged_ids: list[str] = []
         for info in stores:
@@ -68,7 +72,7 @@ class ScavengeSchedule:
             except pyesdb.PyesdbError as error:
                 logger.error("The scavenge of store %s failed: %s", info.store_id, error)
                 self._failed.add(info.incarnation)
-        self._retry_at = now_us() / 1e6 + self._retry_s
+        self._retry_at = now_us() / 1e6 + self._backoff.take()
         return scavenged_ids
 
     def _current_round(self) -> int:

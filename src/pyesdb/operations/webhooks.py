@@ -20,6 +20,7 @@ from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.events import RecordedEvent, exact_cloudevent, raw_metadata
 from pyesdb.model.formats.traceparents import trace_context_in, trace_headers
 from pyesdb.operations.webhook_connection import ERRORS, HttpConnection, Response
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.spans import webhook_span
 from pyesdb.runtime.telemetry.tracing import trace_context
@@ -28,7 +29,7 @@ SECRET_BYTES_MIN = 24
 """The shortest secret that Standard Webhooks allows."""
 PAUSE_MAX_S = 86_400.0
 """`Retry-After` is capped at this, so that a wrong value cannot stop deliveries forever."""
-_BACKOFF_FIRST_S, _BACKOFF_MAX_S = 1.0, 30.0
+_BACKOFF = Backoff(1.0, 30.0)
 _QUOTED_BYTES = 200
 """At most this much of an error response's body is quoted in the event's reason."""
 _DOWN = {408, 502, 503, 504}
@@ -108,7 +109,7 @@ class Endpoint:
         self._target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         self._keys, self._timeout_s = keys, timeout_s
         self._idle: list[HttpConnection] = []
-        self._backoff_s = _BACKOFF_FIRST_S
+        self._backoffs = 0
         self._failures: dict[str, int] = {}
         """By message id: how many requests in a row have found the endpoint down."""
 
@@ -132,7 +133,7 @@ class Endpoint:
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
         headers |= trace_headers(trace_context() or trace_context_in(raw_metadata(event)))
-        backoff_s = self._backoff_s  # so that simultaneous requests double the pause only once
+        backoffs = self._backoffs  # so that simultaneous requests double the pause only once
         try:
             response = self._send(headers, body, deadline)
         except ERRORS as error:
@@ -140,10 +141,10 @@ class Endpoint:
             detail = f"within {self._timeout_s:g} s" if has_timed_out else f"({error!r:.200})"
             raise EndpointDown(f"{self.name} did not answer {detail}") from None
         if response.status >= 300:
-            raise self._to_error(response, backoff_s)
-        self._backoff_s = _BACKOFF_FIRST_S
+            raise self._to_error(response, backoffs)
+        self._backoffs = 0
 
-    def _to_error(self, response: Response, backoff_s: float) -> Exception:
+    def _to_error(self, response: Response, backoffs: int) -> Exception:
         status = response.status
         if status < 400:
             return EventRefused(f"{self.name} answered {status}: redirects are not followed")
@@ -155,7 +156,7 @@ class Endpoint:
         if pause_s is None and status != 429:
             return EndpointDown(message) if status in _DOWN else EventRefused(message)
         if pause_s is None or pause_s <= 0:
-            pause_s, self._backoff_s = backoff_s, min(2 * backoff_s, _BACKOFF_MAX_S)
+            pause_s, self._backoffs = _BACKOFF.after(backoffs + 1), backoffs + 1
         return EndpointBusy(message, min(pause_s, PAUSE_MAX_S))
 
     def _send(self, headers: dict[str, str], body: bytes, deadline: float) -> Response:

@@ -23,6 +23,7 @@ from pyesdb.projections.readmodel import POSTGRES, ReadModel, is_lock_timeout, i
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of, run_inline
 from pyesdb.runtime.telemetry.spans import bookkeeping, process_span
 
@@ -110,7 +111,7 @@ class ProjectorCall(ModelAccess):
 
     async def _follow(self) -> None:
         await self._take_over_release()
-        wait = IDLE_S
+        idle = Backoff(IDLE_S, IDLE_MAX_S)
         async with self._open_feed(self._position) as feed:
             # logged here only, because catch_up may be called every second
             log.info(
@@ -118,9 +119,10 @@ class ProjectorCall(ModelAccess):
             )
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
-                    await self._shield(self._model.release_connection(idle=wait > IDLE_S))
-                batch = await read_batch(feed, self._declared.batch, wait, _is_unreachable)
-                wait = IDLE_S if batch.upto > self._position else min(wait * 2, IDLE_MAX_S)
+                    await self._shield(self._model.release_connection(idle=idle.pause_s > IDLE_S))
+                batch = await read_batch(feed, self._declared.batch, idle.take(), _is_unreachable)
+                if batch.upto > self._position:
+                    idle.reset()
                 self._model.check_file()
                 await self._store_batch(batch)
 
@@ -206,7 +208,7 @@ class ProjectorCall(ModelAccess):
         limit = _check_wait_arguments(position, timeout)
         if position is None:
             return
-        end, pause = time.monotonic() + limit, POLL_S[0]
+        end, backoff = time.monotonic() + limit, Backoff(*POLL_S)
         self._history = await self._origin.history()
         needed = 0  # the checkpoint must reach this position before another check can succeed
         gap: ProjectionGap | None = None
@@ -230,8 +232,7 @@ class ProjectorCall(ModelAccess):
             remaining_s = end - time.monotonic()
             if remaining_s <= 0:
                 raise self._deadline_error(row, gap, position, limit) from gap
-            await self._origin.sleep(min(pause, remaining_s))
-            pause = min(pause * 2, POLL_S[1])
+            await self._origin.sleep(min(backoff.take(), remaining_s))
 
     async def _find_skipped(
         self, row: CheckpointRow, position: int, end: float

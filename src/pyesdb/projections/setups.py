@@ -10,6 +10,7 @@ import sqlite3
 import time
 
 from pyesdb.projections.readmodel import ReadModel, iter_causes, iter_sql_states
+from pyesdb.runtime.concurrency.backoff import Backoff
 
 log = logging.getLogger(__name__)
 
@@ -23,39 +24,35 @@ PAUSE_FACTOR = 4
 class SetupAttempts:
     """The attempts to run a projection's `setup` in one read model."""
 
-    __slots__ = ("_timeouts", "done_for", "not_before")
+    __slots__ = ("_wait", "done_for", "not_before")
 
     def __init__(self) -> None:
-        self._timeouts = 0
+        self._wait = Backoff(WAIT_S, WAIT_MAX_S)
         self.not_before = 0.0
         """When the next attempt may start (monotonic)."""
         self.done_for: str | None = None
         """The store for which `setup` was committed. If its checkpoint is missing, the tables were
         dropped or replaced since."""
 
-    @property
-    def _wait_s(self) -> float:
-        return min(WAIT_MAX_S, WAIT_S * 2 ** min(self._timeouts, 10))
-
     async def limit_waits(self, model: ReadModel) -> None:
         """Limit the lock waits of the open transaction."""
         if statement := model.dialect.limit_lock_waits:
-            await model.fetch(statement, wait=f"{max(1, round(self._wait_s * 1000))}ms")
+            await model.fetch(statement, wait=f"{max(1, round(self._wait.pause_s * 1000))}ms")
 
     def on_timeout(self, name: str) -> None:
         """Schedule the next attempt."""
-        if not self._timeouts:
+        if self._wait.is_first:
             log.warning(
                 "Projection %r cannot set up its tables, because another transaction, such as a "
                 "rebuild, holds a lock. It tries again until that transaction has ended.",
                 name,
             )
-        self.not_before = time.monotonic() + PAUSE_FACTOR * self._wait_s
-        self._timeouts += 1
+        self.not_before = time.monotonic() + PAUSE_FACTOR * self._wait.take()
 
     def on_success(self, store_id: str) -> None:
         """Record that `setup` was committed."""
-        self.done_for, self._timeouts = store_id, 0
+        self.done_for = store_id
+        self._wait.reset()
 
 
 def may_need_setup(error: BaseException) -> bool:

@@ -19,6 +19,7 @@ from typing import Any
 
 from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.model.errors import DeadlineExceeded
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker.jobs import Job
 from pyesdb.worker.status import Turn
@@ -73,8 +74,7 @@ class HandlerCaller:
             requests = self._idle_threads.pop()
         except IndexError:
             requests = _Requests()
-            serve = partial(_serve, requests)
-            threading.Thread(target=serve, name="pyesdb-handler", daemon=True).start()
+            spawn_thread("pyesdb-handler", _serve, requests)
         future, start = Future[Any](), time.monotonic()
         requests.put((partial(contextvars.copy_context().run, handler), future))
         while not wait([future], min(timeout_s, threading.TIMEOUT_MAX)).done:

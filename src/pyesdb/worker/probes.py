@@ -5,7 +5,6 @@ threads, so it answers even if all handlers block.
 """
 
 import socket
-import threading
 from collections.abc import Generator
 from contextlib import contextmanager
 from http import HTTPStatus
@@ -14,6 +13,7 @@ from socketserver import ThreadingTCPServer
 from typing import Any, cast
 
 from pyesdb.model.errors import RequestError
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.worker import calls
 from pyesdb.worker.base import BaseWorker
@@ -33,7 +33,7 @@ def serving(worker: BaseWorker, host: str, port: int) -> Generator[int]:
             "with --listen."
         ) from None
     with server:
-        threading.Thread(target=server.serve_forever, name="pyesdb-probes", daemon=True).start()
+        spawn_thread("pyesdb-probes", server.serve_forever)
         try:
             yield server.server_address[1]
         finally:

@@ -17,6 +17,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.shipping import bases, packing
 from pyesdb.engine.shipping.bucket import DirectoryBucket, open_bucket
 from pyesdb.engine.shipping.local_stores import LocalStores
+from pyesdb.engine.shipping.report import Report
 from pyesdb.engine.shipping.rounds import Options, RoundRunner
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.store.writing import journal
@@ -105,14 +106,16 @@ def test_repeated_gaps_get_bases_at_growing_intervals(site: Site) -> None:
     site.write("acme", "a")
     node = node_of(site.db)
     bucket, options = open_bucket(site.url, node.database), Options(10**7, "single", bool)
-    rounds = RoundRunner(node, BucketView(bucket), options, 0)
+    orders: list[bases.BaseOrder] = []
+    rounds = RoundRunner(node, BucketView(bucket), options, Report(0), orders.append)
     with closing(rounds.stores):
         for _ in range(20):
             site.write("acme", "b", ship=False)
             journal.clear(site.data / "stores/acme")
-            rounds.run()
-            for key, order in rounds.orders.items():
-                rounds.written[key] = bases.write_base(node, bucket, order, "0", node.check)
+            rounds.run(0)
+            while orders:
+                order = orders.pop()
+                rounds.finish_order(order, bases.write_base(node, bucket, order, "0", node.check))
         assert any(store.error for store in rounds.stores.active)
     assert 4 <= len(site.objects("*.base.*", "acme")) <= 8
     site.restart_shipper()

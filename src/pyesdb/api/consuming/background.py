@@ -21,6 +21,7 @@ from pyesdb.model.commands import Command, Gone, Settle, with_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.platform.mutexes import new_rlock
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.runtime.telemetry.log import logger
 
@@ -54,7 +55,7 @@ class BackgroundSender:
         self._posted: tuple[Command, Settlements | None] | None = None
         """The command in flight and its batch. The `Gone` command has no batch."""
         self._not_before = 0.0
-        self._retry_s = RETRY_S
+        self._backoff = Backoff(RETRY_S, RETRY_MAX_S)
         self._error: type[BaseException] | None = None
         """The type of the last attempt's error, so that a repeated error is logged only once."""
         self._abandoned: deque[Settlements] = deque()
@@ -206,12 +207,12 @@ class BackgroundSender:
         if isinstance(outcome, Refused):
             error = error_of(outcome)
         if error is not None or not isinstance(outcome, Done):
-            self._not_before = time.monotonic() + self._retry_s
-            self._retry_s = min(RETRY_MAX_S, self._retry_s * 2)
+            self._not_before = time.monotonic() + self._backoff.take()
             if batch is not None:
                 self._in_flight.requeue(batch)
         elif batch is not None:
-            self._retry_s, self._error = RETRY_S, None
+            self._backoff.reset()
+            self._error = None
             self._in_flight.mark_stored(batch, outcome.value)
         else:
             self.stop()

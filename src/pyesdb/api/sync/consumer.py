@@ -24,6 +24,7 @@ from pyesdb.model.durations import Duration, wait_s
 from pyesdb.model.errors import RequestError
 from pyesdb.model.subscriptions import DeliveredEvent, Kept, check_share
 from pyesdb.platform.signals import wait_interruptibly
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
@@ -148,7 +149,7 @@ def retry_after_s(attempt: int) -> float:
     The delay doubles after each attempt, so that an outage of a few minutes does not use up the
     attempts of all events that arrive during the outage.
     """
-    return min(_RETRY_MAX_S, _RETRY_FIRST_S * 2 ** min(attempt - 1, 20))
+    return Backoff(_RETRY_FIRST_S, _RETRY_MAX_S).after(attempt)
 
 
 _OUTAGE_ATTEMPT = 10

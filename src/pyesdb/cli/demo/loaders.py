@@ -7,13 +7,13 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from queue import SimpleQueue
-from threading import Thread
 from typing import Any
 
 import click
 
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.processes import KILLED
+from pyesdb.runtime.concurrency.threads import spawn_thread
 
 MODULE = "pyesdb.cli.demo.loader"
 PARTS = 1 if IS_WINDOWS else 2
@@ -77,7 +77,7 @@ def _iter_progress(processes: list[Process]) -> Iterator[tuple[int, int]]:
     """Yield (events stored, idle loaders). An idle loader has ended or delays its last append."""
     queue: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
     for number, process in enumerate(processes):
-        Thread(target=_read_reports, args=(number, process, queue), daemon=True).start()
+        spawn_thread("demo-loader", _read_reports, number, process, queue)
     stored = [0] * len(processes)
     idle, ended = set[int](), set[int]()
     while len(ended) < len(processes):

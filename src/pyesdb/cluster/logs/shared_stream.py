@@ -28,6 +28,7 @@ from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.part_sender import Flight, Job
 from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey, decode_prefix
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -250,7 +251,8 @@ class SharedStream(StreamLink[Flight]):
         await self._wait_for_index(info)
         self.indexed_since = time.monotonic()
         self.check.begin_roll()
-        pause = _RETRY_S
+        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
+        backoff.take()  # a first check without progress already doubles the pause
         while True:
             self._has_new_log.clear()
             before = len(self.logs.unconfirmed)
@@ -261,7 +263,9 @@ class SharedStream(StreamLink[Flight]):
                 return
             self._may_send.set()
             remaining = len(self.logs.unconfirmed)
-            pause = min(_RETRY_MAX_S, 2 * pause) if 0 < before <= remaining else _RETRY_S
+            if not 0 < before <= remaining:
+                backoff.reset()
+            pause = backoff.take()
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause if before or remaining else None):
                     await self._has_new_log.wait()

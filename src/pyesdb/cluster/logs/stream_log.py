@@ -40,6 +40,7 @@ from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -159,10 +160,9 @@ class StreamLink(ABC, Generic[_Sent]):
 
     async def _confirm(self) -> None:
         """Check the stream until it is confirmed, then read the entries that follow."""
-        pause, self._short_since = _RETRY_S, None
-        while not await self._check_once():
-            await asyncio.sleep(pause)
-            pause = min(_RETRY_MAX_S, 2 * pause)
+        backoff, self._short_since = Backoff(_RETRY_S, _RETRY_MAX_S), None
+        while not await self._check_once():  # noqa: ASYNC110  (it polls the log server)
+            await asyncio.sleep(backoff.take())
         await self._read()
 
     def _on_unavailable(self, error: Unavailable) -> None:
@@ -250,7 +250,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     async def _read(self) -> None:
         """Read entries from the stream until none is missing."""
-        pause = _RETRY_S
+        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         while self._confirmed.is_set() and self._is_started() and self._next <= self._last:
             if len(self._ready) >= _WAITING_MAX:
                 return  # `_on_delivered` resumes reading
@@ -265,10 +265,9 @@ class StreamLink(ABC, Generic[_Sent]):
             self._early = {n: early for n, early in self._early.items() if n >= self._next}
             self._advance()
             if self._next == before:  # the replica that answered may be behind, or damaged
-                if pause >= _RETRY_MAX_S and not await self._read_next_from_leader():
+                if backoff.pause_s >= _RETRY_MAX_S and not await self._read_next_from_leader():
                     return
-                await asyncio.sleep(pause)
-                pause = min(_RETRY_MAX_S, 2 * pause)
+                await asyncio.sleep(backoff.take())
 
     async def _reread_from_leader(self, messages: list[c.StreamMessage]) -> list[c.StreamMessage]:
         """Return the leader's version of these messages, up to the first failed request.
@@ -357,7 +356,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     async def _send(self, batch: _Sent) -> None:
         """Send a batch until it is acknowledged or has expired."""
-        pause = _RETRY_S
+        backoff = Backoff(_RETRY_S, _RETRY_MAX_S)
         while now_us() <= batch.expires:
             if not self._may_send.is_set():
                 with suppress(TimeoutError):
@@ -382,8 +381,7 @@ class StreamLink(ABC, Generic[_Sent]):
                     self.on_last_entry(self.after + ack["seq"])
                     return
                 self._on_refusal(ack["error"])
-            await asyncio.sleep(pause)
-            pause = min(_RETRY_MAX_S, 2 * pause)
+            await asyncio.sleep(backoff.take())
         self._sending.pop(batch, None)
         self._notify()
 

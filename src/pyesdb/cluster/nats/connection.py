@@ -22,6 +22,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
@@ -92,14 +93,14 @@ class NatsConnection:
         self._is_woken = False
         self._loop = asyncio.new_event_loop()
         self._client: Any = Client()  # the NATS client's types are incomplete
-        self._thread = threading.Thread(target=self._run, name="pyesdb-log", daemon=True)
+        self._thread: threading.Thread | None = None
         self._closing = False
         self.on_connected: Callable[[], None] = lambda: None
         """Called on the thread of the connection after a reconnect."""
 
     def open(self, timeout_s: float) -> None:
         """Connect; raises Unavailable."""
-        self._thread.start()
+        self._thread = spawn_thread("pyesdb-log", self._run)
         try:
             self.call(self._connect(timeout_s), timeout_s + API_S)
         except (OSError, nats.errors.Error) as error:
@@ -188,7 +189,7 @@ class NatsConnection:
                 task.cancel()
             await asyncio.gather(*others, return_exceptions=True)
 
-        if not self._thread.is_alive():
+        if self._thread is None or not self._thread.is_alive():
             return
         self._closing = True
         try:

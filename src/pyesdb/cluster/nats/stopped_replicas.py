@@ -19,6 +19,7 @@ from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.cluster.nats.monitoring import Monitor
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -51,7 +52,7 @@ class StoppedReplicaWatch:
         """When each error of the last check was first seen (monotonic seconds)."""
         self._restart_at = -inf
         """The earliest time for the next restart."""
-        self._pause_s = PAUSE_S
+        self._backoff = Backoff(PAUSE_S, PAUSE_MAX_S)
         self._has_reported = False
 
     def needs_restart(self, monitor: Monitor) -> bool:
@@ -63,7 +64,7 @@ class StoppedReplicaWatch:
         if not error:
             self._check_at, self._has_reported = now + CHECK_S, False
             if now > self._restart_at + PAUSE_MAX_S:
-                self._pause_s = PAUSE_S
+                self._backoff.reset()
             return False
         if not self._may_stop(monitor, error) or not self._is_in_restart_slot():
             return False
@@ -72,8 +73,7 @@ class StoppedReplicaWatch:
             "again, check the disk, its quota and the limit of open files.",
             error,
         )
-        self._restart_at = now + self._pause_s
-        self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
+        self._restart_at = now + self._backoff.take()
         self._since, self._has_reported = {}, False
         return True
 

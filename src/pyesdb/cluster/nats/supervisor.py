@@ -39,6 +39,7 @@ from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault, InvalidConfig, LeaderUnavailable, PyesdbError
 from pyesdb.platform.processes import DETACHED
 from pyesdb.platform.signals import request_reload
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 START_S = 60.0
@@ -133,8 +134,7 @@ class LogServer:
         self.url, self.password = settings.url, Secret(settings.password)
         self.group = ServerGroup(self.cluster, settings, self.data)
         self._stopping = threading.Event()
-        self._watcher = threading.Thread(target=self._watch, name="pyesdb-log-server", daemon=True)
-        self._watcher.start()
+        self._watcher = spawn_thread("pyesdb-log-server", self._watch)
 
     def _adopt_or_launch(
         self, program: Path, version: str, check: Callable[[], None]

@@ -31,6 +31,7 @@ from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file, rename
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.log import logger
 
 EVERY_S = 2.0
@@ -75,8 +76,8 @@ class TrashScrubber:
         self._position = 0
         self._removed: list[Record] = []
         """The stores that were in the trash at catalog position `_position`."""
-        self._due: dict[tuple[int, int], tuple[float, float]] = {}
-        """For each replica: the time of its next check, and the retry delay if that check fails.
+        self._due: dict[tuple[int, int], tuple[float, int]] = {}
+        """For each replica: the time of its next check, and the number of its failed checks.
 
         The key is (`Record.removal`, `LogRecord.closed`). The latter changes during a removal.
         """
@@ -98,7 +99,7 @@ class TrashScrubber:
         removed = {
             (store.removal, logs.of(store.incarnation).closed): store for store in self._removed
         }
-        self._due = {key: self._due.get(key, (0.0, EVERY_S)) for key in removed}
+        self._due = {key: self._due.get(key, (0.0, 0)) for key in removed}
         due = [
             (key, record)
             for key, record in removed.items()
@@ -108,19 +109,20 @@ class TrashScrubber:
         for key, record in due:
             if self._stopped.is_set():
                 return
-            pause_s = self._due[key][1]
             try:
                 self._repair_replica(record, key[1])
             except DatabaseClosed:
                 raise
             except PyesdbError as error:
+                failures = self._due[key][1] + 1
+                pause_s = Backoff(EVERY_S, _RETRY_MAX_S).after(failures)
                 is_lasting = pause_s < _RETRY_MAX_S <= 2 * pause_s
                 (logger.warning if is_lasting else logger.debug)(
                     "Store %s in the trash has no complete copy here: %s", record.store_id, error
                 )
-                schedule = time.monotonic() + pause_s, min(_RETRY_MAX_S, 2 * pause_s)
+                schedule = time.monotonic() + pause_s, failures
             else:
-                schedule = time.monotonic() + replica_scrubbing.EVERY_S, EVERY_S
+                schedule = time.monotonic() + replica_scrubbing.EVERY_S, 0
             self._due[key] = schedule
 
     def _file(self, record: Record) -> Path:

@@ -18,6 +18,7 @@ from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.errors import DiskFull, StoreRemoved
 from pyesdb.platform.files import remove_file
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import is_future, now_us
 
 EVERY_US = 7 * 86_400_000_000
@@ -27,7 +28,7 @@ ENTRIES_MIN_BYTES = 16 << 20
 _DAY_US = 86_400_000_000
 _UNDELAYED_SPANS = 4
 """After this many spans in a day, each further span waits twice as long as the previous one."""
-_DELAY_MIN_US, _DELAY_MAX_US = 10_000_000, 3_600_000_000
+_SPAN_DELAY = Backoff(10.0, 3600.0)
 
 
 class BaseOrder(NamedTuple):
@@ -52,7 +53,7 @@ def is_delayed(history: History, now: int) -> bool:
     """Whether a new span must wait. Otherwise a failing journal would cause a base per round."""
     excess = sum(span.since > now - _DAY_US for span in history.spans) - _UNDELAYED_SPANS
     waited = abs(now - history.spans[-1].since)
-    return excess >= 0 and waited < min(_DELAY_MIN_US << excess, _DELAY_MAX_US)
+    return excess >= 0 and waited / 1e6 < _SPAN_DELAY.after(excess + 1)
 
 
 def write_base(

@@ -19,6 +19,7 @@ from pyesdb.engine.shipping.bases import BaseOrder
 from pyesdb.engine.shipping.history import PURGED, Base, Change, Description, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
 from pyesdb.engine.shipping.packing import PackWriter
+from pyesdb.engine.shipping.report import Report
 from pyesdb.engine.shipping.view import BucketView
 from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.model.durations import to_us
@@ -44,43 +45,50 @@ class Options(NamedTuple):
 
 
 class RoundRunner:
-    """Runs one node's shipping rounds. Not thread-safe."""
+    """Runs one node's shipping rounds. Other threads may only end orders for bases."""
 
-    def __init__(self, node: Node, view: BucketView, options: Options, complete_until: int) -> None:
-        self._node, self._view, self._options = node, view, options
+    def __init__(
+        self,
+        node: Node,
+        view: BucketView,
+        options: Options,
+        previous: Report,
+        on_order: Callable[[BaseOrder], None],
+    ) -> None:
+        self._node, self._view, self._options, self._on_order = node, view, options, on_order
         self.stores = LocalStores(node)
         self.packer = PackWriter(node, view, options.name)
-        self.orders: dict[int, BaseOrder] = {}
-        """The bases that are being written, by incarnation. The writer removes a failed order."""
-        self.on_order: Callable[[BaseOrder], None] = lambda _: None
-        self.written: dict[int, tuple[Base, Change]] = {}
-        """The results of `orders`, until a pack has recorded them."""
-        self.must_refresh = True
+        self.packer.confirmation = previous.confirmation
+        self._orders: dict[int, BaseOrder] = {}
+        """The bases that are being written, by incarnation."""
+        self._written: dict[int, tuple[Base, Change]] = {}
+        """The results of `_orders`, until a pack has recorded them."""
+        self._must_refresh = True
         """Whether the next round reads the bucket even if no store has changed."""
-        self.checked = complete_until
+        self.checked = previous.complete_until
         """When the last successful round began."""
-        self._inherited = complete_until
+        self._inherited = previous.complete_until
         """`checked` before the first round. It may be a guess, or concern another bucket."""
-        self.window_us = 0
-        """The backup window that applies now. The shipper sets it before each round."""
+        self._window_us = 0
+        """The backup window of the current or last round."""
         self.position = 0
         """The position of the catalog that the last successful round has shipped."""
         self._generation = -1
 
-    def run(self, urgent: Collection[int] | None = ()) -> None:
+    def run(self, window_us: int, urgent: Collection[int] | None = ()) -> None:
         """Run a round. Ship `urgent` incarnations (None: all) even if this is not their home."""
-        began, replication = now_us(), self._node.replication
+        began, replication, self._window_us = now_us(), self._node.replication, window_us
         if replication and replication.stale_since(0) is not None:
             raise Unavailable("This node has no majority, so its replicas may be behind.")
         self.packer.discard()
         self.stores.scan()
         self.packer.position = self.stores.position
-        without_base = {order.store for order in list(self.orders.values()) if not order.span}
+        without_base = {order.store for order in list(self._orders.values()) if not order.span}
         changed = {
             store for store in self.stores.active - without_base if self._detect_change(store)
         }
-        if changed or self.must_refresh or self._has_other_changes():
-            self.must_refresh = True  # until this round has succeeded
+        if changed or self._must_refresh or self._has_other_changes():
+            self._must_refresh = True  # until this round has succeeded
             self._view.refresh()
             self.packer.check_only_shipper()
             changed |= self._compare_catalog()
@@ -96,10 +104,42 @@ class RoundRunner:
             for store in changed:
                 self._after_shipping(store, began)
             self._generation, self.position = self._view.generation, self.stores.position
-            self.must_refresh = False
+            self._must_refresh = False
         self.checked = began
         if not any(store.behind for store in self.stores.active):
             self.packer.confirm(began)
+
+    def request_refresh(self) -> None:
+        """Make the next round read the bucket, even if no store has changed."""
+        self._must_refresh = True
+
+    def retry_now(self) -> None:
+        """End the pauses after failed bases."""
+        for store in self.stores.active:
+            store.retry_at = 0.0
+
+    @property
+    def has_orders(self) -> bool:
+        """Whether a base is ordered that no pack has recorded yet."""
+        return bool(self._orders)
+
+    @property
+    def is_writing_bases(self) -> bool:
+        """Whether an ordered base has no result yet."""
+        return len(self._orders) > len(self._written)
+
+    def awaits_first_base(self, incarnation: int) -> bool:
+        """Whether a store's entries wait for the base that begins their span."""
+        order = self._orders.get(incarnation)
+        return order is not None and not order.span
+
+    def finish_order(self, order: BaseOrder, result: tuple[Base, Change]) -> None:
+        """Accept an uploaded base. The next round records it."""
+        self._written[order.store.record.incarnation] = result
+
+    def drop_order(self, order: BaseOrder) -> None:
+        """Forget an order that has no base. A later round may repeat it."""
+        del self._orders[order.store.record.incarnation]
 
     def _complete_until(self, waiting: set[LocalStore], began: int) -> int:
         """See `Pack.complete_until`. The pack has no entries of the `waiting` stores."""
@@ -111,7 +151,7 @@ class RoundRunner:
     def _has_other_changes(self) -> bool:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
         is_erasing = any(erasure > self._view.erasure_of(key) for key, erasure in erasures.items())
-        has_results = bool(self.written or self._gaps_of_unreadable_stores())
+        has_results = bool(self._written or self._gaps_of_unreadable_stores())
         return is_erasing or has_results or self.position != self.stores.position
 
     def _gaps_of_unreadable_stores(self) -> list[Change]:
@@ -250,8 +290,8 @@ class RoundRunner:
     def _record_bases(self) -> set[LocalStore]:
         """Record the uploaded bases in a pack, so that entries can follow. Returns their stores."""
         finished: list[int] = []
-        for key, (base, change) in list(self.written.items()):
-            order, span = self.orders[key], self._view.newest_span(key)
+        for key, (base, change) in list(self._written.items()):
+            order, span = self._orders[key], self._view.newest_span(key)
             if order.erasure < self._view.erasure_of(key):
                 self._view.bucket.delete([base.name])
             elif now_us() - base.point.time > folding.ORPHAN_US // 2:
@@ -267,7 +307,7 @@ class RoundRunner:
         if finished:
             self.packer.write()
         for key in finished:
-            del self.written[key], self.orders[key]
+            del self._written[key], self._orders[key]
         stores = filter(None, map(self.stores.all.get, finished))
         return {store for store in stores if self._detect_change(store)}
 
@@ -348,15 +388,15 @@ class RoundRunner:
     def order_if_due(self, store: LocalStore, now: int) -> None:
         """Order a further base of a store's newest span, if one is due."""
         span = self._usable_span(store)
-        is_due = span is not None and bases.is_due(span, now, self.window_us)
+        is_due = span is not None and bases.is_due(span, now, self._window_us)
         if span and is_due and store.state and self._options.is_home(store.record.incarnation):
             self._order_base(store, span.id)
 
     def _order_base(self, store: LocalStore, span_id: str) -> None:
         key = store.record.incarnation
         store.key_connection = None  # the base reads the key again, and both must agree
-        if key not in self.orders and store.record.ready and monotonic() >= store.retry_at:
+        if key not in self._orders and store.record.ready and monotonic() >= store.retry_at:
             newest = self._view.newest_span(key)
             after = newest.bases[-1].point.time if newest else 0
-            self.orders[key] = order = BaseOrder(store, span_id, self._newest_erasure(key), after)
-            self.on_order(order)
+            self._orders[key] = order = BaseOrder(store, span_id, self._newest_erasure(key), after)
+            self._on_order(order)

@@ -37,6 +37,7 @@ from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.errors import Forked
 from pyesdb.platform.forks import fork_mark, leak, on_fork
 from pyesdb.platform.mutexes import new_rlock
+from pyesdb.runtime.concurrency.backoff import Backoff
 
 WAIT_S = 10.0
 """How long a fork waits for threads that are inside SQLite. It is long, because an fsync can take
@@ -145,13 +146,13 @@ def _before_fork() -> None:
         return
     _fork_requested_at = time.monotonic()
     deadline = _fork_requested_at + WAIT_S
-    wait_s = _FIRST_WAIT_S
+    wait = Backoff(_FIRST_WAIT_S, WAIT_S)
     while (
-        not _block_threads(min(deadline, time.monotonic() + wait_s)) and time.monotonic() < deadline
+        not _block_threads(min(deadline, time.monotonic() + wait.take()))
+        and time.monotonic() < deadline
     ):
         _unblock_threads()
         time.sleep(0.001)
-        wait_s *= 2
 
 
 def _block_threads(deadline: float) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager
 
 from pyesdb.runtime.concurrency.periodic import STOP_S, PeriodicTasks
+from pyesdb.runtime.concurrency.threads import spawn_thread
 
 
 @contextmanager
@@ -18,8 +19,7 @@ def in_background(
 
     `work` must then return. The end of the block waits for the thread, at most `wait_s` seconds.
     """
-    thread = threading.Thread(target=work, name=name, daemon=True)
-    thread.start()
+    thread = spawn_thread(name, work)
     try:
         yield
     finally:

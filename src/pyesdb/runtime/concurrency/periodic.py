@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.platform.mutexes import new_lock
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 STOP_S = 1.0
@@ -135,8 +136,7 @@ class PeriodicTasks:
     def _start(self) -> None:
         self._started -= {thread for thread in self._started.copy() if not thread.is_alive()}
         try:
-            thread = threading.Thread(target=self._work, name=self._thread_name, daemon=True)
-            thread.start()
+            thread = spawn_thread(self._thread_name, self._work)
             self._started.add(thread)
         except RuntimeError as error:  # the next `add` or run tries again
             logger.warning(

@@ -23,6 +23,7 @@ from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 
 from pyesdb.runtime.concurrency.shrinking_pool import run_into_future
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
@@ -137,14 +138,14 @@ class Relay:
 
     def _ensure_watched(self) -> None:
         if not self._has_watcher:
-            _start_thread(self._watch, f"{self._name}-watch")
+            spawn_thread(f"{self._name}-watch", self._watch)
         elif not self._is_watched:
             self._changed.notify_all()
         self._has_watcher = self._is_watched = True
 
     def _add_thread(self) -> None:
         """Pass the turn to the spare thread, or to a new thread."""
-        self._turn, self._spare = self._spare or _start_thread(self._work, self._name), None
+        self._turn, self._spare = self._spare or spawn_thread(self._name, self._work).ident, None
         self._spare_needed.notify()
         self._working += 1
         self._last_progress = time.monotonic()
@@ -248,12 +249,3 @@ class Relay:
             for _ in range(count):
                 self._add_thread()
         return count
-
-
-def _start_thread(function: Job, name: str) -> int | None:
-    """Start a thread, and return its ident. Raises RuntimeError."""
-    if sys.is_finalizing():  # the start could block forever
-        raise RuntimeError("The interpreter is shutting down.")
-    thread = threading.Thread(target=function, name=name, daemon=True)
-    thread.start()
-    return thread.ident

@@ -7,6 +7,8 @@ from concurrent.futures import Executor, Future
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
+from pyesdb.runtime.concurrency.threads import spawn_thread
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -45,9 +47,7 @@ class ShrinkingPool(Executor):
             if self._idle:
                 self._idle.pop().notify()
             elif len(self._threads) < self._threads_max:
-                thread = threading.Thread(target=self._work, name=self._name, daemon=True)
-                thread.start()
-                self._threads.add(thread)
+                self._threads.add(spawn_thread(self._name, self._work))
             self._jobs.append((future, partial(fn, *args, **kwargs)))
         return future
 

@@ -1,18 +1,30 @@
-"""Threads for code that a signal handler may interrupt at any point.
+"""Starts threads, also from code that a signal handler may interrupt at any point.
 
 Since Python 3.12 no thread can be started after the main thread has ended, although other threads
 continue and `atexit` functions run. The caller then does the work itself.
 
 Invariants:
-- Nothing here waits for a lock or for another thread.
+- Only `spawn_thread` waits for a lock or for another thread.
 - No work is left to a thread that could not be started.
 """
 
 import _thread
 import sys
+import threading
 from collections.abc import Callable
 
 from pyesdb.runtime.telemetry.log import logger
+
+
+def spawn_thread(
+    name: str, function: Callable[..., object], *args: object, daemon: bool = True
+) -> threading.Thread:
+    """Start a named thread, and wait until it runs. Raises RuntimeError if none can be started."""
+    if sys.is_finalizing():  # the start could block forever
+        raise RuntimeError("The interpreter is shutting down.")
+    thread = threading.Thread(target=function, name=name, args=args, daemon=daemon)
+    thread.start()
+    return thread
 
 
 def start_thread(function: Callable[..., None], *args: object) -> bool:

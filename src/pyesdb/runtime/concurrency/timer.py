@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from itertools import count
 
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 Action = Callable[[], float | None]
@@ -51,19 +52,16 @@ class Timer:
             return True
 
     def _start(self) -> bool:
-        if sys.is_finalizing():  # starting a thread now may block for ever
-            return False
-        thread = threading.Thread(target=self._run, name="pyesdb-acks", daemon=True)
         try:
-            thread.start()
+            self._thread = spawn_thread("pyesdb-acks", self._run)
         except RuntimeError as error:
-            if not self._failing:
+            if not (self._failing or sys.is_finalizing()):
                 logger.warning(
                     "Acknowledgements are delayed, no thread could be started: %s", error
                 )
             self._failing = True
             return False
-        self._thread, self._failing = thread, False
+        self._failing = False
         return True
 
     def drop(self, action: Action) -> None:

@@ -20,6 +20,7 @@ from pyesdb.model.console_records import RECORDS_SINCE
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.versions import ANY
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -41,7 +42,7 @@ class _ClientRefusals:
     since: datetime | None = None
     hosts: Counter[str] = field(default_factory=Counter[str])
     reasons: Counter[str] = field(default_factory=Counter[str])
-    pause_s: float = FIRST_S
+    backoff: Backoff = field(default_factory=lambda: Backoff(FIRST_S, LONGEST_S))
     due: float = 0.0
     """When the next event may be written (monotonic seconds)."""
     waiting: bool = False
@@ -69,7 +70,7 @@ class RefusalRecorder:
                 return
             client.waiting = True
             if now > client.due + LONGEST_S:
-                client.pause_s = FIRST_S
+                client.backoff.reset()
             delay = max(0.0, client.due - now)
 
         def record() -> None:
@@ -89,10 +90,8 @@ class RefusalRecorder:
                 "reasons": dict(client.reasons),
             }
             host = next(iter(client.hosts))
-            due = time.monotonic() + client.pause_s
-            self._clients[name] = _ClientRefusals(
-                pause_s=min(LONGEST_S, client.pause_s * 2), due=due
-            )
+            due = time.monotonic() + client.backoff.take()
+            self._clients[name] = _ClientRefusals(backoff=client.backoff, due=due)
         try:
             with on_behalf_of(name, host, ""):
                 append_to_catalog(self._node.system, PREFIX + name, ANY, REFUSED, data)

@@ -36,6 +36,7 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
 from pyesdb.model.results import BackupInfo
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template
@@ -321,7 +322,7 @@ class Transfers:
         unused = [key for key, t in self._transfers.copy().items() if t.is_unused(now)]
         if unused:
             with suppress(RuntimeError):  # if no thread can be started, the timer retries
-                threading.Thread(target=self._end_all, args=(unused,), daemon=True).start()
+                spawn_thread("pyesdb-transfers", self._end_all, unused)
 
     def _end_all(self, keys: Iterable[tuple[str, bytes]]) -> None:
         """On a thread: end transfers. Deleting a large file can be slow."""

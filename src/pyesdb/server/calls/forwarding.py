@@ -40,6 +40,7 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.names import SYSTEM
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.loops import BoundLoop
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.calls.call import (
@@ -61,8 +62,8 @@ if TYPE_CHECKING:
 
 CONNECT_S = 2.0
 """How long connecting to a node may take before the next node is tried."""
-PAUSE_S, PAUSE_MAX_S = 0.1, 1.0
-"""The initial and maximum delay before retrying when no node is reachable. The delay doubles."""
+_BACKOFF = Backoff(0.1, 1.0)
+"""The delay before retrying when no node is reachable."""
 PATIENCE_S = 120.0
 """How long to keep retrying: a command's lifetime. A job's own deadline may be days away."""
 SILENT_S = 1.0
@@ -396,7 +397,7 @@ class ForwardedCall:
         """The number of nodes in this round whose error a retry will not fix."""
         self._is_outcome_unknown = False
         """True if a node may have stored the command, but its answer was lost."""
-        self._pause_s = PAUSE_S
+        self._failed_rounds = 0
         self._call = call
         self._sent = OutgoingCall(
             call.kind,
@@ -457,8 +458,8 @@ class ForwardedCall:
         elif not must_stop and self._should_retry():
             self._untried_nodes, self._permanent_errors = list(self._nodes), 0
             self._postponed.clear()
-            self._loop.call_later(self._pause_s, self.try_next_node)
-            self._pause_s = min(PAUSE_MAX_S, 2 * self._pause_s)
+            self._failed_rounds += 1
+            self._loop.call_later(_BACKOFF.after(self._failed_rounds), self.try_next_node)
         else:
             self._end_with(b"", 0, self._error or _no_replica_error(self._sent.store))
 

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any
 
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 AWAY_S = 0.01
@@ -47,12 +48,10 @@ class StandbyLoop(asyncio.SelectorEventLoop):
     def can_run_outside(self) -> bool:
         """On the loop: return True if `run_outside` may be called now."""
         if self._standby is None:
-            standby = threading.Thread(target=self._stand_by, name="pyesdb-standby", daemon=True)
             try:
-                standby.start()
+                self._standby = spawn_thread("pyesdb-standby", self._stand_by)
             except RuntimeError:
                 return False
-            self._standby = standby
         return self._work is None
 
     def run_outside(self, work: Callable[[], None]) -> None:

@@ -19,6 +19,7 @@ from concurrent.futures import Executor
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.access.rights import Identity
 
@@ -304,7 +305,7 @@ class Share:
 
 
 def _start_thread(work: Work) -> None:
-    threading.Thread(target=work, name="pyesdb-job", daemon=True).start()
+    spawn_thread("pyesdb-job", work)
 
 
 class TokenShares:

@@ -20,6 +20,7 @@ from pyesdb.engine.node.catalog.catalog import Template
 from pyesdb.model.calls.monitoring import Period, StoreSample
 from pyesdb.model.errors import DatabaseClosed, Ended, Forked
 from pyesdb.model.results import StoreFigures
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.server.monitoring.history import SeriesHistory, SeriesWindow
@@ -76,8 +77,7 @@ class Sampler:
         self._last_request_at = -WATCHED_S
         self._wake = threading.Event()
         self._closed = False
-        self._thread = threading.Thread(target=self._run, name="pyesdb-sampler", daemon=True)
-        self._thread.start()
+        self._thread = spawn_thread("pyesdb-sampler", self._run)
 
     def close(self) -> None:
         """End the thread. A sample in progress ends when the database is closed."""

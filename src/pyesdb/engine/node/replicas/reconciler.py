@@ -28,6 +28,7 @@ from pyesdb.model.errors import (
     StoreStarting,
 )
 from pyesdb.runtime.concurrency.signals import SyncWaiter
+from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
 
@@ -74,20 +75,21 @@ class Reconciler:
         """When the unsettled replicas were last checked (monotonic seconds)."""
         self._waiter = SyncWaiter()
         self._stopped = False
-        self._thread = threading.Thread(target=self._run, name="pyesdb-reconciler", daemon=True)
+        self._thread: threading.Thread | None = None
         self._records.listeners.append(self._on_logs_changed)
         node.on_missing_file = self._on_missing
         node.replication.report_entries(self._on_entry)
 
     def start(self) -> None:
         """Start the thread."""
-        self._thread.start()
+        self._thread = spawn_thread("pyesdb-reconciler", self._run)
 
     def stop(self) -> None:
         """Stop the thread after it has finished the current store."""
         self._stopped = True
         self._waiter.wake()
-        self._thread.join(replica_files.STEP_S)
+        if self._thread is not None:
+            self._thread.join(replica_files.STEP_S)
 
     def _run(self) -> None:
         head = self._node.system.changes.head
