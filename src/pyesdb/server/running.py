@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 SWITCH_S = 0.0005
 """How long a thread keeps the GIL while others wait. A call switches threads ten times or more.
 With Python's default of 5 ms, one tenant's large reads would delay the call at each switch."""
+COLLECT_AFTER = 10_000
+"""The garbage collector runs when this many more objects exist. With Python's default, the calls in
+flight trigger it, and every few seconds a full collection examines the objects of all stores."""
 WARN_EVERY_S = 86_400.0
 """How often warnings about the certificate are repeated."""
 SIGNAL_CHECK_S = 1.0
@@ -86,6 +89,7 @@ class Server:
         sys.setswitchinterval(SWITCH_S)
         _receive_on_the_heap()
         gc.freeze()  # else each full collection stops all clients while it examines the modules
+        gc.set_threshold(COLLECT_AFTER)
         server = _Uvicorn(config, self._application, on_ready, self._certificate, self._kurrent)
         server.run_on_thread(self._listener)
 
