@@ -184,3 +184,23 @@ def test_periodic_tasks_skip_open_stores_that_are_not_used(
     for _ in range(2):  # the rest of this pass, and the next pass
         node.open_stores.close_idle(float("inf"))
     assert len(node.open_stores) == 0
+
+
+def test_lightly_used_stores_take_turns_and_a_busy_store_does_not_wait(
+    database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    *light, busy = written_stores(database, 8)[-4:]
+    node, examined = node_of(database), list[object]()
+    node.periodic_tasks.stop()
+    for _ in range(5):
+        node.open_stores.resize()
+    for store in light:
+        write(store, 1)
+    write(busy, int(open_stores.BUSY))
+    monkeypatch.setattr(open_stores, "LIGHT_CHECKS_MAX", 1)
+    monkeypatch.setattr(node.open_stores, "_update_usage", examined.append)
+    node.open_stores.resize()
+    assert (len(examined), runtime_of(busy) in examined) == (2, True)
+    for _ in light:
+        node.open_stores.resize()
+    assert set(examined) == {runtime_of(store) for store in (*light, busy)}

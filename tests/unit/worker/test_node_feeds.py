@@ -122,6 +122,17 @@ def test_acks_wait_only_on_a_busy_node_and_not_for_long(
     assert in_flight(db) == 0
 
 
+def test_each_waiting_ack_is_due_at_its_own_deadline(db: pyesdb.Database) -> None:
+    FakeWorker(db)
+    hub = node_of(db).feeds
+    [feed] = hub.feeds
+    with hub.mutex:
+        for store_id, delay_s in ("t-1", 5.0), ("t-2", 2.0):
+            feed.add_settlement(Settlement(store_id, 0, 1, 0, (1,), (), delay_s), 100.0)
+        due = [[key.store_id for key in feed.take_due(now, 0)] for now in (101, 102, 104, 105)]
+    assert due == [[], ["t-2"], [], ["t-1"]]
+
+
 def test_nothing_is_claimed_beyond_the_credit(db: pyesdb.Database) -> None:
     worker = FakeWorker(db)
     worker.credit = Credit(2, 1)

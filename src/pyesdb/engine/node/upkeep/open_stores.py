@@ -9,9 +9,10 @@ on average, however many are open; a store that is open but not used costs `resi
 """
 
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from itertools import islice
 
 from msgspec import Struct, field
 
@@ -33,6 +34,8 @@ CROWDED_S = 300.0
 """Once the budget for large caches is exceeded, only busy stores get them for this long."""
 _QUIET = 1.0
 """`resize` stops examining a store with small caches once its rate falls below this."""
+LIGHT_CHECKS_MAX = 50
+"""`resize` examines at most this many stores that have small caches and were only lightly used."""
 IDLE_CHECKS_MAX = 500
 """Batch size of `close_idle`, which stops after a batch in which no store was closed."""
 _CLOSERS = 8
@@ -76,6 +79,8 @@ class OpenStores:
         """Eviction candidates, least recently used last, with `last_active` at sort time."""
         self._due: set[StoreRuntime] = set()
         """The stores that the next `resize` examines. Stores add themselves without the mutex."""
+        self._lightly_used: dict[StoreRuntime, None] = {}
+        """The due stores that wait for one of the `LIGHT_CHECKS_MAX` checks, the oldest first."""
         self._unmeasured: set[StoreRuntime] = set()
         """The stores whose caches may have grown since `close_idle` measured them."""
         self._unchecked: set[StoreRuntime] = set()
@@ -147,6 +152,7 @@ class OpenStores:
 
     def _remove(self, runtime: StoreRuntime) -> None:
         self._candidates.pop(runtime, None)
+        self._lightly_used.pop(runtime, None)
         for stores in (self._due, self._unmeasured, self._unchecked):
             stores.discard(runtime)
         if (account := self._open.pop(runtime, None)) is not None:
@@ -272,9 +278,22 @@ class OpenStores:
             due = _pop_stores(self._due, len(self._due))
             return [
                 (runtime, self._open[runtime])
-                for runtime in (dict.fromkeys(due) if self._is_crowded() else self._open)
+                for runtime in (self._postpone_light(due) if self._is_crowded() else self._open)
                 if runtime in self._open and not self._is_open_for_visit(runtime)
             ]
+
+    def _postpone_light(self, due: list[StoreRuntime]) -> Iterable[StoreRuntime]:
+        """Return the stores to examine now. Of thousands of active stores, most can wait."""
+        urgent: dict[StoreRuntime, None] = {}
+        for runtime in due:
+            if (account := self._open.get(runtime)) is None:
+                continue
+            is_busy = runtime.sizes is LARGE or runtime.operations >= account.operations + BUSY
+            (urgent if is_busy or account.has_changed else self._lightly_used)[runtime] = None
+        urgent.update(dict.fromkeys(islice(self._lightly_used, LIGHT_CHECKS_MAX)))
+        for runtime in urgent:
+            self._lightly_used.pop(runtime, None)
+        return urgent
 
     def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
         large_max, memory = self.budget.large_stores, self.budget.memory // 2
