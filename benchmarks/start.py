@@ -1,15 +1,24 @@
 """Start: what importing, opening and the first append cost a process that does nothing else.
 
 Each figure is of a fresh process. `python` is the interpreter alone, and what every other figure of
-memory and of the whole process contains.
+memory and of the whole process contains. Three short programs are also compared with release 0.2.0,
+by the CPU time of their whole process.
 """
 
 import importlib.util
+import os
+import resource
+import subprocess
+import sys
 import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
 
-from benchmarks import fresh
+from benchmarks import fresh, releases
 from benchmarks.plan import Plan
-from benchmarks.rounds import WARM_UP, Case
+from benchmarks.rounds import WARM_UP, Case, alternate
+from benchmarks.sides import Missing
 from benchmarks.start_process import STEPS
 
 TITLE = "Start"
@@ -32,6 +41,49 @@ _UNOFFERED = {
     "umadb": "not offered: its database is in a server",
     "python": "not offered: the interpreter alone",
 }
+HELP, APPEND = "CPU time of pyesdb --help", "CPU time of pyesdb append"
+SCRIPT = "CPU time of a script that opens and appends"
+RELEASED, _RELEASED_COMMIT = "pyesdb 0.2.0", "c22b414e"
+_SCRIPT = """import pyesdb
+with pyesdb.open("data") as db:
+    db.store().append("order-1", pyesdb.NewEvent("OrderPlaced"))"""
+_PROGRAMS = {
+    HELP: ("-m", "pyesdb", "--help"),
+    APPEND: ("-m", "pyesdb", "append", "--data", "data", "order-1", "OrderPlaced"),
+    SCRIPT: ("-c", _SCRIPT),
+}
+_PROGRAM_ROUNDS = 3
+"""A program runs this many times as often as the plan says, because one run is short and noisy."""
+
+
+def _cpu_ms(plan: Plan, source: Path, folder: Path, arguments: tuple[str, ...]) -> float:
+    """Run Python with the package in `source`, and return the CPU time of its process."""
+    environment = {k: v for k, v in fresh.environment(plan).items() if not k.startswith("PYESDB_")}
+    environment["PYTHONPATH"] = os.fspath(source)
+    folder.mkdir(exist_ok=True)
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    command = [sys.executable, *arguments]
+    subprocess.run(command, cwd=folder, env=environment, capture_output=True, check=True)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime) * 1e3
+
+
+def _compare_releases(plan: Plan) -> list[Case]:
+    """The round that warms up compiles the modules, and creates each release's directory."""
+    sources, absent = {"pyesdb": releases.CURRENT}, dict[str, str]()
+    try:
+        sources[RELEASED] = releases.extract(_RELEASED_COMMIT, plan.folder.resolve() / "released")
+    except Missing as error:
+        absent[RELEASED] = str(error)
+    cases: list[Case] = []
+    for name, arguments in _PROGRAMS.items():
+        measures: dict[str, Callable[[], float]] = {
+            who: partial(_cpu_ms, plan, source, plan.folder / who, arguments)
+            for who, source in sources.items()
+        }
+        case = Case(name, "ms", absent=dict(absent))
+        cases.append(alternate(case, measures, plan.rounds * _PROGRAM_ROUNDS))
+    return cases
 
 
 def _measure(plan: Plan, who: str, number: int) -> dict[str, float]:
@@ -76,4 +128,4 @@ def run(plan: Plan) -> list[Case]:
             case.samples.pop(who, None)
             case.absent[who] = why
         case.absent |= {w: why for w, why in _UNOFFERED.items() if w not in case.samples}
-    return list(cases.values())
+    return [*cases.values(), *_compare_releases(plan)]
