@@ -10,8 +10,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+import threading
+import time
 from http import HTTPStatus
+from socket import SOCK_STREAM
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 from weakref import WeakSet
 
 from pyesdb.client.credentials import read_token
@@ -27,6 +31,7 @@ from pyesdb.model.errors import (
     Unauthenticated,
     Unavailable,
 )
+from pyesdb.platform.sockets import NEXT_ADDRESS_S, connect_to_any
 from pyesdb.wire import messages as m
 
 if TYPE_CHECKING:
@@ -133,9 +138,8 @@ class Dialer:
 
         address = self._address
         proxied = not address.between_nodes and await uses_proxy(host, port, tls=address.tls)
-        # Try a name's addresses side by side. uvloop lacks this option.
-        has_option = isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop)
-        options: dict[str, Any] = {"happy_eyeballs_delay": 0.25} if has_option else {}
+        end = time.monotonic() + connect_s
+        options = {} if proxied else await _try_all_addresses(url, port, end)
         try:
             socket = await connect(
                 url,
@@ -148,7 +152,7 @@ class Dialer:
                 max_queue=64,
                 logger=_websockets_logger,
                 create_connection=WebSocket,
-                open_timeout=connect_s,
+                open_timeout=end - time.monotonic(),
                 close_timeout=_CLOSE_S,
                 ping_interval=None,  # a `websockets` ping would time out after a long message
                 **options,
@@ -171,6 +175,32 @@ class Dialer:
         if proxied:
             self._proxied.add(socket)
         return socket
+
+
+async def _try_all_addresses(url: str, port: int, end: float) -> dict[str, Any]:
+    """Return options for `connect`, with which a silent address does not hide a name's others."""
+    loop = asyncio.get_running_loop()
+    if _has_happy_eyeballs(loop):
+        return {"happy_eyeballs_delay": NEXT_ADDRESS_S}
+    async with asyncio.timeout(end - time.monotonic()):
+        addresses = await loop.getaddrinfo(urlsplit(url).hostname, port, type=SOCK_STREAM)
+    if len(addresses) == 1:
+        return {}
+    cancelled = threading.Event()
+    attempt = loop.run_in_executor(None, connect_to_any, addresses, end, cancelled.is_set)
+    try:
+        return {"sock": await asyncio.shield(attempt)}
+    except asyncio.CancelledError:
+        cancelled.set()
+        attempt.add_done_callback(
+            lambda done: done.cancelled() or done.exception() or done.result().close()
+        )
+        raise
+
+
+def _has_happy_eyeballs(loop: asyncio.AbstractEventLoop) -> bool:
+    """True for the loops of asyncio. uvloop tries one address after the other."""
+    return isinstance(loop, asyncio.BaseEventLoop)
 
 
 def _with_tls_advice(address: Address, error: Exception) -> str:

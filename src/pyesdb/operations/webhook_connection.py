@@ -9,6 +9,8 @@ from typing import NamedTuple
 
 import h11
 
+from pyesdb.platform.sockets import connect_to_any
+
 ANSWER_BYTES_MAX = 64 << 10
 """At most this much of a response's body is read. A longer body closes the connection."""
 ERRORS = OSError, h11.RemoteProtocolError
@@ -31,7 +33,7 @@ class HttpConnection:
         self._protocol = h11.Connection(h11.CLIENT, max_incomplete_event_size=1 << 20)
         self._start = bytearray()
         """The first bytes that were received for the current request."""
-        self._socket = socket.create_connection((host, port), _remaining_s(end))
+        self._socket = connect_to_any(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM), end)
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if tls:

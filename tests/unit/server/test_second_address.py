@@ -1,0 +1,79 @@
+"""A name whose first address drops all packets is reached at its second address."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+import time
+from collections.abc import Generator
+from contextlib import ExitStack, closing, contextmanager
+from typing import Any
+
+import pytest
+
+import pyesdb
+from pyesdb.client import handshake
+from pyesdb.client.address import parse
+from pyesdb.operations.webhook_connection import HttpConnection
+from pyesdb.platform.sockets import connect_to_any
+from tests.support.server.tools import serving
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address"),
+]
+NAME, SILENT, REFUSING, WORKING = "events.localhost", "127.0.0.2", "127.0.0.3", "127.0.0.1"
+PATIENCE_S = 30.0
+
+
+def addresses(port: int, *hosts: str) -> list[Any]:
+    return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port)) for host in hosts]
+
+
+@contextmanager
+def silent_first(port: int, monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
+    """Give NAME three addresses. A listener with a full backlog drops further attempts."""
+    with ExitStack() as stack:
+        stack.enter_context(socket.create_server((SILENT, port), backlog=0))
+        stack.enter_context(socket.create_connection((SILENT, port)))
+        rows = addresses(port, SILENT, REFUSING, WORKING)
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: rows)
+        yield
+
+
+@pytest.mark.parametrize("is_like_uvloop", [False, True])
+def test_a_client_connects(
+    database: pyesdb.Database, is_like_uvloop: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(handshake, "_has_happy_eyeballs", lambda _: not is_like_uvloop)
+
+    async def find_peer(port: int) -> str:
+        dialer = handshake.Dialer(parse(f"pyesdb://{NAME}:{port}?tls=off"))
+        async with await dialer.connect(NAME, port, PATIENCE_S) as connection:
+            return connection.remote_address[0]
+
+    with serving(database, open_to_all=True, names=None) as server:
+        port = server.port
+        with silent_first(port, monkeypatch):
+            assert asyncio.run(find_peer(port)) == WORKING
+
+
+def test_a_webhook_connects(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server((WORKING, 0)) as endpoint:
+        port, end = endpoint.getsockname()[1], time.monotonic() + PATIENCE_S
+        with silent_first(port, monkeypatch), closing(HttpConnection(NAME, port, None, end)):
+            assert time.monotonic() < end
+            endpoint.accept()[0].close()
+
+
+def test_without_a_working_address_the_cause_is_raised(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server((WORKING, 0)) as reserved:
+        port = reserved.getsockname()[1]
+        with silent_first(port, monkeypatch):
+            with pytest.raises(ConnectionRefusedError):
+                connect_to_any(addresses(port, REFUSING, REFUSING), time.monotonic() + PATIENCE_S)
+            with pytest.raises(TimeoutError):
+                connect_to_any(addresses(port, SILENT, REFUSING), time.monotonic() + 0.1)
+            with pytest.raises(TimeoutError):
+                connect_to_any(addresses(port, SILENT), float("inf"), lambda: True)
