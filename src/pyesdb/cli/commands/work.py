@@ -117,7 +117,9 @@ def work(
     worker.name = worker.name or name
     target = settings.url or settings.data
     # basicConfig has no effect if the application has configured logging
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    logging.basicConfig(
+        format="%(asctime)s %(levelname)s %(name)s: %(message)s", datefmt="%Y-%m-%d %H:%M:%S%z"
+    )
     if status:
         return _print_status(worker, target)
     if rebuild is not None:
