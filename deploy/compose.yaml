@@ -16,8 +16,8 @@ services:
       - 127.0.0.1:2115:2115
     volumes:
       - data:/data  # not a bind mount, which is unsafe in Docker Desktop
+      - tmp:/tmp  # on the disk, because `pyesdb backup test` restores whole stores there
     read_only: true
-    tmpfs: [/tmp]  # in memory: run `pyesdb backup test` with TMPDIR=/data
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     ulimits:
@@ -34,3 +34,4 @@ services:
 
 volumes:
   data:
+  tmp:

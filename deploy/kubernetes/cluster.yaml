@@ -39,6 +39,8 @@ spec:
   serviceName: pyesdb
   replicas: 3  # run `pyesdb cluster add` or `remove` before you change it
   podManagementPolicy: Parallel  # new nodes wait for each other
+  # A rolling update would ignore a pod that is down, and stop the majority. Run restart-pods.sh.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: pyesdb}
   template:
@@ -110,6 +112,6 @@ spec:
     - metadata:
         name: data
       spec:
-        accessModes: [ReadWriteOncePod]  # before Kubernetes 1.32: ReadWriteOnce
+        accessModes: [ReadWriteOnce]  # before Kubernetes 1.32, ReadWriteOncePod ignores fsGroup
         resources:
           requests: {storage: 50Gi}

@@ -67,6 +67,6 @@ spec:
     - metadata:
         name: data
       spec:
-        accessModes: [ReadWriteOncePod]  # before Kubernetes 1.32: ReadWriteOnce
+        accessModes: [ReadWriteOnce]  # before Kubernetes 1.32, ReadWriteOncePod ignores fsGroup
         resources:
           requests: {storage: 50Gi}

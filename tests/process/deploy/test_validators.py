@@ -59,6 +59,8 @@ def test_the_parts_of_a_manifest_fit_together(file: Path) -> None:
     context = pod["securityContext"]
     assert f"{context['runAsUser']}:{context['runAsGroup']}" == dict(read_instructions())["USER"]
     assert context["fsGroupChangePolicy"] == "OnRootMismatch"
+    if stateful.get("podManagementPolicy") == "Parallel":  # a rolling update ignores the budget
+        assert stateful["updateStrategy"] == {"type": "OnDelete"}
 
 
 def test_the_prometheus_configuration_and_its_rules_are_valid(tmp_path: Path) -> None:

@@ -48,6 +48,8 @@ def build_image(folder: Path) -> Image:
         line = relocate(arguments, folder, installation)
         if name == "COPY":
             _copy(*line.split())
+        elif name == "ARG":
+            environment.update([line.split("=")])
         else:
             assert name == "RUN"
             subprocess.run(["sh", "-ec", line], env=environment, cwd=folder, check=True)
