@@ -59,6 +59,7 @@ REFUSED = {
     "2024-01-31 14:30 PM Z": "hour from 1 to 12",
     "2024-01-31 14:30 CST": "not a known time zone",
     "2024-01-31 14:30-17:00": "No time zone has the offset",
+    "2024-01-31 14:30-15:00": "No time zone has the offset",
 }
 """With a part of the cause."""
 REFUSED_FROM_NOW = {

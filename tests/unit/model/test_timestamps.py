@@ -158,7 +158,7 @@ def test_a_printed_time_is_read_back(zone: str, hour: int) -> None:
 
 
 @settings(max_examples=60, deadline=None)
-@given(st.datetimes(), st.integers(-57_599, 57_599), st.sampled_from("T _"))
+@given(st.datetimes(), st.integers(-43_200, 57_599), st.sampled_from("T _"))
 def test_times_that_python_prints_are_parsed(
     local: datetime, offset_s: int, separator: str
 ) -> None:

@@ -17,6 +17,8 @@ _MONTHS = (
 """Hard-coded, because the month names in `calendar` and `strptime` depend on the locale."""
 _OFFSET_MAX = timedelta(hours=16)
 """No place has had a larger offset."""
+_WESTERN_MAX = timedelta(hours=12)
+"""Only local mean times of the 19th century were further behind UTC, and they have seconds."""
 
 _USUAL = compile_later(
     r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:[0-5]\d(?:\.\d+)?(?:Z|[-+]0\d(?::[0-5]\d)?)",
@@ -146,7 +148,8 @@ def _parse_offset(word: str) -> tzinfo | None:
         return None
     hours, minutes, seconds = (int(digits or 0) for digits in match.groups()[1:])
     offset = timedelta(hours=hours, minutes=minutes, seconds=seconds)
-    if offset >= _OFFSET_MAX:
+    is_range = match[1] == "-" and offset > _WESTERN_MAX and not seconds  # as in 14:30-15:00
+    if offset >= _OFFSET_MAX or is_range:
         raise ValueError(f"No time zone has the offset {word}.")
     return timezone(-offset if match[1] == "-" else offset)
 
