@@ -28,7 +28,7 @@ def test_only_a_crash_leaves_the_log_server_running(
     result: str, file: str, is_stopped: bool, tmp_path: Path
 ) -> None:
     text = (DEPLOY / "systemd" / "pyesdb-node.service").read_text().replace("\\\n", " ")
-    keys = dict(line.partition("=")[::2] for line in text.splitlines())
+    keys = {key: value for key, _, value in (line.partition("=") for line in text.splitlines())}
     assert keys["KillMode"] == "process"
     command = shlex.split(keys["ExecStopPost"].removeprefix("-").replace("$$", "$"))
     variables = {**os.environ, "SERVICE_RESULT": result, "PYESDB_DATA_DIR": str(tmp_path)}

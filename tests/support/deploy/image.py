@@ -49,7 +49,8 @@ def build_image(folder: Path) -> Image:
         if name == "COPY":
             _copy(*line.split())
         elif name == "ARG":
-            environment.update([line.split("=")])
+            variable, _, default = line.partition("=")
+            environment[variable] = default
         else:
             assert name == "RUN"
             subprocess.run(["sh", "-ec", line], env=environment, cwd=folder, check=True)
