@@ -4,10 +4,9 @@ Most appends add one event to an active stream without retention. `append_one` i
 those appends, with the same results as `append`. A test compares the two.
 """
 
-from collections.abc import Sequence
 from hashlib import blake2b
 from struct import Struct as Layout
-from typing import Any
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -55,7 +54,22 @@ from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 _NESTED_MAX = 200
 """The maximum depth of indexed JSON. This is far below the recursion limit of any interpreter."""
+_ID = 1
+"""The index of the event's id in a `Record`."""
+_DIGEST = -2
+"""The digest's column, which only the last row of an append has. The next is for an outcome."""
 _PLACE = Layout(">qqqqq")
+
+
+class _Content(NamedTuple):
+    """A row of `stored_content`, without its version."""
+
+    kind: str
+    time: int | None
+    content_type: str | None
+    data: bytes
+    metadata: bytes
+    tags: bytes
 
 
 def stored_digest(
@@ -106,21 +120,11 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
             tx.new_event_tags += (tag_id, position)
             tx.newest[tag_id] = position
     digest = stored_digest(part.digest, stream_id, version, position, now, 1)
+    # the row of `_write_events`; sharing its loop would make concurrent appends 4 % slower
     tx.new_events += (
-        position,
-        stream_id,
-        version,
-        type_,
-        event_id,
-        now,
-        time,
-        content_type,
-        data,
-        metadata,
-        encoded_tags,
-        digest,
-        None,
-    )
+        position, stream_id, version, type_, event_id, now,
+        time, content_type, data, metadata, encoded_tags, digest, None,
+    )  # fmt: skip
     outcome = Appended(((stream_id, 1, version, position),))
     encoded = encode_outcome(outcome)
     tx.new_records += (id_, command.digest, now, encoded)
@@ -186,7 +190,8 @@ def _add_trace(tx: Tx, command: AppendEvents, trace: str) -> AppendEvents:
 
 
 def _traced(event: Record, trace: str) -> Record:
-    return (*event[:5], with_traceparent(event[5], trace), event[6])
+    kind, id_, time, content_type, data, metadata, tags = event
+    return kind, id_, time, content_type, data, with_traceparent(metadata, trace), tags
 
 
 def _check_limits(tx: Tx, command: AppendEvents) -> Refused | None:
@@ -234,7 +239,7 @@ def _check_expected(
         if expected in (ANY, NO_STREAM, stream.last):
             return None
     if expected in (ANY, EXISTS):
-        if part.events and stream.last_id == part.events[-1][1]:
+        if part.events and stream.last_id == part.events[-1][_ID]:
             start = stream.last - len(part.events) + 1
             return _find_duplicate(tx, part, stream, start, has_context=has_context)
         return None
@@ -305,55 +310,51 @@ def _find_duplicate(
         return None
     tx.flush()
     rows = tx.all("stored_ids", stream.id, start, start + count - 1)
-    if [row[1] for row in rows] != [event[1] for event in part.events]:
+    if [id_ for _, id_, _ in rows] != [event[_ID] for event in part.events]:
         return None
-    stored = tx.all("stored_content", stream.id, start, start + count - 1)
-    pairs = list(zip(part.events, stored, strict=True))
+    contents = tx.all("stored_content", stream.id, start, start + count - 1)
+    pairs = list(zip(part.events, [_Content(*columns) for _, *columns in contents], strict=True))
     if has_context:
-        pairs = [(_with_stored_context(tx, event, row[5]), row) for event, row in pairs]
+        pairs = [(_with_stored_context(tx, event, row), row) for event, row in pairs]
     if not all(_is_stored_as(tx, event, row) for event, row in pairs):
         return None
-    return [(stream.id, count, rows[-1][0], rows[-1][2])]
+    last_version, _, last_position = rows[-1]
+    return [(stream.id, count, last_version, last_position)]
 
 
-def _with_stored_context(tx: Tx, event: Record, stored_metadata: bytes) -> Record:
+def _with_stored_context(tx: Tx, event: Record, stored: _Content) -> Record:
     """Give an event the stored metadata, if that may differ only by the context of another call."""
-    is_redacted = REDACTED_AT in tx.meta and redacted_paths(stored_metadata)
-    if is_redacted or ends_with_own_keys(stored_metadata, event[5]):
-        return (*event[:5], stored_metadata, event[6])
+    kind, id_, time, content_type, data, metadata, tags = event
+    is_redacted = REDACTED_AT in tx.meta and redacted_paths(stored.metadata)
+    if is_redacted or ends_with_own_keys(stored.metadata, metadata):
+        return kind, id_, time, content_type, data, stored.metadata, tags
     return event
 
 
-def _is_stored_as(tx: Tx, event: Record, row: Sequence[Any]) -> bool:
-    """True if a row of `stored_content` has the event, with or without an added traceparent."""
-    data, metadata = row[4:6]
-    if _content(tx, event, data, metadata) == row[1:]:
+def _is_stored_as(tx: Tx, event: Record, stored: _Content) -> bool:
+    """True if the stored content is the event's, with or without an added traceparent."""
+    if _has_content(tx, event, stored):
         return True
-    traced = _traced(event, traceparent_in(metadata))  # "" matches a redacted traceparent
-    if tx.meta["machine"] >= TRACESTATE_SINCE and b'"tracestate"' in metadata:
-        with_state = _traced(event, f"{traceparent_in(metadata)} {tracestate_in(metadata)}")
-        if _content(tx, with_state, data, metadata) == row[1:]:
+    trace = traceparent_in(stored.metadata)  # "" matches a redacted traceparent
+    if tx.meta["machine"] >= TRACESTATE_SINCE and b'"tracestate"' in stored.metadata:
+        with_state = _traced(event, f"{trace} {tracestate_in(stored.metadata)}")
+        if _has_content(tx, with_state, stored):
             return True
-    return tx.meta["machine"] >= TRACES_SINCE and _content(tx, traced, data, metadata) == row[1:]
+    return tx.meta["machine"] >= TRACES_SINCE and _has_content(tx, _traced(event, trace), stored)
 
 
-def _content(
-    tx: Tx, event: Record, stored_data: bytes, stored_metadata: bytes
-) -> tuple[object, ...]:
-    """The columns of `stored_content` for an event, without the version.
+def _has_content(tx: Tx, event: Record, stored: _Content) -> bool:
+    """Whether an event has the stored content.
 
     Values that were redacted in the stored event count as equal, so a repetition stores nothing.
     Any writer can set the mark, so the mark counts only in a store that has had a redaction.
     """
     kind, _, time, content_type, data, metadata, tags = event
-    stored = stored_data, stored_metadata
-    if (
-        REDACTED_AT in tx.meta
-        and stored != (data, metadata)
-        and is_original(*stored, data, metadata)
-    ):
-        data, metadata = stored
-    return kind, time, content_type, data, metadata, encode_tags(tags)
+    values = stored.data, stored.metadata
+    is_different = values != (data, metadata)
+    if REDACTED_AT in tx.meta and is_different and is_original(*values, data, metadata):
+        data, metadata = values
+    return stored == (kind, time, content_type, data, metadata, encode_tags(tags))
 
 
 def _check_conflicts(tx: Tx, command: AppendEvents) -> Refused | None:
@@ -423,29 +424,18 @@ def _write_events(tx: Tx, part: StreamAppend) -> Result:
                 tx.new_event_tags += (tag_id, position)
                 tx.newest[tag_id] = position
         events += (
-            position,
-            id_,
-            version,
-            type_id,
-            event_id,
-            created,
-            time,
-            content_type,
-            data,
-            metadata,
-            encoded_tags,
-            None,
-            None,
-        )
+            position, id_, version, type_id, event_id, created,
+            time, content_type, data, metadata, encoded_tags, None, None,
+        )  # fmt: skip
     count = len(part.events)
-    events[-2] = stored_digest(part.digest, id_, first_version, first_position, created, count)
+    events[_DIGEST] = stored_digest(part.digest, id_, first_version, first_position, created, count)
     if tx.settings.indexed_payload:
         index_payload(tx, part.events, first_position)
     state.position = stream.last_position = position
     state.events += count
     state.bytes += part.size
     stream.last = version
-    stream.last_id = part.events[-1][1]
+    stream.last_id = part.events[-1][_ID]
     max_count = tx.settings.max_count if stream.max_count is None else stream.max_count
     if max_count is not None or stream.state == DELETED:
         _record_revival(tx, stream, first_position)
@@ -490,8 +480,7 @@ def payload_rows(paths: tuple[str, ...], data: bytes, position: int) -> list[tup
 
 def index_payload(tx: Tx, events: list[Record], position: int) -> None:
     """Add consecutive events to the indexes of payload values."""
-    for offset, event in enumerate(events):
-        if event[3] is None or is_json(event[3]):
-            paths = tx.settings.indexed_payload
-            for row in payload_rows(paths, event[4], position + offset):
+    for offset, (_, _, _, content_type, data, _, _) in enumerate(events):
+        if content_type is None or is_json(content_type):
+            for row in payload_rows(tx.settings.indexed_payload, data, position + offset):
                 tx.new_payloads += row
