@@ -41,7 +41,7 @@ class OpenFiles:
         self.sizes = LARGE
         self.configured = False
         """Whether the settings were checked against the catalog since the files were opened."""
-        self.must_close = False
+        self._must_close = False
         """Whether the store should be small, but holds resources that only a close frees."""
         self._last_collision = -_READER_KEPT_S
         """When a read last found the write connection in use (monotonic seconds)."""
@@ -58,7 +58,7 @@ class OpenFiles:
         has_lock = self._lock is not None and (self.sizes is LARGE or self._lock.is_open)
         has_journal = self._applier.journals.is_on and self.sizes is LARGE
         connections = max(2, 2 * self._applier.open + reader_descriptors)
-        return 3 + connections + has_lock + has_journal + 3 * self.must_close
+        return 3 + connections + has_lock + has_journal + 3 * self._must_close
 
     @property
     def memory(self) -> int:
@@ -80,9 +80,13 @@ class OpenFiles:
     def set_sizes(self, sizes: CacheSizes) -> None:
         """Set the sizes of the caches, from the next commit or read on."""
         if sizes is not self.sizes:
-            self.must_close = sizes is SMALL and self.open
+            self._must_close = sizes is SMALL and self.open
         self.sizes = self._applier.file.sizes = self._readers.sizes = sizes
         self._applier.file.must_resize = True
+
+    def on_long_read(self) -> None:
+        """Note that a read has used a connection of its own; see `shrink`."""
+        self._must_close = self.sizes is SMALL
 
     def apply_sizes(self) -> bool:
         """Limit and measure the writer's caches if that is due; returns whether that was done."""
@@ -98,7 +102,7 @@ class OpenFiles:
         """
         if self.sizes is LARGE:
             return True
-        if self.must_close:
+        if self._must_close:
             return self.close_if_idle()
         if self.names.count > self.sizes.names:
             self.names = NameCache()
@@ -118,7 +122,7 @@ class OpenFiles:
         """As the leader: close the files until the next call, unless a read uses them."""
         self._before_close()
         if self._readers.close_if_idle():
-            self.configured = self.must_close = False
+            self.configured = self._must_close = False
             if self._applier.open and (self._is_replica or self.sizes is SMALL):
                 self._empty_wal()
             self._applier.close()

@@ -72,7 +72,7 @@ class Phases:
             return original(opened, *args)
 
     def _shrink(self, original: Any, store: OpenFiles) -> bool:
-        if not (store.must_close and store._applier.open):
+        if not (store._must_close and store._applier.open):
             return original(store)
         with self._phase("shrinking", lambda: not store.open):
             return original(store)
