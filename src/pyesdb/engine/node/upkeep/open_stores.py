@@ -288,7 +288,8 @@ class OpenStores:
         for runtime in due:
             if (account := self._open.get(runtime)) is None:
                 continue
-            is_busy = runtime.sizes is LARGE or runtime.operations >= account.operations + BUSY
+            is_large = runtime.files.sizes is LARGE
+            is_busy = is_large or runtime.operations >= account.operations + BUSY
             (urgent if is_busy or account.has_changed else self._lightly_used)[runtime] = None
         urgent.update(dict.fromkeys(islice(self._lightly_used, LIGHT_CHECKS_MAX)))
         for runtime in urgent:
