@@ -6,7 +6,7 @@ import os
 from collections.abc import Generator, Mapping
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeGuard
+from typing import TYPE_CHECKING, Any, Literal, TypeGuard, TypeVar
 
 import pyesdb  # for annotations: `get_type_hints` then loads EventTypes
 from pyesdb.api.sync.database import Database
@@ -28,7 +28,10 @@ _DEFAULT_TIMEOUT = float("15")
 """Compared by identity, because for a server `timeout=15` differs from omitting the argument."""
 
 
-def resolve_target(target: Any) -> Any:
+T = TypeVar("T")
+
+
+def resolve_target(target: T | None) -> T | str | None:
     """Return the target, or the environment's target if it is None."""
     if target is None:
         return os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR") or None
@@ -41,7 +44,7 @@ def is_address(target: object) -> TypeGuard[str]:
 
 
 def resolve_remote(
-    target: str, exclusive: object, durability: object, config: object, timeout: Any
+    target: str, exclusive: object, durability: object, config: object, timeout: object
 ) -> tuple[Address, float | None]:
     """Return a server's address, and the timeout if the caller passed one.
 
@@ -140,7 +143,7 @@ class Opening:
         self._entered = False
         self._database: AsyncDatabase | None = None
 
-    def __await__(self) -> Generator[Any, Any, AsyncDatabase]:
+    def __await__(self) -> Generator[object, None, AsyncDatabase]:
         return self._open().__await__()
 
     async def _open(self) -> AsyncDatabase:

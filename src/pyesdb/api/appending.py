@@ -2,7 +2,7 @@
 
 # pyright: reportPrivateUsage=false
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal
 from uuid import UUID
 
@@ -27,15 +27,19 @@ from pyesdb.model.states import StreamState
 from pyesdb.model.versions import ANY, NO_STREAM, Token
 
 _ANY = StreamState.ANY
+Items = NewEvent | list[object]
+"""One NewEvent, or a list of NewEvents and objects of registered classes."""
 
 
-def events_of(events: Any, stream: object, expected: object, types: EventEncoder | None) -> Any:
+def events_of(events: Any, stream: object, expected: object, types: EventEncoder | None) -> Items:
     """Return an append's events as a new list, or the event itself if it is a single NewEvent.
 
     An iterator is consumed only if the stream and its expected version are valid.
     """
     if events.__class__ is list:
         items = events.copy()
+    elif events.__class__ is NewEvent:
+        return events
     else:
         if types is None:
             target_of(stream, expected)
@@ -45,8 +49,8 @@ def events_of(events: Any, stream: object, expected: object, types: EventEncoder
 
 def append(
     store: Store,
-    stream: Any,
-    events: Any,
+    stream: str | None,
+    events: Items,
     expected: object,
     condition: object,
     command_id: object,
@@ -54,9 +58,10 @@ def append(
     types: Types | None = None,
 ) -> c.AppendEvents:
     """Build the command that appends a NewEvent, or a list of events, to one stream."""
-    is_single = events.__class__ is NewEvent
-    is_default = expected is _ANY and types is None and stream.__class__ is str
-    if is_single and is_default and stream[:1] != "$":  # one event cannot exceed a call's limits
+    is_single = isinstance(events, NewEvent)
+    is_default = expected is _ANY and types is None
+    # one event cannot exceed a call's limits
+    if is_single and is_default and type(stream) is str and stream[:1] != "$":
         part = c.stream_append(valid_stream(stream), ANY, [events._record])
     else:
         new_events = events if types is None else types.new_events(events, stream, command_id)
@@ -109,7 +114,9 @@ def append_many(
     return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
 
 
-def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, keep_ids: bool) -> c.StreamAppend:
+def _with_ids(
+    part: c.StreamAppend, place: Place, events: Items, *, keep_ids: bool
+) -> c.StreamAppend:
     """Return `part` with its final event ids. An event that was appended before gets a new id.
 
     With `keep_ids`, the call detects duplicates in another way, so all events keep their ids.
@@ -121,14 +128,14 @@ def _with_ids(part: c.StreamAppend, place: Place, events: Any, *, keep_ids: bool
 
 
 def _with_derived_ids(
-    part: c.StreamAppend, events: Any, effect_id: UUID, stream: str | None, offset: int
+    part: c.StreamAppend, events: Items, effect_id: UUID, stream: str | None, offset: int
 ) -> c.StreamAppend:
     records = derive_ids(_to_list(events), part.events, effect_id, stream, offset)
     return c.stream_append(part.stream, part.expected, records)
 
 
 def release_ids(
-    store: Store, command: c.AppendEvents, events: list[Any], command_id: object
+    store: Store, command: c.AppendEvents, events: Sequence[Items], command_id: object
 ) -> None:
     """Record a failed append, so a retry reuses its event ids. `events` has one item per part."""
     if is_effect_id(command_id):  # reusing these ids would make another append a duplicate
@@ -137,7 +144,7 @@ def release_ids(
         record_failure(_to_list(part_events), part.events, (store, part.stream))
 
 
-def _to_list(events: Any) -> list[Any]:
+def _to_list(events: Items) -> list[object]:
     return [events] if isinstance(events, NewEvent) else events
 
 
@@ -178,7 +185,7 @@ def _check_condition(condition: object, types: Types | None) -> c.Condition:
 def _check_tracking(tracking: object) -> tuple[str, int]:
     if not isinstance(tracking, tuple) or len(tracking) != 2:  # pyright: ignore[reportUnknownArgumentType]
         raise RequestError(f"tracking must be (source, position), not {tracking!r:.60}.")
-    pair: tuple[Any, Any] = tracking  # pyright: ignore[reportUnknownVariableType]
+    pair: tuple[object, object] = tracking  # pyright: ignore[reportUnknownVariableType]
     return check_label(pair[0], "tracking source"), check_int(pair[1], "tracking position")
 
 

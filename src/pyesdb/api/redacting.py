@@ -80,7 +80,7 @@ def _to_target(target: object) -> Selector | tuple[int, ...]:
     return tuple(islice(cast("Iterable[int]", target), limits.CONTROL_CALL_BYTES_MAX))
 
 
-def _encode_values(part: str, values: Any) -> Replacements:
+def _encode_values(part: str, values: object) -> Replacements:
     if values is None:
         return {}
     pairs = cast("Mapping[object, object]", values)

@@ -347,7 +347,7 @@ def save_subscription(
     select: object,
     after: object,
     exist_ok: object,
-    settings: Mapping[str, Any],
+    settings: Mapping[str, object],
     *,
     exclusive: object = False,
     custom: object = None,
@@ -371,7 +371,7 @@ def save_subscription(
 
 
 def update_subscription(
-    name: object, settings: Mapping[str, Any], custom: object = UNCHANGED
+    name: object, settings: Mapping[str, object], custom: object = UNCHANGED
 ) -> c.UpdateSubscription:
     """Build the command that changes a subscription's settings."""
     changes = check_settings(settings)
@@ -427,7 +427,7 @@ class UnparkSteps:
         fields = self._name, self._replay, positions, after, CLAIM_EVENTS_MAX
         return c.with_digest(c.Unpark, uuid7_bytes(), *fields)
 
-    def done(self, answer: Any) -> None:
+    def done(self, answer: tuple[int, int | None]) -> None:
         """Record the result of the last command."""
         count, self._after = answer
         self.count += count

@@ -6,7 +6,7 @@ import sys
 import warnings
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -27,7 +27,7 @@ class ExitCodeGroup(click.Group):
 
     def main(  # pyright: ignore[reportIncompatibleMethodOverride]  (click has overloads here)
         self, args: Sequence[str] | None = None, prog_name: str | None = None, **extra: Any
-    ) -> Any:
+    ) -> NoReturn:
         """Run one command line and exit."""
         _prepare_standard_streams()
         words = list(sys.argv[1:] if args is None else args)
@@ -60,7 +60,7 @@ class ExitCodeGroup(click.Group):
         """List the commands without importing them."""
         click.Group(commands=_COMMANDS.summaries()).format_commands(ctx, formatter)
 
-    def invoke(self, ctx: click.Context) -> Any:
+    def invoke(self, ctx: click.Context) -> object:
         """Run the command. A closed output pipe causes a quiet exit; click would exit with 1."""
         try:
             code = super().invoke(ctx)

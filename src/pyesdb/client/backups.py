@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 from uuid import uuid4
 
 from msgspec.structs import replace
@@ -178,7 +178,7 @@ def restore(
         _end_transfer(ask, transfer)
 
 
-def _read_parts(file: Any, source: Path) -> Iterator[files.Part]:
+def _read_parts(file: BinaryIO, source: Path) -> Iterator[files.Part]:
     offset = 0
     while True:
         with typed_errors(source):
@@ -204,7 +204,7 @@ def _check_outside_database(target: Path) -> None:
             raise RequestError(f"{target} is among a database's own files. Choose another path.")
 
 
-def run_transfer(ask: Ask, begin: Begin, request: Any, on_progress: OnProgress | None) -> Any:
+def run_transfer(ask: Ask, begin: Begin, request: Any, on_progress: OnProgress | None) -> object:
     """Run a backup or restore request, whose path refers to the client's machine."""
     if isinstance(request, BackUpStore):
         return back_up(ask, begin, request, on_progress)

@@ -13,10 +13,14 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.model.errors import WrongEventLoop
 from pyesdb.runtime.concurrency.threads import run_on_thread, spawn_thread
+
+if TYPE_CHECKING:
+    from _typeshed import FileDescriptorLike
+
 
 T = TypeVar("T")
 _Events = list[tuple[selectors.SelectorKey, int]]
@@ -66,7 +70,7 @@ class LoopThread:
                 )
             time.sleep(_POLL_S)
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run(self, work: Coroutine[object, None, T]) -> T:
         """Run a coroutine on the loop, and wait for its result."""
         future: Future[T] = asyncio.run_coroutine_threadsafe(work, self.loop)
         try:
@@ -85,7 +89,7 @@ class LoopThread:
         """Whether the thread has ended."""
         return not self._thread.is_alive()
 
-    def end_after(self, work: Coroutine[Any, Any, None]) -> None:
+    def end_after(self, work: Coroutine[object, None, None]) -> None:
         """Run a coroutine on the loop, and then end the thread, without blocking."""
         self._final_task = asyncio.run_coroutine_threadsafe(work, self.loop)
         self._final_task.add_done_callback(lambda _: self.loop.call_soon_threadsafe(self._end))
@@ -123,7 +127,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
         super().run_forever()
 
     def run_in_executor(  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, executor: object, func: Callable[..., T], *args: Any
+        self, executor: object, func: Callable[..., T], *args: object
     ) -> asyncio.Future[T]:
         """Call a function in a new greenlet. An executor would block until its thread starts."""
         result: Future[T] = Future()
@@ -159,13 +163,15 @@ class _NonBlockingSelector(selectors.BaseSelector):
             self._stop_loop()
         return events
 
-    def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+    def register(
+        self, fileobj: FileDescriptorLike, events: int, data: object = None
+    ) -> selectors.SelectorKey:
         return self._real.register(fileobj, events, data)
 
-    def unregister(self, fileobj: Any) -> selectors.SelectorKey:
+    def unregister(self, fileobj: FileDescriptorLike) -> selectors.SelectorKey:
         return self._real.unregister(fileobj)
 
-    def get_map(self) -> Mapping[Any, selectors.SelectorKey]:
+    def get_map(self) -> Mapping[FileDescriptorLike, selectors.SelectorKey]:
         return self._real.get_map()
 
     def close(self) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Generic, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -96,7 +96,7 @@ class RemoteStore:
         limit = self.timeout_s if timeout_s is None else timeout_s
         return self._call("command", codec.encode_command(command), limit, command.id)
 
-    def _query_call(self, query: q.Query[Any], timeout_s: float | None) -> OutgoingCall:
+    def _query_call(self, query: q.Query[T], timeout_s: float | None) -> OutgoingCall:
         limit = self.timeout_s if timeout_s is None else timeout_s
         latest = self.connection.reads_latest() and not isinstance(query, _FROM_ANY_REPLICA)
         latest = latest and not q.accepts_lag.get()
@@ -120,7 +120,7 @@ class RemoteStore:
         next_page = partial(q.ContinueRead, read, columns=True)
         return ReadAhead(self.connection, lambda state: self._query_call(next_page(state), None))
 
-    def _call_job(self, job: Job[Any]) -> OutgoingCall:
+    def _call_job(self, job: Job[T]) -> OutgoingCall:
         if job.CHANGES:
             self.connection.check_writable()
         return self._call("job", codec.encode_job(job), JOB_S)
@@ -167,7 +167,7 @@ class RemoteStore:
         answer = codec.decode_answer(request, value.body, self._origin)
         if isinstance(answer, _WITH_EVENTS):
             self._record_read(answer)
-        return cast(T, answer)
+        return answer
 
     def _record_append(self, command: Command, outcome: Appended) -> None:
         """Wake this process's followers, and record the last event to detect history changes."""

@@ -77,7 +77,7 @@ class KeySource:
         required = mapping.get("required")
         if "required" in mapping and not isinstance(required, bool):
             raise InvalidConfig("encryption.required must be true or false.")
-        value: Any = mapping[sources[0]]
+        value = mapping[sources[0]]
         lookup, location, fault = _READERS[sources[0]](value)
         return cls(lookup, location, required=required, given=value, fault=fault)
 
@@ -176,7 +176,7 @@ def _placeholder_error(pattern: str, valid: str, name: str) -> str:
     return ""
 
 
-def _file_reader(pattern: Any) -> Reader:
+def _file_reader(pattern: object) -> Reader:
     if not isinstance(pattern, (str, os.PathLike)) or not os.fspath(pattern):
         raise InvalidConfig('encryption.key_file must be a path such as "/keys/{store}.key".')
     setting = str(os.fspath(pattern))  # type: ignore[arg-type]  # pyright: ignore[reportUnknownArgumentType]
@@ -199,7 +199,7 @@ def _file_reader(pattern: Any) -> Reader:
     return lookup, f"{_FILE}{path}", fault
 
 
-def _variable_reader(pattern: Any) -> Reader:
+def _variable_reader(pattern: object) -> Reader:
     if not isinstance(pattern, str) or not pattern:
         raise InvalidConfig('encryption.key_env must be a name such as "KEY_{STORE}".')
 
@@ -214,13 +214,13 @@ def _variable_reader(pattern: Any) -> Reader:
     )
 
 
-def _function_reader(function: Any) -> Reader:
+def _function_reader(function: object) -> Reader:
     if not callable(function):
         raise InvalidConfig("encryption.key must be a function of the store id.")
     return function, "the function encryption.key", str
 
 
-_READERS: dict[str, Callable[[Any], Reader]] = {
+_READERS: dict[str, Callable[[object], Reader]] = {
     "key_file": _file_reader,
     "key_env": _variable_reader,
     "key": _function_reader,

@@ -51,7 +51,7 @@ _EXPECTED: dict[Kind, str] = {
 
 def check_serve_table(table: Mapping[str, Any], origin: str, folder: str) -> dict[str, Any]:
     """Check the table, and join its relative paths to `folder`. Raises InvalidConfig."""
-    options: dict[str, Any] = {}
+    options: dict[str, object] = {}
     for name, value in table.items():
         if name not in KINDS:
             misplaced = f"{name} is not a key of this table. Move its line above [{SERVE}]."

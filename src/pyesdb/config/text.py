@@ -9,7 +9,7 @@ import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Literal, get_args, get_origin, get_type_hints
 
 from pyesdb.model.config import ServerSettings
 from pyesdb.model.durations import Duration, to_datetime
@@ -145,7 +145,7 @@ def decode_file(data: bytes, errors: str = "strict") -> str:
     return data.decode("utf-16" if utf16 else "utf-8-sig", errors).replace("\r\n", "\n")
 
 
-def _infer_kind(name: str, hint: Any) -> Kind:
+def _infer_kind(name: str, hint: object) -> Kind:
     if hint == Duration:
         return "duration"
     if hint is bool:
@@ -168,7 +168,7 @@ def choices(name: str) -> tuple[str, ...]:
     return tuple(map(str, get_args(hint))) if get_origin(hint) is Literal else ()
 
 
-def parse(name: str, text: str) -> Any:
+def parse(name: str, text: str) -> object:
     """Parse a setting's text. A list is JSON or comma-separated. Raises InvalidConfig."""
     match KINDS[name]:
         case "duration":
@@ -187,7 +187,7 @@ def parse(name: str, text: str) -> Any:
             return text
 
 
-def _parse_list(name: str, text: str) -> Any:
+def _parse_list(name: str, text: str) -> object:
     if text.lstrip().startswith("["):
         try:
             return json.loads(text)

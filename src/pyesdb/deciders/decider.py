@@ -63,16 +63,16 @@ class Decider(Generic[S]):
         return f"Decider(initial={self.initial!r}, evolve={self.evolve!r})"
 
 
-def _is_async_or_generator(function: Any) -> bool:
+def _is_async_or_generator(function: object) -> bool:
     """Return True if a call returns a coroutine or a generator instead of a state."""
     while isinstance(function, partial):
-        function = cast("partial[Any]", function).func
+        function = function.func
     checks = inspect.iscoroutinefunction, inspect.isasyncgenfunction, inspect.isgeneratorfunction
-    call = getattr(cast("type[Any]", type(function)), "__call__", None)  # noqa: B004
+    call = getattr(type(function), "__call__", None)  # noqa: B004
     return any(check(candidate) for check in checks for candidate in (function, call))
 
 
-def is_first_warning(decider: Decider[Any]) -> bool:
+def is_first_warning(decider: Decider[S]) -> bool:
     """Return True at the first call for a decider."""
     has_warned, decider._has_warned = decider._has_warned, True  # pyright: ignore[reportPrivateUsage]
     return not has_warned

@@ -23,7 +23,7 @@ _NAME_MAX = 120
 _SchemaOf = Callable[[Any], dict[str, Any]]
 
 
-def legacy_sources(evolve: Callable[..., Any], kinds: dict[str, Any]) -> list[str]:
+def legacy_sources(evolve: Callable[..., object], kinds: Mapping[str, object]) -> list[str]:
     """Return the sources under which 0.1.0 stored these states, on this version of Python.
 
     The first source assumes msgspec 0.22, and the second assumes the installed msgspec.
@@ -31,7 +31,9 @@ def legacy_sources(evolve: Callable[..., Any], kinds: dict[str, Any]) -> list[st
     return [_source_name(evolve, kinds, schema) for schema in (legacy_schema, msgspec.json.schema)]
 
 
-def _source_name(evolve: Callable[..., Any], kinds: dict[str, Any], schema_of: _SchemaOf) -> str:
+def _source_name(
+    evolve: Callable[..., object], kinds: Mapping[str, object], schema_of: _SchemaOf
+) -> str:
     function = function_of(evolve)
     name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
     digest = blake2b(digest_size=8)
@@ -40,7 +42,9 @@ def _source_name(evolve: Callable[..., Any], kinds: dict[str, Any], schema_of: _
     return f"{name[-_NAME_MAX:]}/{digest.hexdigest()}"
 
 
-def _digest_parts(function: Any, kinds: dict[str, Any], schema_of: _SchemaOf) -> Iterator[bytes]:
+def _digest_parts(
+    function: object, kinds: Mapping[str, object], schema_of: _SchemaOf
+) -> Iterator[bytes]:
     for name, kind in sorted(kinds.items()):
         yield name.encode()
         yield _schema_text(kind, schema_of).encode()
@@ -49,7 +53,7 @@ def _digest_parts(function: Any, kinds: dict[str, Any], schema_of: _SchemaOf) ->
         yield from bytecode(code)
 
 
-def _layer_parts(evolve: Any, function: Any) -> Iterator[bytes]:
+def _layer_parts(evolve: object, function: object) -> Iterator[bytes]:
     """Yield the code of the decorators around the function, and the inputs of each layer.
 
     The inputs are a bound object, defaults, the arguments of a partial, closure values, and the
@@ -57,8 +61,7 @@ def _layer_parts(evolve: Any, function: Any) -> Iterator[bytes]:
     """
     for layer in _unwrap_layers(evolve):
         if isinstance(layer, partial):
-            wrapper = cast("partial[Any]", layer)
-            yield from _encode_values([*wrapper.args, *sorted(wrapper.keywords.items())])
+            yield from _encode_values([*layer.args, *sorted(layer.keywords.items())])
             continue
         call = _underlying_function(layer)
         if call is not function:
@@ -67,89 +70,89 @@ def _layer_parts(evolve: Any, function: Any) -> Iterator[bytes]:
             getattr(layer, "__self__", None if layer is function else layer)
         )
         yield from _encode_values(getattr(call, "__defaults__", None) or ())
-        keyword_defaults: dict[str, Any] = getattr(call, "__kwdefaults__", None) or {}
+        keyword_defaults: dict[str, object] = getattr(call, "__kwdefaults__", None) or {}
         yield from _encode_values(sorted(keyword_defaults.items()))
         cells = _closure_values(call)
         yield from _encode_values(cells)
         yield from _dispatch_parts(layer, cells)
 
 
-def _attribute_parts(owner: Any) -> Iterator[bytes]:
-    attributes: dict[str, Any] = getattr(owner, "__dict__", {})
+def _attribute_parts(owner: object) -> Iterator[bytes]:
+    attributes: dict[str, object] = getattr(owner, "__dict__", {})
     yield from _encode_values(sorted((k, v) for k, v in attributes.items() if k[:2] != "__"))
 
 
-def _closure_values(function: Any) -> list[Any]:
+def _closure_values(function: object) -> list[object]:
     """Return the values in a function's closure."""
-    values: list[Any] = []
+    values: list[object] = []
     for cell in getattr(function, "__closure__", None) or ():
         with suppress(ValueError):  # the cell is empty
             values.append(cell.cell_contents)
     return values
 
 
-def _dispatch_parts(layer: Any, cells: list[Any]) -> Iterator[bytes]:
+def _dispatch_parts(layer: object, cells: list[object]) -> Iterator[bytes]:
     """Yield a singledispatch's functions, by class. A method has its object in its closure."""
-    registry: Any = getattr(layer, "registry", None)
-    method: Any = getattr(getattr(layer, "register", None), "__self__", None)
+    registry = getattr(layer, "registry", None)
+    method = getattr(getattr(layer, "register", None), "__self__", None)
     if isinstance(method, singledispatchmethod):
-        registry = cast("Any", method).dispatcher.registry
+        registry = cast("singledispatchmethod[object]", method).dispatcher.registry
         for owner in cells:
             if owner is not method and not isinstance(owner, (type, FunctionType)):
                 yield from _attribute_parts(owner)
     if not isinstance(registry, Mapping):
         return
-    functions = cast("Mapping[type, Any]", registry)
+    functions = cast("Mapping[type, object]", registry)
     for cls in sorted(functions, key=name_of):
         function = function_of(functions[cls])
         yield name_of(cls).encode()
         yield from _encode_values([function, *_closure_values(function)])
 
 
-def _encode_values(values: Iterable[Any]) -> Iterator[bytes]:
+def _encode_values(values: Iterable[object]) -> Iterator[bytes]:
     """Yield plain values, and the bytecode of functions. Other objects have no stable form."""
     for value in values:
         code = getattr(value, "__code__", None)
         if isinstance(value, tuple):
-            yield from _encode_values(cast("tuple[Any, ...]", value))
+            yield from _encode_values(cast("tuple[object, ...]", value))
         elif isinstance(code, CodeType):
             yield from bytecode(code)
         elif value is None or isinstance(value, (str, bytes, int, float)):
             yield repr(value).encode()
 
 
-def _schema_text(kind: Any, schema_of: _SchemaOf) -> str:
+def _schema_text(kind: object, schema_of: _SchemaOf) -> str:
     schema = getattr(kind, "model_json_schema", None)
     try:
-        document: Any = schema() if callable(schema) else schema_of(kind)
+        document = schema() if callable(schema) else schema_of(kind)
     except (TypeError, NameError, AttributeError):
         return repr(getattr(kind, "__annotations__", kind))
     return encoding.encode(document, "the schema").decode()
 
 
-def _unwrap_layers(evolve: Any) -> Iterator[Any]:
+def _unwrap_layers(evolve: object) -> Iterator[object]:
     """Yield `evolve` and the functions that it wraps (partials, decorators), outermost first."""
     while True:
         yield evolve
         if isinstance(evolve, partial):
-            evolve = cast("partial[Any]", evolve).func
+            evolve = evolve.func
         elif hasattr(evolve, "__wrapped__"):
-            evolve = evolve.__wrapped__
+            evolve = getattr(evolve, "__wrapped__", None)
         else:
             return
 
 
-def function_of(evolve: Any) -> Any:
+def function_of(evolve: object) -> object:
     """Return the function inside partials, decorators, a bound method or a callable object."""
     *_, inner = _unwrap_layers(evolve)
     return _underlying_function(inner)
 
 
-def _underlying_function(layer: Any) -> Any:
+def _underlying_function(layer: object) -> object:
     """Return the function of a bound method or a callable object."""
     layer = getattr(layer, "__func__", layer)
     if not hasattr(layer, "__code__") and not isinstance(layer, type):
-        layer = getattr(cast("Any", type(layer)), "__call__", layer)  # noqa: B004
+        layer = getattr(type(layer), "__call__", layer)  # noqa: B004
     return layer
 
 
@@ -181,7 +184,9 @@ def _classes_in(part: object, seen: set[int]) -> Iterator[Any]:
         yield part
     if isinstance(part, (inspect.Type, inspect.Field)):
         for value in msgspec.structs.astuple(part):
-            for inner in cast("tuple[Any, ...]", value if isinstance(value, tuple) else (value,)):
+            for inner in (
+                cast("tuple[object, ...]", value) if isinstance(value, tuple) else (value,)
+            ):
                 if isinstance(inner, (inspect.Type, inspect.Field)):
                     yield from _classes_in(inner, seen)
 
@@ -201,7 +206,7 @@ def _downgrade_definition(definition: dict[str, Any], info: Any) -> None:
         definition |= {"prefixItems": []} | {key: definition.pop(key) for key in later}
 
 
-def _drop_enum_property_names(part: Any) -> None:
+def _drop_enum_property_names(part: object) -> None:
     """Recursively remove `propertyNames` from schemas of dicts with literal or enum keys."""
     if isinstance(part, dict):
         schema = cast("dict[str, Any]", part)
@@ -210,5 +215,5 @@ def _drop_enum_property_names(part: Any) -> None:
         ):
             del schema["propertyNames"]
         part = list(schema.values())
-    for inner in cast("list[Any]", part if isinstance(part, list) else []):
+    for inner in cast("list[object]", part) if isinstance(part, list) else ():
         _drop_enum_property_names(inner)

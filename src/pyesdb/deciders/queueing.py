@@ -6,27 +6,34 @@ So the queue needs no lock, and a call may stop waiting at any time.
 
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
-from typing import Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from pyesdb.platform.forks import on_fork
 
-_tails: dict[Hashable, "QueueTicket"] = {}
+if TYPE_CHECKING:
+    import asyncio
+    import threading
+
+
+E = TypeVar("E", bound="threading.Event | asyncio.Event")
+
+_tails: dict[Hashable, "QueueTicket[Any]"] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
 on_fork(after_in_child=_tails.clear)
-_current_ticket: ContextVar["QueueTicket | None"] = ContextVar("joined", default=None)
+_current_ticket: ContextVar["QueueTicket[Any] | None"] = ContextVar("joined", default=None)
 """The last ticket with which this thread or task has joined a queue."""
 
 
-class QueueTicket:
+class QueueTicket(Generic[E]):
     """A call's place in the queue for `key`. `new_event` creates a threading or asyncio Event."""
 
-    def __init__(self, key: Hashable, new_event: Callable[[], Any]) -> None:
+    def __init__(self, key: Hashable, new_event: Callable[[], E]) -> None:
         self._key = key
         self._new_event = new_event
-        self._left_event: Any = None
+        self._left_event: E | None = None
         self._number = 0
 
-    def join(self, *, conflicted: bool) -> Any:
+    def join(self, *, conflicted: bool) -> E | None:
         """Join the queue if it exists or the call has had a conflict, unless already queued.
 
         A call from the `decide` of a queued call joins no queue, or it could wait for its caller.
@@ -35,7 +42,8 @@ class QueueTicket:
         previous = _tails.get(self._key) if _tails else None
         if self._left_event is not None or not (previous or conflicted):
             return None
-        if (outer := _current_ticket.get()) and not outer._left_event.is_set():
+        outer = _current_ticket.get()
+        if outer and outer._left_event and not outer._left_event.is_set():
             return None
         _current_ticket.set(self)
         self._left_event, self._number = self._new_event(), previous._number + 1 if previous else 0

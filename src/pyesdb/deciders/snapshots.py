@@ -83,7 +83,7 @@ class SnapshotCodec(Generic[S]):
         """The sources under which 0.1.0 stored snapshots of the same states."""
         return legacy_sources(self._evolve, self._kinds)
 
-    def metadata(self, types: Iterable[str] | None) -> dict[str, Any]:
+    def metadata(self, types: Iterable[str] | None) -> dict[str, object]:
         """Return snapshot metadata for these event types, or {} if the types are unknown."""
         if types is None:
             return {}
@@ -94,7 +94,7 @@ class SnapshotCodec(Generic[S]):
         """Return True if the snapshot's events would produce the same state today."""
         if snapshot.source == self.source or snapshot.source in self.legacy_sources:
             return True
-        types: Any = snapshot.metadata.get("types")
+        types: object = snapshot.metadata.get("types")
         if not isinstance(types, list) or not snapshot.source.startswith(f"{self._name}/"):
             return False
         return snapshot.metadata.get("made_by") == self._digest_for(map(str, types))  # pyright: ignore[reportUnknownArgumentType]
@@ -106,7 +106,7 @@ class SnapshotCodec(Generic[S]):
 
     # -- states and their data
 
-    def data(self, state: S) -> dict[str, Any]:
+    def data(self, state: S) -> dict[str, object]:
         """Encode a state. Raises RequestError if it would decode to a different state."""
         kind = type(state).__name__
         if kind not in self._kinds:
@@ -115,7 +115,7 @@ class SnapshotCodec(Generic[S]):
                 f"The state is a {name_of(type(state))}, but the type for snapshots is {names}: "
                 "annotate evolve with its return type."
             )
-        data = {"kind": kind, "state": state}
+        data: dict[str, object] = {"kind": kind, "state": state}
         encoded = encoding.encode(data, "the state")
         copy = self._decode_state(encoded)
         if copy != state and not _encodes_alike(copy, state, encoded):
@@ -150,14 +150,14 @@ def _encodes_alike(decoded: object, state: object, encoded: bytes) -> bool:
     return encoding.encode(data, "the state") == encoded
 
 
-def _state_classes(initial_state: object, evolve: Callable[..., Any]) -> dict[str, Any]:
+def _state_classes(initial_state: object, evolve: Callable[..., object]) -> dict[str, Any]:
     """Return the classes in evolve's return annotation and the initial state's class, by name."""
     try:
-        hint: Any = get_type_hints(function_of(evolve)).get("return")
+        hint = get_type_hints(function_of(evolve)).get("return")
     except (NameError, TypeError, AttributeError):
         hint = None
     members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
-    kinds: dict[str, Any] = {}
+    kinds: dict[str, object] = {}
     for member in members:
         cls = get_origin(member) or member
         if isinstance(cls, type) and cls is not object:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -54,7 +54,7 @@ class TypedSource:
         """The store's cache of stream and type names, which is replaced after an idle period."""
         return self._runtime.names
 
-    def ask_short(self, question: Callable[[Reader], Any]) -> Any:
+    def ask_short(self, question: Callable[[Reader], T]) -> T:
         """Run a function with a read connection."""
         return self._runtime.ask_short(question)
 

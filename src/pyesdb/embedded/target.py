@@ -74,7 +74,7 @@ def open_target(
     read_only: bool,
     exclusive: bool,
     durability: str,
-    timeout: Any,
+    timeout: object,
     config: Config | None,
     replication: Replication | None = None,
     taking_over: bool = False,

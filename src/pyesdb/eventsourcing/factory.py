@@ -236,7 +236,7 @@ class PyesdbFactory(
         return self._check_subclass(resolve_topic(topic), default) if topic else default
 
     @staticmethod
-    def _check_subclass(candidate: Any, base: type[R]) -> type[R]:
+    def _check_subclass(candidate: object, base: type[R]) -> type[R]:
         if not (isinstance(candidate, type) and issubclass(candidate, base)):
             raise ProgrammingError(f"{candidate!r} must be a subclass of {base.__name__}.")
         return candidate

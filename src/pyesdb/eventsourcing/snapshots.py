@@ -6,7 +6,6 @@ log, `pyesdb snapshot list` shows them, they are deleted with their stream, and 
 """
 
 from collections.abc import Sequence
-from typing import Any
 from uuid import UUID
 
 from eventsourcing.persistence import (
@@ -35,7 +34,7 @@ class PyesdbSnapshotRecorder(PyesdbRecorder, AggregateRecorder):
 
     @translate_errors
     def insert_events(
-        self, stored_events: Sequence[StoredEvent], **kwargs: Any
+        self, stored_events: Sequence[StoredEvent], **kwargs: object
     ) -> Sequence[int] | None:
         """Record one snapshot of a saved aggregate.
 

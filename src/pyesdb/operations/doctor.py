@@ -57,7 +57,7 @@ def doctor(
 
 def _run_checks(
     target: str | os.PathLike[str] | None,
-    config: Mapping[str, Any] | str | os.PathLike[str] | None,
+    config: Mapping[str, object] | str | os.PathLike[str] | None,
     environ: Mapping[str, str],
     on_progress: Callable[[int, int], None] | None,
 ) -> Iterator[Finding]:

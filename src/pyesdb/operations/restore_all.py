@@ -280,7 +280,7 @@ class Restore(CatalogRestore):
             super()._warn_catalog_skipped()
 
 
-def _has_same_effect(actual: dict[str, Any], recorded: dict[str, Any]) -> bool:
+def _has_same_effect(actual: Mapping[str, object], recorded: Mapping[str, object]) -> bool:
     """True if a template equals the recorded one, except for settings that a restore may drop."""
     dropped = {*CLUSTER_SINCE, "durability"} - actual.keys()
     expected = {name: value for name, value in recorded.items() if name not in dropped}

@@ -73,7 +73,7 @@ def describe_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore
     info = db.list_stores(prefix=store_id)[store_id]
     events = list(db.audit(after=info.incarnation - 1, store_id=store_id))
     created = [event.json() for event in events if event.position == info.incarnation]
-    origin: dict[str, Any] = created[0].get(ORIGIN, {}) if created else {}
+    origin: dict[str, object] = created[0].get(ORIGIN, {}) if created else {}
     is_same_store = origin.get("incarnation") == wanted.incarnation
     is_same_time = origin.get("chain") == wanted.chain or (
         bool(wanted.source) and origin.get("source") == wanted.source

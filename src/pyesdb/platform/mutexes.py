@@ -6,7 +6,7 @@ return of an `__enter__` written in C and the start of the block, and then never
 
 import sys
 import threading
-from typing import Any, cast
+from typing import cast
 
 _NEEDS_GUARD = sys.version_info >= (3, 14)
 
@@ -32,7 +32,7 @@ class SignalSafeLock:
 
     __slots__ = ("__exit__", "_acquisitions", "_lock", "acquire", "release")
 
-    def __init__(self, lock: Any) -> None:
+    def __init__(self, lock: "threading.Lock | threading.RLock") -> None:
         self._lock = lock
         self._acquisitions = iter(lock.acquire, None)
         self.acquire, self.release, self.__exit__ = lock.acquire, lock.release, lock.__exit__
@@ -41,5 +41,5 @@ class SignalSafeLock:
         for _ in self._acquisitions:
             return
 
-    def __getattr__(self, name: str) -> Any:
+    def __getattr__(self, name: str) -> object:
         return getattr(self._lock, name)

@@ -4,7 +4,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import pyesdb
 from pyesdb.platform.forks import leak
@@ -26,7 +26,7 @@ FORGET_PAUSE_S = 0.03
 class StepRunner(Protocol):
     """Runs steps in the read model: directly, or on their own thread."""
 
-    async def __call__(self, step: Coroutine[Any, Any, T]) -> T: ...  # noqa: D102
+    async def __call__(self, step: Coroutine[object, None, T]) -> T: ...  # noqa: D102
 
 
 class ModelAccess:
@@ -67,7 +67,7 @@ class ModelAccess:
         """Close the read model. Safe to call again after an interrupt."""
         await self._do(self._shield(self._model.close()))
 
-    async def _shield(self, step: Coroutine[Any, Any, T]) -> T | None:
+    async def _shield(self, step: Coroutine[object, None, T]) -> T | None:
         """Run a step to completion, because other connections may be waiting for it.
 
         A child that was forked in a handler skips it, because its parent continues the transaction.

@@ -10,13 +10,17 @@ transaction whose commit failed, and the drivers' own methods differ.
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pyesdb
 from pyesdb.projections import locks, postgres, sqlite
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, iter_causes, pause
+from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, Row, iter_causes, pause
 from pyesdb.projections.store_files import refuse_store_file
 from pyesdb.runtime.concurrency.blocking import resolve
+
+if TYPE_CHECKING:
+    from sqlalchemy import TextClause
+
 
 _TRANSACTION_ID = "SELECT txid_current()"
 _BEGIN, _COMMIT, _ROLLBACK = "BEGIN IMMEDIATE", "COMMIT", "ROLLBACK"
@@ -77,7 +81,7 @@ class AlchemyModel:
         event.listen(self._sync_connection, "commit", self._refuse_transaction_end)
         event.listen(self._sync_connection, "rollback", self._refuse_transaction_end)
 
-    def _refuse_transaction_end(self, _: Any) -> None:
+    def _refuse_transaction_end(self, _: object) -> None:
         if self._guarding:
             raise pyesdb.RequestError(HINT)
 
@@ -303,17 +307,17 @@ class AlchemyModel:
         except SQLAlchemyError:  # the connection is lost, and the transaction with it
             await resolve(self._connection.invalidate())
 
-    async def execute(self, statement: str, **values: Any) -> int:
+    async def execute(self, statement: str, **values: object) -> int:
         """See `ReadModel.execute`."""
         return int(
             (await resolve(self._connection.execute(_text_clause(statement), values))).rowcount
         )
 
-    async def fetch(self, statement: str, **values: Any) -> Any:
+    async def fetch(self, statement: str, **values: object) -> Any:
         """See `ReadModel.fetch`."""
         return (await resolve(self._connection.execute(_text_clause(statement), values))).fetchone()
 
-    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+    async def fetch_all(self, statement: str, **values: object) -> Sequence[Row]:
         """See `ReadModel.fetch_all`."""
         return (await resolve(self._connection.execute(_text_clause(statement), values))).fetchall()
 
@@ -361,7 +365,7 @@ def _sqlite_path(connection: Any) -> str:
 
 
 @cache
-def _text_clause(statement: str) -> Any:
+def _text_clause(statement: str) -> "TextClause":
     from sqlalchemy import text
 
     return text(statement)

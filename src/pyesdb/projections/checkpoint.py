@@ -8,16 +8,14 @@ projector writes its own, so a projector that lost its lock unnoticed cannot cha
 import os
 import socket
 import uuid
-from collections.abc import Sequence
 from enum import IntEnum
 from functools import cache
-from typing import Any
 
 import msgspec
 
 import pyesdb
 from pyesdb.projections.failures import KnownFailure, decode_failure, encode_failure
-from pyesdb.projections.readmodel import ReadModel
+from pyesdb.projections.readmodel import ReadModel, Row
 from pyesdb.projections.selections import Uses, decode_uses, encode_uses
 
 TABLE = "pyesdb_checkpoint"
@@ -124,7 +122,7 @@ class CheckpointRow(msgspec.Struct, frozen=True):
         return self.failure is not None and self.failure.kind == "lost"
 
 
-def to_row(values: Sequence[Any]) -> CheckpointRow:
+def to_row(values: Row) -> CheckpointRow:
     """Decode a row of `SELECT_ROWS`."""
     store_id, incarnation, created, position, owner, version, selections, built, failure = values
     return CheckpointRow(

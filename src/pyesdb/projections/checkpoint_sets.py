@@ -4,7 +4,6 @@ Lists are passed as lines of one text, because every driver binds a text in the 
 """
 
 from collections.abc import Iterable, Sequence
-from typing import Any
 
 import msgspec
 
@@ -18,7 +17,7 @@ from pyesdb.projections.checkpoint import (
     for_layout,
     to_row,
 )
-from pyesdb.projections.readmodel import POSTGRES, SQLITE, ReadModel
+from pyesdb.projections.readmodel import POSTGRES, SQLITE, ReadModel, Row
 
 Rows = dict[str, CheckpointRow]
 """Checkpoints by the id of their store."""
@@ -83,7 +82,7 @@ class CheckpointSet:
             return {}
         if model.dialect is SQLITE:
             query = for_layout(READ_ONE, self.layout)
-            rows: list[Sequence[Any]] = []
+            rows: list[Row] = []
             for store_id in store_ids:
                 rows += await model.fetch_all(query, name=name, store=store_id)
             return _to_rows(rows)
@@ -136,5 +135,5 @@ def _lines(values: Iterable[str | int]) -> str:
     return "\n".join(map(str, values))
 
 
-def _to_rows(rows: Iterable[Sequence[Any]]) -> Rows:
+def _to_rows(rows: Iterable[Row]) -> Rows:
     return {row[0]: to_row(row) for row in rows}

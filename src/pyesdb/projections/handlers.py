@@ -52,7 +52,7 @@ class HandlerRunner:
         """Call a handler once for all events. If it fails, undo its changes and return False."""
         model, first = self._model, events[0]
 
-        def call(tx: Any, _first: pyesdb.RecordedEvent) -> Any:
+        def call(tx: object, _first: pyesdb.RecordedEvent) -> object:
             return handler.function(tx, events.copy())
 
         await model.execute("SAVEPOINT pyesdb_batch")

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable
 from contextlib import AsyncExitStack
 from math import inf
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple, TypeVar
 
 from pyesdb.platform.forks import leak
 from pyesdb.platform.mutexes import new_lock
@@ -147,7 +147,7 @@ class ModelCache:
         self,
         key: ModelKey,
         target: Target,
-        transaction: Callable[[OpenModel], Coroutine[Any, Any, T]],
+        transaction: Callable[[OpenModel], Coroutine[object, None, T]],
         caller: Stoppable,
     ) -> T:
         """Run one transaction, on a thread if it would block the event loop.
@@ -162,7 +162,7 @@ class ModelCache:
                 await self._close(surplus)
 
     async def _run(
-        self, key: ModelKey, step: Coroutine[Any, Any, T], caller: Stoppable | None
+        self, key: ModelKey, step: Coroutine[object, None, T], caller: Stoppable | None
     ) -> T:
         if not self._is_async or key.kind == "postgres":
             return await step
@@ -172,7 +172,7 @@ class ModelCache:
         return await steps(step)
 
     async def _transact(
-        self, entry: _Entry, transaction: Callable[[OpenModel], Coroutine[Any, Any, T]]
+        self, entry: _Entry, transaction: Callable[[OpenModel], Coroutine[object, None, T]]
     ) -> T:
         if not entry.mutex.acquire(timeout=sqlite.BUSY_S):  # only a path has several users
             raise ModelInUseError

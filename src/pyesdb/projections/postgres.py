@@ -16,7 +16,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb.projections import locks
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, iter_causes, pause
+from pyesdb.projections.readmodel import IN_USE, POSTGRES, Row, iter_causes, pause
 from pyesdb.projections.sessions import LockSession, check_alive, plain_cursor, session_for
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 
@@ -58,7 +58,7 @@ def expect_release(key: int) -> None:
     _release_deadlines[key] = time.monotonic() + RELEASE_S
 
 
-async def try_lock(fetch: Callable[..., Awaitable[Any]], key: int, *, blocking: bool) -> bool:
+async def try_lock(fetch: Callable[..., Awaitable[Row]], key: int, *, blocking: bool) -> bool:
     """Try to take a lock. Wait for it only if a closed connection of this process may hold it."""
     deadline = _release_deadlines.pop(key, 0.0)
     while not (await fetch(TRY_LOCK, key=key))[0]:
@@ -180,7 +180,7 @@ class PostgresModel:
             return False
         return not self._interrupted
 
-    async def _run_standalone(self, statement: str, **values: Any) -> Any:
+    async def _run_standalone(self, statement: str, **values: object) -> Any:
         """Run one statement. Without autocommit it opens a transaction, which is ended here."""
         idle = self._connection.info.transaction_status == driver().pq.TransactionStatus.IDLE
         self._interrupted = True
@@ -280,19 +280,19 @@ class PostgresModel:
             raise
         self._interrupted = False
 
-    async def execute(self, statement: str, **values: Any) -> int:
+    async def execute(self, statement: str, **values: object) -> int:
         """See `ReadModel.execute`."""
         cursor = plain_cursor(self._connection)
         await resolve(cursor.execute(_to_psycopg(statement), values))
         return int(cursor.rowcount)
 
-    async def fetch(self, statement: str, **values: Any) -> Any:
+    async def fetch(self, statement: str, **values: object) -> Any:
         """See `ReadModel.fetch`."""
         cursor = plain_cursor(self._connection)
         await resolve(cursor.execute(_to_psycopg(statement), values))
         return await resolve(cursor.fetchone())
 
-    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+    async def fetch_all(self, statement: str, **values: object) -> Sequence[Row]:
         """See `ReadModel.fetch_all`."""
         cursor = plain_cursor(self._connection)
         await resolve(cursor.execute(_to_psycopg(statement), values))

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import pyesdb
 from pyesdb.projections.access import ModelAccess, StepRunner
@@ -95,7 +95,7 @@ class ProjectorCall(ModelAccess):
                         if not await self._do(self._reclaim()):
                             raise
 
-    async def _retry_outages(self, step: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def _retry_outages(self, step: Callable[[], Coroutine[object, None, T]]) -> T:
         """Repeat a step until the store's server answers; raises _StoppedError after a stop.
 
         This needs no pause, because each call that fails has waited for the server.
@@ -290,7 +290,7 @@ class ProjectorCall(ModelAccess):
         `waits`: whether to wait for an unreachable server.
         """
 
-        async def call_store(call: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        async def call_store(call: Callable[[], Coroutine[object, None, T]]) -> T:
             return await (self._retry_outages(call) if waits else call())
 
         self._history = await call_store(self._origin.history)

@@ -7,6 +7,8 @@ from typing import Any, Protocol
 
 IN_USE = "The connection has an open transaction: commit or roll it back."
 PAUSE_S = 0.01
+Row = Sequence[Any]
+"""A row from a database driver."""
 
 
 @dataclass(frozen=True)
@@ -117,15 +119,15 @@ class ReadModel(Protocol):
         """Roll back any open transaction. Never raises, so as not to hide the original error."""
         ...
 
-    async def execute(self, statement: str, **values: Any) -> int:
+    async def execute(self, statement: str, **values: object) -> int:
         """Run a statement with named parameters. Returns the number of changed rows."""
         ...
 
-    async def fetch(self, statement: str, **values: Any) -> Any:
+    async def fetch(self, statement: str, **values: object) -> Any:
         """Run a query with named parameters, and return its first row or None."""
         ...
 
-    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+    async def fetch_all(self, statement: str, **values: object) -> Sequence[Row]:
         """Run a query with named parameters, and return its rows."""
         ...
 

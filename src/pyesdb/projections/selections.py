@@ -7,7 +7,6 @@ checkpoint past the events that only the other handles. This module performs no 
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any
 
 import msgspec
 
@@ -26,7 +25,7 @@ class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
     def handles(self, event: pyesdb.RecordedEvent) -> bool:
         """Whether the event reaches a handler."""
 
-        def document() -> Any:
+        def document() -> object:
             try:
                 return event.json()
             except pyesdb.InvalidEvent:

@@ -109,7 +109,7 @@ def plain_cursor(connection: Any) -> Any:
     return connection.cursor(row_factory=tuple_row)
 
 
-async def _fetch_value(connection: Any, statement: str, *values: object) -> Any:
+async def _fetch_value(connection: Any, statement: str, *values: object) -> object:
     cursor = plain_cursor(connection)
     await resolve(cursor.execute(statement, values))
     return (await resolve(cursor.fetchone()))[0]

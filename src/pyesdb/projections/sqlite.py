@@ -20,7 +20,7 @@ from typing import Any
 import pyesdb
 from pyesdb.platform.files import remove_file
 from pyesdb.projections import inherited, locks
-from pyesdb.projections.readmodel import IN_USE, SQLITE, pause
+from pyesdb.projections.readmodel import IN_USE, SQLITE, Row, pause
 from pyesdb.projections.store_files import refuse_store_file, remember_read_model
 
 log = logging.getLogger(__name__)
@@ -335,17 +335,17 @@ class SqliteModel:
             self.tx.execute(_ROLLBACK)
         self._begun = False
 
-    async def execute(self, statement: str, **values: Any) -> int:
+    async def execute(self, statement: str, **values: object) -> int:
         """See `ReadModel.execute`."""
         return self.tx.execute(statement, values).rowcount
 
-    async def fetch(self, statement: str, **values: Any) -> Any:
+    async def fetch(self, statement: str, **values: object) -> Any:
         """See `ReadModel.fetch`."""
         cursor = self.tx.cursor()
         cursor.row_factory = None  # override any row factory on the caller's connection
         return cursor.execute(statement, values).fetchone()
 
-    async def fetch_all(self, statement: str, **values: Any) -> Sequence[Any]:
+    async def fetch_all(self, statement: str, **values: object) -> Sequence[Row]:
         """See `ReadModel.fetch_all`."""
         cursor = self.tx.cursor()
         cursor.row_factory = None

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import Executor
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.runtime.concurrency.blocking import finish
@@ -25,11 +25,11 @@ class ShieldedSteps:
         self.work: Stoppable | None = None
         self._longest_s = longest_s
 
-    def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
+    def start(self, step: Coroutine[object, None, T]) -> "asyncio.Future[T]":
         """Start a step."""
         return asyncio.ensure_future(step)
 
-    async def __call__(self, step: Coroutine[Any, Any, T]) -> T:
+    async def __call__(self, step: Coroutine[object, None, T]) -> T:
         """Run a step to completion."""
         future = self.start(step)
         try:
@@ -40,7 +40,7 @@ class ShieldedSteps:
             await self._wait_until_done(future)
             raise
 
-    async def _wait_until_done(self, future: "asyncio.Future[Any]") -> None:
+    async def _wait_until_done(self, future: "asyncio.Future[T]") -> None:
         loop = asyncio.get_running_loop()
         end = None if self._longest_s is None else loop.time() + self._longest_s
         while not future.done():
@@ -63,7 +63,7 @@ class ThreadedSteps(ShieldedSteps):
         super().__init__()
         self._threads = threads
 
-    def start(self, step: Coroutine[Any, Any, T]) -> "asyncio.Future[T]":
+    def start(self, step: Coroutine[object, None, T]) -> "asyncio.Future[T]":
         """See `ShieldedSteps.start`."""
         context = copy_context()  # the step stays in its caller's span
         return run_in_executor(

@@ -7,7 +7,6 @@ all locks that this process has on that file, including SQLite's.
 import os
 import sqlite3
 from pathlib import Path
-from typing import Any
 from urllib.parse import quote
 
 import pyesdb
@@ -51,7 +50,7 @@ def refuse_store_file(path: str) -> None:
         )
 
 
-def file_of(target: Any) -> str:
+def file_of(target: object) -> str:
     """The file of an engine or a connection of SQLAlchemy; "" if there is none."""
     url = getattr(getattr(target, "engine", target), "url", None)
     if getattr(url, "drivername", "").partition("+")[0] != "sqlite":

@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -313,7 +313,9 @@ class ProjectionTurn:
 
     # -- failures
 
-    async def _attempt(self, stores: Sequence[StoreTurn], step: Coroutine[Any, Any, None]) -> None:
+    async def _attempt(
+        self, stores: Sequence[StoreTurn], step: Coroutine[object, None, None]
+    ) -> None:
         """Run a step. If it fails, find the store to blame, or separate the stores."""
         self._opened = None
         try:
@@ -380,8 +382,8 @@ class ProjectionTurn:
 
     # -- checkpoints
 
-    async def _transact(self, transaction: Callable[[OpenModel], Coroutine[Any, Any, T]]) -> T:
-        def start(opened: OpenModel) -> Coroutine[Any, Any, T]:
+    async def _transact(self, transaction: Callable[[OpenModel], Coroutine[object, None, T]]) -> T:
+        def start(opened: OpenModel) -> Coroutine[object, None, T]:
             self._opened = opened
             return transaction(opened)
 

@@ -6,12 +6,13 @@ events are compared by all values that a user gave.
 
 import asyncio
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from difflib import ndiff
 from inspect import isasyncgen, isawaitable
 from pprint import pformat
-from typing import Any, Generic, NoReturn, TypeVar
+from types import AsyncGeneratorType
+from typing import Any, Generic, Never, NoReturn, TypeVar
 
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
 from pyesdb.model.durations import to_us
@@ -25,7 +26,7 @@ S = TypeVar("S")
 E = TypeVar("E", bound=BaseException)
 
 
-def given(decider: Decider[S], *events: Any, types: EventTypes | None = None) -> "Given[S]":
+def given(decider: Decider[S], *events: object, types: EventTypes | None = None) -> "Given[S]":
     """Fold events into a decider's state.
 
     Args:
@@ -57,8 +58,8 @@ class Given(Generic[S]):
     def __init__(self, state: S) -> None:
         self.state = state
 
-    def when(self, decide: Callable[[S], Any]) -> "When":
-        """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
+    def when(self, decide: Callable[[S], object]) -> "When":
+        """Run a decision on the state. object error is kept for `When.then` or `When.raises`.
 
         Args:
             decide: Called with the state. It may be a coroutine function.
@@ -79,7 +80,7 @@ class When:
         self.decided = decided
         self.raised = raised
 
-    def then(self, *events: Any) -> None:
+    def then(self, *events: object) -> None:
         """Check that these events were decided, in this order.
 
         Args:
@@ -141,34 +142,38 @@ def _fail(text: str) -> NoReturn:
     raise AssertionError(text)
 
 
-def _run_coroutine(answer: Coroutine[Any, Any, Any]) -> Any:
+def _run_coroutine(answer: Coroutine[object, None, object]) -> object:
     """Run a coroutine, even if the caller is inside a running event loop."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(asyncio.run, answer).result()
 
 
-async def _await_decision(answer: Any) -> Any:
+async def _await_decision(
+    answer: "Awaitable[object] | AsyncGeneratorType[object, Never]",
+) -> object:
     return [item async for item in answer] if isasyncgen(answer) else await answer
 
 
-def _to_comparable(event: Any) -> Any:
+def _content(event: NewEvent) -> object:
+    recorded = to_recorded(event, Origin("test", 1), "test", 0, 1, 0)
+    return recorded.json() if is_json(event.content_type) else event.data
+
+
+def _to_comparable(event: object) -> object:
     if isinstance(event, NewEvent):
-        data = to_recorded(event, Origin("test", 1), "test", 0, 1, 0)
-        content = data.json() if is_json(event.content_type) else event.data
-        return NewEvent, event.type, content, event.metadata, event.tags, event.content_type
+        return NewEvent, event.type, _content(event), event.metadata, event.tags, event.content_type
     if isinstance(event, Append):
         return Append, event.stream, event.expected, list(map(_to_comparable, event.events))
     return event
 
 
-def _to_lines(events: Any) -> list[str]:
+def _to_lines(events: Iterable[object]) -> list[str]:
     return [line for event in events for line in _to_text(event).splitlines()]
 
 
-def _to_text(event: Any) -> str:
+def _to_text(event: object) -> str:
     if isinstance(event, NewEvent):
-        data = _to_comparable(event)[2]
-        parts = [repr(event.type), pformat(data, width=90, sort_dicts=False)]
+        parts = [repr(event.type), pformat(_content(event), width=90, sort_dicts=False)]
         parts += [f"metadata={event.metadata}"] if event.metadata else []
         parts += [f"tags={list(event.tags)}"] if event.tags else []
         return f"NewEvent({', '.join(parts)})"

@@ -50,7 +50,7 @@ def read_schema_version(metadata: bytes) -> int | None:
     return version
 
 
-def function_name(function: Any) -> str:
+def function_name(function: object) -> str:
     """Return the name of a function, for messages."""
     return str(getattr(function, "__qualname__", repr(function)))
 
@@ -76,7 +76,7 @@ class Codec:
         chain = (of_value(upcaster, code=code) for upcaster in self._chain)
         return digest(str(self.version), of_shape(self.cls, code=code), *chain)
 
-    def body(self, event: RecordedEvent) -> Any:
+    def body(self, event: RecordedEvent) -> object:
         """Decode the event as an object of the class. Raises InvalidEvent with the reason."""
         metadata = raw_metadata(event)
         if metadata == self.stamp or (not metadata and self.version == 1):
@@ -91,7 +91,7 @@ class Codec:
         except Exception as error:  # upcasters and validators of the user may raise anything
             raise self._read_error(event, stored_version, error) from error
 
-    def check(self, event: NewEvent, given: Any) -> Any:
+    def check(self, event: NewEvent, given: object) -> object:
         """Decode a new event. Raise InvalidEvent unless that reproduces the original, `given`.
 
         Checking the class is not enough: only pydantic validates values, and not on assignment.
@@ -209,7 +209,7 @@ def _pydantic_decoder(cls: Any) -> Callable[[bytes], Any]:
     return build_decoder(cls)
 
 
-def _msgspec_decoder(cls: type) -> Callable[[bytes], Any]:
+def _msgspec_decoder(cls: type) -> Callable[[bytes], object]:
     try:
         msgspec.json.schema(cls, schema_hook=_schema_hook)
         return msgspec.json.Decoder(cls, dec_hook=encoding.decode_hook).decode
@@ -226,7 +226,7 @@ def _msgspec_decoder(cls: type) -> Callable[[bytes], Any]:
         ) from error
 
 
-def _schema_hook(cls: type) -> dict[str, Any]:
+def _schema_hook(cls: type) -> dict[str, object]:
     if kind_of(cls) != "pydantic":
         raise TypeError(f"it has a field of type {name_of(cls)}, which has no JSON representation")
     return {"type": "object"}
@@ -259,15 +259,15 @@ class ExactNumberCodec:
             self._originals[id(number)] = number, text
         return number
 
-    def _restore_digits(self, value: Any, what: str) -> Any:
+    def _restore_digits(self, value: object, what: str) -> object:
         if isinstance(value, float):
             stored = self._originals.get(id(value))
             return value if stored is None else msgspec.Raw(stored[1])
         if isinstance(value, _SCALARS):
             return value
         if isinstance(value, dict):
-            pairs = cast("dict[Any, Any]", value).items()
+            pairs = cast("dict[object, object]", value).items()
             return {key: self._restore_digits(part, what) for key, part in pairs}
         if isinstance(value, (list, tuple)):
-            return [self._restore_digits(part, what) for part in cast("list[Any]", value)]
+            return [self._restore_digits(part, what) for part in cast("list[object]", value)]
         return self._restore_digits(encoding.to_builtins(value, what), what)

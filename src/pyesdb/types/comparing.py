@@ -24,8 +24,11 @@ from pyesdb.model.formats.pydantic_models import (
     is_discriminated,
 )
 
-Path = tuple[Any, ...]
+Path = tuple[object, ...]
 """The names of fields, keys and list indexes that lead to a value."""
+
+
+_CONTAINERS: tuple[type, ...] = Mapping, list, tuple, AbstractSet
 
 
 class Difference(NamedTuple):
@@ -35,23 +38,23 @@ class Difference(NamedTuple):
     advice: str
 
 
-def find_difference(decoded: Any, original: Any) -> Difference | None:
+def find_difference(decoded: object, original: object) -> Difference | None:
     """Return the first part that would be lost or changed, or None if the content is the same."""
     if _is_equal(decoded, original) or _has_same_encoding(decoded, original):
         return None
     return _find_difference(decoded, original, ())
 
 
-def _is_equal(decoded: Any, original: Any) -> bool:
+def _is_equal(decoded: object, original: object) -> bool:
     try:
         return bool(decoded == original)
     except Exception:  # noqa: BLE001  (the user's __eq__, or arrays)
         return False
 
 
-def _has_same_encoding(new: Any, old: Any) -> bool:
+def _has_same_encoding(new: object, old: object) -> bool:
     """True if both objects have the same encoding. This fast path decides most cases."""
-    cls = cast("Any", type(new))
+    cls = type(new)
     try:
         if _kind(cls) == "pydantic":  # a field that its serializers omit is omitted on purpose
             if not is_discriminated(cls) or dump_with_subclasses(new) != dump_with_subclasses(old):
@@ -67,11 +70,11 @@ def _has_same_encoding(new: Any, old: Any) -> bool:
     return left == right or _unpacker.decode(left) == _unpacker.decode(right)
 
 
-def _class_counts(value: Any) -> Counter[type]:
+def _class_counts(value: object) -> Counter[type]:
     """Count nested dataclasses by class, because pydantic encodes them as their annotated class."""
-    cls = cast("Any", type(value))
+    cls = type(value)
     counts = Counter[type]([cls] if _kind(cls) == "dataclass" else [])
-    if _kind(cls) or isinstance(value, (Mapping, list, tuple, AbstractSet)):
+    if _kind(cls) or isinstance(value, _CONTAINERS):
         for part in (_members_of(value, unordered=False) or {}).values():
             counts.update(_class_counts(part))
     return counts
@@ -81,10 +84,10 @@ _packer = msgspec.msgpack.Encoder()
 _unpacker = msgspec.msgpack.Decoder()
 
 
-def _find_difference(decoded: Any, original: Any, path: Path) -> Difference | None:
+def _find_difference(decoded: object, original: object, path: Path) -> Difference | None:
     if _is_equal(decoded, original):
         return None
-    new, old = cast("Any", type(decoded)), cast("Any", type(original))
+    new, old = type(decoded), type(original)
     kinds = {_kind(new), _kind(old)}
     if len(kinds) == 2 and kinds & {None, "pydantic"}:  # one is a dictionary, or encoded as one
         return _find_difference(_to_document(decoded), _to_document(original), path)
@@ -99,7 +102,7 @@ def _find_difference(decoded: Any, original: Any, path: Path) -> Difference | No
 
 
 def _compare_parts(
-    decoded: Mapping[Any, Any], original: Mapping[Any, Any], path: Path, owner: object
+    decoded: Mapping[object, object], original: Mapping[object, object], path: Path, owner: object
 ) -> Difference | None:
     for name, value in original.items():
         if name not in decoded:
@@ -138,7 +141,7 @@ def _format_path(path: Path) -> str:
     return "".join(parts).lstrip(".") or "it"
 
 
-def _is_same_scalar(new: Any, old: Any) -> bool:
+def _is_same_scalar(new: object, old: object) -> bool:
     """Return True if two scalars that are unequal in Python are the same as text, number or time.
 
     Bytes match only their own text (pydantic), because no user expects them to become base64.
@@ -159,11 +162,11 @@ def _is_same_scalar(new: Any, old: Any) -> bool:
     return str(new) == str(old) or _converts_to(old, new) or _converts_to(new, old)
 
 
-def _converts_to(value: Any, other: Any) -> bool:
+def _converts_to(value: object, other: object) -> bool:
     if other is None:
         return False
     try:
-        converted = msgspec.convert(value, cast("Any", type(other)), strict=False)
+        converted = msgspec.convert(value, type(other), strict=False)
     except (TypeError, ValueError):
         return False
     return _is_equal(converted, other) or (
@@ -171,20 +174,20 @@ def _converts_to(value: Any, other: Any) -> bool:
     )
 
 
-def _to_document(value: Any) -> Any:
+def _to_document(value: object) -> object:
     return encoding.decode_json(encoding.encode(value, "data"), "data")
 
 
-def _members_of(value: Any, unordered: bool) -> Mapping[Any, Any] | None:  # noqa: FBT001
+def _members_of(value: object, unordered: bool) -> Mapping[Any, object] | None:  # noqa: FBT001
     """Return the members of a container or the fields of an object, or None for a scalar."""
     if isinstance(value, Mapping):
-        items = cast("Mapping[Any, Any]", value)
+        items = cast("Mapping[object, object]", value)
         by_name = {_json_key(key): part for key, part in items.items()}
         return by_name if len(by_name) == len(items) else items  # keys can collide in JSON
     if isinstance(value, (list, tuple, AbstractSet)):
-        values = cast("list[Any]", value)
+        values = cast("list[object]", value)
         return {_json_key(part): part for part in values} if unordered else dict(enumerate(values))
-    cls = cast("Any", type(value))
+    cls = type(value)
     if _kind(cls) is None:
         return None if isinstance(value, Enum) else getattr(value, "__dict__", None)
     fields = {name: getattr(value, name) for name in _compared_fields(cls) if hasattr(value, name)}
@@ -209,7 +212,7 @@ def _compared_fields(cls: Any) -> tuple[str, ...]:
     return tuple(name for name in fields_of(cls)[0] if name not in excluded)
 
 
-def _json_key(key: Any) -> str:
+def _json_key(key: object) -> str:
     try:
         return str(msgspec.to_builtins(key))
     except (TypeError, ValueError):

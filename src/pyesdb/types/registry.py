@@ -153,7 +153,7 @@ class Carried:
         self._pickled = pickled
         self._problem = problem
 
-    def _types(self) -> Any:
+    def _types(self) -> ResolvedTypes:
         if self._problem:
             raise RequestError(
                 "This event was pickled without its types, because they cannot be pickled: define "
@@ -170,20 +170,20 @@ class Carried:
                 "decode()."
             ) from error
 
-    def body(self, event: RecordedEvent) -> Any:
+    def body(self, event: RecordedEvent) -> object:
         """Decode the event as its registered class. Raises RequestError without the types."""
         return self._types().body(event)
 
-    def view(self, event: RecordedEvent) -> Any:
+    def view(self, event: RecordedEvent) -> object:
         """Return the body, or the event itself if its type is not registered."""
         return self._types().view(event)
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return Carried, (self._pickled, self._problem)
 
 
 @lru_cache(maxsize=64)
-def _unpickle_types(pickled: bytes) -> Any:
+def _unpickle_types(pickled: bytes) -> ResolvedTypes:
     return resolve(restored(*pickle.loads(pickled)))
 
 
@@ -305,7 +305,7 @@ def complete_chain(name: Name, names: list[Name]) -> dict[int, Upcaster]:
     return chain
 
 
-def _refuse(name: str, earlier_name: str, start: int, _: dict[str, Any]) -> dict[str, Any]:
+def _refuse(name: str, earlier_name: str, start: int, _: dict[str, object]) -> dict[str, object]:
     raise LookupError(
         f"the upcaster from version {start} is registered only for the earlier name "
         f"{earlier_name!r}, not for {name!r}"

@@ -52,12 +52,12 @@ class ResolvedTypes:
 
     # -- reading
 
-    def body(self, event: RecordedEvent) -> Any:
+    def body(self, event: RecordedEvent) -> object:
         """Decode the event as its registered class. Return None if its type is not registered."""
         codec = self._by_name.get(event.type)
         return None if codec is None else codec.body(event)
 
-    def view(self, event: RecordedEvent) -> Any:
+    def view(self, event: RecordedEvent) -> object:
         """Return the body, or the event itself if its type is not registered."""
         codec = self._by_name.get(event.type)
         return event if codec is None else codec.body(event)
@@ -153,7 +153,7 @@ class ResolvedTypes:
         metadata = raw_metadata(event)
         stated = read_schema_version(metadata)
         source = source_object(event)
-        cls: Any = None if source is None else source.__class__
+        cls = None if source is None else source.__class__
         if cls is codec.cls:
             if stated is None:
                 return with_metadata(event, _add_version(metadata, codec))

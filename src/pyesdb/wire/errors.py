@@ -1,7 +1,6 @@
 """Converts an error into a `Failed` message, and back."""
 
 import re
-from typing import Any
 from uuid import UUID
 
 from pyesdb.model.error_text import Message, advice, mark_group, message_of, named, private
@@ -20,7 +19,7 @@ _TOO_OLD = (
 
 def encode_error(n: int, error: PyesdbError) -> Failed:
     """Describe the error of call `n`. Each field is sent with the name of its type."""
-    fields: dict[str, Any] = {}
+    fields: dict[str, object] = {}
     for name, value in vars(error).items():
         if isinstance(value, StreamState):
             fields[name] = "state", value.value

@@ -5,7 +5,7 @@ from collections.abc import Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 from os import PathLike
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 import pyesdb
 from pyesdb.api.for_workers import database_types
@@ -140,7 +140,7 @@ class AsyncWorker(BaseWorker):
                         group.create_task(loop)
 
 
-def run_in_loop(call: Coroutine[Any, Any, T] | T) -> T:
+def run_in_loop(call: Coroutine[object, None, T] | T) -> T:
     """For the command line: run an AsyncWorker's coroutine, or pass a Worker's result through."""
     if not asyncio.iscoroutine(call):
         return cast("T", call)

@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from queue import SimpleQueue
-from typing import Any
 
 from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.model.errors import DeadlineExceeded
@@ -29,7 +28,7 @@ ABANDONED_MAX = 100
 CANCEL_S = 1.0
 """How long a cancelled handler may clean up before it is abandoned."""
 
-_Requests = SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None]
+_Requests = SimpleQueue[tuple[Callable[[], object], Future[object]] | None]
 
 
 @dataclass(frozen=True)
@@ -57,7 +56,9 @@ class HandlerCaller:
         """Lift the limit on abandoned calls, so that the worker can end."""
         self._stopped = True
 
-    async def call(self, job: Job, handler: Callable[[], Any], timeout_s: float | None) -> Any:
+    async def call(
+        self, job: Job, handler: Callable[[], object], timeout_s: float | None
+    ) -> object:
         """Return the handler's result or `Overdue`, or raise the handler's error."""
         try:
             if timeout_s is not None and not self._is_async:
@@ -69,13 +70,13 @@ class HandlerCaller:
             return await self._await_in_task(job, result, timeout_s)
         return result
 
-    def _call_on_thread(self, job: Job, handler: Callable[[], Any], timeout_s: float) -> Any:
+    def _call_on_thread(self, job: Job, handler: Callable[[], object], timeout_s: float) -> object:
         try:
             requests = self._idle_threads.pop()
         except IndexError:
             requests = _Requests()
             spawn_thread("pyesdb-handler", _serve, requests)
-        future, start = Future[Any](), time.monotonic()
+        future, start = Future[object](), time.monotonic()
         requests.put((partial(contextvars.copy_context().run, handler), future))
         while not wait([future], min(timeout_s, threading.TIMEOUT_MAX)).done:
             if self._abandon(future, job, start):
@@ -84,7 +85,9 @@ class HandlerCaller:
         self._idle_threads.append(requests)
         return future.result()
 
-    async def _await_in_task(self, job: Job, call: Awaitable[Any], timeout_s: float | None) -> Any:
+    async def _await_in_task(
+        self, job: Job, call: Awaitable[object], timeout_s: float | None
+    ) -> object:
         task, start = asyncio.ensure_future(call), time.monotonic()
         try:
             await asyncio.wait([task], timeout=timeout_s)
@@ -103,7 +106,9 @@ class HandlerCaller:
         except asyncio.CancelledError as error:
             raise stray_cancellation_error() from error
 
-    def _abandon(self, call: Future[Any] | asyncio.Future[Any], job: Job, start: float) -> bool:
+    def _abandon(
+        self, call: Future[object] | asyncio.Future[object], job: Job, start: float
+    ) -> bool:
         """List a call as abandoned until it ends. Return False if the limit is reached."""
         if len(self._abandoned) >= ABANDONED_MAX and not self._stopped:
             return False

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from pathlib import PurePath
 from types import UnionType
-from typing import Any, Literal, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, cast, overload
 
 import pyesdb
 from pyesdb.api import requests
@@ -26,6 +26,13 @@ from pyesdb.model.subscriptions import Rules, check_int_setting, check_replaces
 from pyesdb.model.typed_event import TypedEvent
 from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
 from pyesdb.projections.target import Target, read_model
+from pyesdb.runtime.concurrency.blocking import result_of
+
+if TYPE_CHECKING:
+    from pyesdb.projections import ProjectionStatus
+    from pyesdb.projections.aio import AsyncProjection
+    from pyesdb.projections.projection import Projection
+
 
 CONCURRENCY_MAX = 1_000
 
@@ -96,10 +103,19 @@ class ProjectionPlan:
     """A sync or async projection, and a function that returns the read model of a store."""
 
     name: str
-    projection: Any
+    projection: "Projection | AsyncProjection"
     into: Callable[[str], Target]
     group: Hashable
     """Identifies the `into` argument. Projections with the same `into` share a thread limit."""
+
+    async def status(self, store: Any) -> "ProjectionStatus":
+        """Return a store's progress. The store must belong to the same API as the projection."""
+        return await result_of(self.projection.status(store, self.into(store.id)))
+
+    async def rebuild(self, store: Any, target: Target, *, is_set_up: bool) -> None:
+        """Rebuild a store, which must belong to the same API as the projection."""
+        projection = self.projection.resuming() if is_set_up else self.projection
+        await result_of(projection.rebuild(store, target))
 
 
 Plan = ConsumerPlan | ProjectionPlan
@@ -173,7 +189,7 @@ class Declaration:
     def consumer(
         self,
         name: str,
-        select: type[Any] | UnionType | tuple[type[Any], ...],
+        select: type[object] | UnionType | tuple[type[object], ...],
         *,
         batch: None = None,
         **options: Unpack[ConsumerOptions],
@@ -198,7 +214,7 @@ class Declaration:
     def consumer(
         self,
         name: str,
-        select: type[Any] | UnionType | tuple[type[Any], ...],
+        select: type[object] | UnionType | tuple[type[object], ...],
         *,
         batch: int,
         **options: Unpack[ConsumerOptions],
@@ -207,7 +223,7 @@ class Declaration:
     def consumer(
         self,
         name: str,
-        select: pyesdb.Selector | type[Any] | UnionType | tuple[type[Any], ...],
+        select: pyesdb.Selector | type[object] | UnionType | tuple[type[object], ...],
         *,
         replaces: str | Sequence[str] | None = None,
         after: Literal[0, "end"] | datetime = 0,
@@ -332,10 +348,13 @@ class Declaration:
                 clone.plans[name] = replace(plan, projection=plan.projection.resolved(resolve))
         return clone
 
-    def _add_projection(self, projection: object, into: Target) -> None:
+    def _check_projection(self, projection: object) -> None:
         if not isinstance(projection, BaseProjection) or projection.is_async != self.is_async:
             expected = "an AsyncProjection" if self.is_async else "a Projection"
             raise RequestError(f"{type(self).__name__} needs {expected}, not {projection!r:.60}.")
+
+    def _add_projection(self, projection: "Projection | AsyncProjection", into: Target) -> None:
+        self._check_projection(projection)
         if {"Connection", "AsyncConnection"} & {kind.__name__ for kind in type(into).__mro__}:
             raise RequestError(
                 "A worker projects several stores at once, so they cannot share one connection. "

@@ -100,7 +100,7 @@ async def _list_states(declaration: Declaration, database: EitherDatabase) -> di
 async def _measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
     """Return None if nothing is left to do. No worker serves a frozen store, but a rebuild does."""
     if isinstance(plan, ProjectionPlan):
-        status = await result_of(plan.projection.status(store, plan.into(store.id)))
+        status = await plan.status(store)
         return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)
     return None if is_frozen else await _measure_consumer(store, plan)
 

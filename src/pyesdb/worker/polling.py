@@ -4,16 +4,16 @@ That covers backlogs, retries, deferred events, expired leases and the writes of
 A poll never waits for events: it says when the next one is due, and the feed reports changes.
 """
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
 from pyesdb.api import requests
-from pyesdb.api.consuming.claims import Ask, Step, Submit
+from pyesdb.api.consuming.claims import Ask, Steps, Submit
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.for_workers import EitherBackend
 from pyesdb.model import commands as c
@@ -30,7 +30,6 @@ from pyesdb.worker.schedule import AWAY_MAX
 from pyesdb.worker.stores import TenantStores
 
 T = TypeVar("T")
-Steps = Generator[Step, Any, T]
 
 
 class Poller:

@@ -82,7 +82,7 @@ class _Server(ThreadingTCPServer):
         self._connections.append(request)
         super().process_request(request, client_address)
 
-    def handle_error(self, request: Any, client_address: Any) -> None:
+    def handle_error(self, request: object, client_address: object) -> None:
         del request
         logger.debug("A probe from %s failed.", client_address, exc_info=True)
 
@@ -103,5 +103,5 @@ class _Request(BaseHTTPRequestHandler):
     def do_HEAD(self) -> None:
         self.do_GET()
 
-    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002
         """Log nothing, because probes arrive every few seconds."""

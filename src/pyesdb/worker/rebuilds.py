@@ -4,7 +4,7 @@ from pyesdb.api.for_workers import EitherDatabase, EitherStore
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
-from pyesdb.projections import ProjectionStatus, ProjectionSuperseded
+from pyesdb.projections import ProjectionSuperseded
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import logger
@@ -47,11 +47,10 @@ async def rebuild_stores(
         nonlocal set_up
         target, previous, set_up = plan.into(store.id), set_up, None
         is_set_up = previous is not None and target == previous
-        projection = plan.projection.resuming() if is_set_up else plan.projection
-        await result_of(projection.rebuild(store, target))
+        await plan.rebuild(store, target, is_set_up=is_set_up)
         set_up = target
         if only is None and store.id not in checkpoints:  # list a shared read model once
-            checkpoints.update(await result_of(projection.stores(target)))
+            checkpoints.update(await result_of(plan.projection.stores(target)))
 
     errors = await walk.run(
         selected, rebuild, keep_going=keep_going, what="The rebuild", on_progress=on_progress
@@ -104,9 +103,7 @@ async def _select_outdated(
     current, superseded, version = set[str](), dict[str, int](), plan.projection.version
 
     async def check(store: EitherStore) -> None:
-        status: ProjectionStatus = await result_of(
-            plan.projection.status(store, plan.into(store.id))
-        )
+        status = await plan.status(store)
         if status.superseded_by is not None:
             superseded[store.id] = status.superseded_by
         entry = to_store_lag(status, version, is_frozen=False)

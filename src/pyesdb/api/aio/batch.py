@@ -6,13 +6,13 @@ the consumer's id until a `Settle` with that id arrives, on any node, or until t
 
 import asyncio
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from pyesdb.api.aio.consumer import AsyncConsumer, has_task_ended
 from pyesdb.api.backend import AsyncStoreBackend
-from pyesdb.api.consuming.claims import Step
+from pyesdb.api.consuming.claims import Redelivery, Steps
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.requests import check_hidden
 from pyesdb.model.calls import queries as q
@@ -79,7 +79,7 @@ class _BatchSteps(ConsumerSteps):
         self.page.events = limit
         self._eager = wait_s < _SHORT_S
 
-    def _try_poll(self, end: float, grace_s: float | None = None) -> Generator[Step, Any, float]:
+    def _try_poll(self, end: float, grace_s: float | None = None) -> Steps[float]:
         """Raise every error, such as StoreFrozen. The client decides when to try again."""
         try:
             return (yield from self._poll(self.timeout_s))
@@ -89,8 +89,8 @@ class _BatchSteps(ConsumerSteps):
             raise
 
     def _read_redeliveries(
-        self, redeliveries: list[Any], lease: Lease
-    ) -> Generator[Step, Any, list[DeliveredEvent]]:
+        self, redeliveries: Sequence[Redelivery], lease: Lease
+    ) -> Steps[list[DeliveredEvent]]:
         """Read only the redeliveries that can fit in the batch, and release the others."""
         events: list[DeliveredEvent] = []
         size = 0

@@ -2,13 +2,13 @@
 
 import asyncio
 import warnings
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from datetime import datetime, timedelta
 from inspect import isawaitable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self
+from typing import TYPE_CHECKING, Literal, Self
 
-from pyesdb.api.consuming.claims import Ask, Step, Submit
+from pyesdb.api.consuming.claims import Ask, Steps, Submit, T
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import stray_cancellation_error
@@ -110,7 +110,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                 steps.stop()
         return self._steps
 
-    async def _drive(self, steps: Generator[Step, Any, Any], waiter: AsyncWaiter) -> Any:
+    async def _drive(self, steps: Steps[T], waiter: AsyncWaiter) -> T:
         """Run the steps without blocking the event loop, and return their result."""
         store = self._store
         try:
@@ -251,5 +251,5 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
     ) -> None:
         await self._close(e)
 
-    def __del__(self, _warn: Any = warnings.warn) -> None:
+    def __del__(self, _warn: Callable[..., None] = warnings.warn) -> None:
         warn_if_unclosed(self, getattr(self, "_steps", None), _warn)

@@ -134,7 +134,7 @@ class AsyncStoreCalls:
         store = await self._store(timeout)
         return store.timeout_s if timeout is None else timeout_s(timeout)
 
-    async def _wait(self, consistency: Any, at_least: Any, timeout: Any) -> None:
+    async def _wait(self, consistency: str, at_least: Token | int | None, timeout: object) -> None:
         requests.check_consistency(consistency, at_least)
         limit = await self._timeout_s(timeout)
         store, now = await self._store(), asyncio.get_running_loop().time
@@ -283,7 +283,7 @@ class AsyncStore(AsyncSubscriptionCalls):
     async def append(
         self,
         stream: str | None,
-        events: Any,
+        events: NewEvent | Iterable[NewEvent] | object,
         *,
         expected: ExpectedVersion = StreamState.ANY,
         condition: AppendCondition | None = None,
@@ -293,7 +293,7 @@ class AsyncStore(AsyncSubscriptionCalls):
     ) -> AppendResult:
         """See `Store.append`. If the call is cancelled while still queued, nothing is stored."""
         place, types = self._place, self._types
-        if events.__class__ is not NewEvent:
+        if type(events) is not NewEvent:
             events = appending.events_of(events, stream, expected, types)
         command = appending.append(
             place, stream, events, expected, condition, command_id, tracking, types
@@ -402,7 +402,9 @@ class AsyncStore(AsyncSubscriptionCalls):
         )
 
     async def _read(
-        self, wait_options: tuple[Any, Any, Any], query: Callable[[], q.ReadStream | q.ReadAll]
+        self,
+        wait_options: tuple[str, Token | int | None, object],
+        query: Callable[[], q.ReadStream | q.ReadAll],
     ) -> "tuple[AsyncRead, list[RecordedEvent]]":
         """Validate a read's arguments and start it. Return the read and its first page."""
         if wait_options != _NO_WAIT:
@@ -514,7 +516,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         *,
         data: Mapping[str, Any] | None = None,
         metadata: Mapping[str, Any] | None = None,
-        whole_data: Any = None,
+        whole_data: object = None,
         reason: str = "",
         keep_snapshots: bool = False,
         dry_run: bool = False,
@@ -545,7 +547,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         source: str,
         stream: str,
         version: int,
-        data: Any,
+        data: object,
         metadata: Mapping[str, Any] | None = None,
     ) -> Snapshot:
         """See `Store.record_snapshot`."""
@@ -585,7 +587,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         self,
         decider: "Decider[S]",
         target: str | Selector,
-        decide: Callable[[S], Any],
+        decide: Callable[[S], object],
         *,
         expected: ExpectedVersion | str | None = None,
         retries: int | None = None,

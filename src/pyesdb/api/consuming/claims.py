@@ -7,7 +7,7 @@ Invariants:
 
 import time
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec import UNSET, UnsetType
 
@@ -49,7 +49,11 @@ class Wait(NamedTuple):
 Step = Ask | Submit | Wait
 """The next operation that a consumer needs. `Consumer` runs it on its thread, and `AsyncConsumer`
 awaits it. Both send the result back to the generator."""
-Steps = Generator[Step, Any, Any]
+T = TypeVar("T")
+Steps = Generator[Step, Any, T]
+"""Steps that end with a T. The type of each step's result depends on its query or command."""
+Redelivery = tuple[int, int, str]
+"""An event's position, its attempt, and the reason of its last failure."""
 
 _EXPIRED_S = 150.0
 """If a command has no recorded outcome this long after its creation, it will never be stored."""
@@ -167,7 +171,7 @@ class ClaimSender:
         build: Callable[[Settlements], c.Command | None],
         events: list[RecordedEvent],
         timeout_s: float,
-    ) -> Generator[Step, Any, Any]:
+    ) -> Steps[ClaimResult | None]:
         """Build a command from the next acks and nacks with `build`, and submit it.
 
         If `build` returns None, nothing is sent. The command is kept and resent until its outcome
@@ -200,7 +204,7 @@ class ClaimSender:
 
     def _submit(
         self, sent: SentCommand, timeout_s: float, *, again: bool = False
-    ) -> Generator[Step, Any, Any]:
+    ) -> Steps[ClaimResult | None]:
         try:
             outcome = yield Submit(sent.command, timeout_s)
         except OutcomeUnknown as error:
@@ -214,7 +218,7 @@ class ClaimSender:
                 self.unknown.remove(sent)
             raise
         value = outcome.value if isinstance(outcome, Done) else None
-        claim: Any = None
+        claim = None
         if isinstance(sent.command, c.Claim):
             claim = yield from self._on_claimed(sent, value)
         else:
@@ -222,7 +226,7 @@ class ClaimSender:
         self.unknown.remove(sent)
         return claim
 
-    def _on_claimed(self, sent: SentCommand, answer: Any) -> Generator[Step, Any, ClaimResult]:
+    def _on_claimed(self, sent: SentCommand, answer: Any) -> Steps[ClaimResult]:
         """Put the events of a committed claim into `InFlight`."""
         epoch, cursor, counted, redeliveries, taken, waiting, alone = answer
         if epoch != self.in_flight.lease.epoch:
@@ -246,8 +250,8 @@ class ClaimSender:
         return ClaimResult(bool(deliveries), taken, alone, bool(sent.batch))
 
     def _read_redeliveries(
-        self, redeliveries: list[Any], lease: Lease
-    ) -> Generator[Step, Any, list[DeliveredEvent]]:
+        self, redeliveries: Sequence[Redelivery], lease: Lease
+    ) -> Steps[list[DeliveredEvent]]:
         """Read the events to redeliver. Events that were removed are acknowledged instead."""
         positions = [position for position, _, _ in redeliveries]
         events: dict[int, RecordedEvent] = {}
@@ -267,7 +271,7 @@ class ClaimSender:
             if position in events
         ]
 
-    def _settle(self, timeout_s: float) -> Steps:
+    def _settle(self, timeout_s: float) -> Steps[None]:
         """Store the next acks and nacks."""
         yield from self._send(self._build_settle, [], timeout_s)
 
@@ -277,7 +281,7 @@ class ClaimSender:
         fields = self.number, batch.epoch, self.in_flight.lease.consumer
         return c.with_digest(c.Settle, uuid7_bytes(), *fields, batch.acks, batch.nacks)
 
-    def _resend_unknown(self, timeout_s: float) -> Generator[Step, Any, bool]:
+    def _resend_unknown(self, timeout_s: float) -> Steps[bool]:
         """Resend the commands with an unknown outcome, under their original ids.
 
         Return True if any command was resent, in which case `InFlight` may have new events.

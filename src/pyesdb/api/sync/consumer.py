@@ -8,15 +8,15 @@ import inspect
 import threading
 import time
 import warnings
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from functools import partial
 from threading import current_thread
 from types import TracebackType
-from typing import Any, Literal, Protocol, Self
+from typing import Literal, Protocol, Self
 
 from pyesdb.api.backend import StoreBackend
-from pyesdb.api.consuming.claims import Ask, Step, Submit
+from pyesdb.api.consuming.claims import Ask, Steps, Submit, T
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.consuming.in_flight import Owner
 from pyesdb.api.handler_outage import KnownOutage, is_outage
@@ -29,7 +29,7 @@ from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.telemetry.log import logger
 from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
 
-Handler = Callable[[DeliveredEvent], Any]
+Handler = Callable[[DeliveredEvent], object]
 WORKERS_MAX = 1_000
 
 
@@ -47,7 +47,7 @@ def check_run(handler: object, workers: object) -> int:
     return workers
 
 
-def is_handler_kind(handler: object, *kinds: Callable[[Any], bool]) -> bool:
+def is_handler_kind(handler: object, *kinds: Callable[[object], bool]) -> bool:
     """Return True if the handler, or its `__call__` method, satisfies one of the predicates."""
     call_method = getattr(type(handler), "__call__", None)  # noqa: B004  (the method itself is needed)
     return any(predicate(handler) or predicate(call_method) for predicate in kinds)
@@ -258,7 +258,7 @@ class Consumer(Iterator[DeliveredEvent]):
     def __repr__(self) -> str:
         return f"<Consumer of {self._steps.name!r} in {self._store.store_id!r}>"
 
-    def _drive(self, steps: Generator[Step, Any, Any], waiter: SyncWaiter) -> Any:
+    def _drive(self, steps: Steps[T], waiter: SyncWaiter) -> T:
         """Run the steps on this thread and return their result."""
         store = self._store
         try:
@@ -403,7 +403,7 @@ class Consumer(Iterator[DeliveredEvent]):
         waiter = SyncWaiter()
         self._drive(self._steps.flush(waiter), waiter)
 
-    def run(self, handler: Callable[[DeliveredEvent], Any], *, workers: int = 1) -> None:
+    def run(self, handler: Callable[[DeliveredEvent], object], *, workers: int = 1) -> None:
         """Call `handler` for each event, until `stop` is called.
 
         Unsettled events are then returned to the subscription, as at the end of the consumer's
@@ -431,11 +431,13 @@ class Consumer(Iterator[DeliveredEvent]):
         waiter = SyncWaiter()
         self._drive(self._steps.close(waiter, e), waiter)
 
-    def __del__(self, _warn: Any = warnings.warn) -> None:
+    def __del__(self, _warn: Callable[..., None] = warnings.warn) -> None:
         warn_if_unclosed(self, getattr(self, "_steps", None), _warn)
 
 
-def warn_if_unclosed(consumer: object, steps: ConsumerSteps | None, warn: Any) -> None:
+def warn_if_unclosed(
+    consumer: object, steps: ConsumerSteps | None, warn: Callable[..., None]
+) -> None:
     """Warn if a consumer is garbage collected while it is open and holds events."""
     if steps is not None and steps.is_abandoned:
         warn(

@@ -2,31 +2,22 @@
 
 import threading
 import time
-from collections.abc import Callable, Hashable
-from typing import Any
+from collections.abc import Hashable
 
 from pyesdb.api.handling import DecisionRunner, S
 from pyesdb.deciders.queueing import QueueTicket
-from pyesdb.model.events import RecordedEvent
 
 
-class BlockingRunner(DecisionRunner[S]):
+class BlockingRunner(DecisionRunner[S, threading.Event]):
     """Blocks instead of suspending, so `finish` can run its coroutines."""
 
-    async def _result(self, answer: Any) -> Any:
+    async def _resolve_decision(self, answer: object) -> object:
         return answer
 
-    async def _resolve_decision(self, answer: Any) -> Any:
-        return answer
-
-    async def _for_each(self, events: Any, add: Callable[[RecordedEvent], None]) -> None:
-        for event in events:
-            add(event)
-
-    def _create_ticket(self, target: Hashable) -> QueueTicket:
+    def _create_ticket(self, target: Hashable) -> QueueTicket[threading.Event]:
         return QueueTicket((target, None), threading.Event)
 
-    async def _wait(self, event: Any, limit_s: float) -> None:
+    async def _wait(self, event: threading.Event, limit_s: float) -> None:
         event.wait(limit_s)
 
     async def _sleep(self, pause_s: float) -> None:

@@ -135,7 +135,7 @@ class StoreCalls:
         store = self._store(timeout)
         return store.timeout_s if timeout is None else timeout_s(timeout)
 
-    def _wait(self, consistency: Any, at_least: Any, timeout: Any) -> None:
+    def _wait(self, consistency: str, at_least: Token | int | None, timeout: object) -> None:
         """Wait until the store satisfies `consistency` and `at_least`. Raises DeadlineExceeded."""
         requests.check_consistency(consistency, at_least)
         limit = self._timeout_s(timeout)
@@ -384,7 +384,7 @@ class Store(SubscriptionCalls):
     def append(
         self,
         stream: str | None,
-        events: Any,
+        events: NewEvent | Iterable[NewEvent] | object,
         *,
         expected: ExpectedVersion = StreamState.ANY,
         condition: AppendCondition | None = None,
@@ -424,7 +424,7 @@ class Store(SubscriptionCalls):
                 `command_id`.
         """
         place, types = self._place, self._types
-        if events.__class__ is not NewEvent:
+        if type(events) is not NewEvent:
             events = appending.events_of(events, stream, expected, types)
         command = appending.append(
             place, stream, events, expected, condition, command_id, tracking, types
@@ -819,7 +819,7 @@ class Store(SubscriptionCalls):
         *,
         data: Mapping[str, Any] | None = None,
         metadata: Mapping[str, Any] | None = None,
-        whole_data: Any = None,
+        whole_data: object = None,
         reason: str = "",
         keep_snapshots: bool = False,
         dry_run: bool = False,
@@ -889,7 +889,7 @@ class Store(SubscriptionCalls):
         source: str,
         stream: str,
         version: int,
-        data: Any,
+        data: object,
         metadata: Mapping[str, Any] | None = None,
     ) -> Snapshot:
         """Store the state of a stream at a version.
@@ -980,7 +980,7 @@ class Store(SubscriptionCalls):
         self,
         decider: "Decider[S]",
         target: str | Selector,
-        decide: Callable[[S], Any],
+        decide: Callable[[S], object],
         *,
         expected: ExpectedVersion | str | None = None,
         retries: int | None = None,

@@ -8,6 +8,7 @@ from typing import Any
 from uuid import UUID
 
 import click
+from click import Context, Parameter
 from click.shell_completion import CompletionItem
 
 import pyesdb
@@ -34,12 +35,16 @@ class Expected(ParamType):
 
     name = "any|none|exists|VERSION"
 
-    def shell_complete(self, ctx: Any, param: Any, incomplete: str) -> list[CompletionItem]:
+    def shell_complete(
+        self, ctx: Context, param: Parameter, incomplete: str
+    ) -> list[CompletionItem]:
         """Complete only the keywords; version numbers are not known here."""
         words = ("any", "none", "exists")
         return [CompletionItem(word) for word in words if word.startswith(incomplete)]
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> pyesdb.ExpectedVersion:
+    def convert(
+        self, value: str, param: Parameter | None, ctx: Context | None
+    ) -> pyesdb.ExpectedVersion:
         """Parse the argument as a stream state or a version number."""
         words = {
             "any": pyesdb.StreamState.ANY,

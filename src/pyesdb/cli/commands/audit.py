@@ -3,7 +3,6 @@
 import json
 import sys
 from itertools import islice
-from typing import Any
 
 import click
 
@@ -26,7 +25,7 @@ def audit(after: int, limit: int | None) -> None:
     lists the changes of that store only.
     """
     settings = current()
-    rows: list[tuple[Any, ...]] = []
+    rows: list[tuple[object, ...]] = []
     with database(read_only=True) as db:
         events = db.audit(after=after, store_id=settings.store)
         for event in islice(events, None if limit is None else min(limit, sys.maxsize)):

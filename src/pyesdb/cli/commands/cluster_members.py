@@ -236,7 +236,7 @@ def _poll(
     from pyesdb.client.address import replace_hosts
     from pyesdb.operations import cluster
 
-    url = resolve_target(current().url or current().data)
+    url = resolve_target(current().url or current().data) or ""
     hosts = [(node.host, node.port) for node in requested.nodes if node.name not in changing]
     for address in cycle([url, replace_hosts(url, hosts)] if hosts else [url]):
         try:

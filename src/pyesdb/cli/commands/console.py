@@ -55,7 +55,7 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
 
 def title_of(directory: str | None) -> str:
     """Return the console's title for a directory. None means the directory in the environment."""
-    return Path(resolve_target(directory)).resolve().name
+    return Path(resolve_target(directory) or "").resolve().name
 
 
 def serve_console(

@@ -77,7 +77,7 @@ def export(
             ".jsonl.gz or .jsonl.zst, or pipe it (-) into a program that converts it."
         )
     selector = build_selector()
-    target: Any = sys.stdout.buffer if file == STD else file
+    target = sys.stdout.buffer if file == STD else file
     settings = current()
     with database(read_only=True) as db, _translate_file_errors(file), progress("exporting") as bar:
         result = export_events(
@@ -151,7 +151,7 @@ def import_(
     if skip_stream or no_compare:
         option = "--skip-stream" if skip_stream else "--no-compare"
         raise click.UsageError(f"{option} is only for an import from KurrentDB.")
-    incoming: Any = sys.stdin.buffer if file == STD else file
+    incoming = sys.stdin.buffer if file == STD else file
     if create:
         check_store_id(current().store or "default")
         if file != STD and Path(file).is_file():

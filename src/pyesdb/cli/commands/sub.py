@@ -19,7 +19,7 @@ from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Parked, Subscription, SubscriptionRemoved, Unparked
 
-F = TypeVar("F", bound=Callable[..., Any])
+F = TypeVar("F", bound=Callable[..., object])
 _ORDERS, _POISON = ("stream", "none"), ("park_stream", "park_event")
 _WATCH_S = 1.0
 

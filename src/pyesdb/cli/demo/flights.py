@@ -30,7 +30,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, NamedTuple, TextIO
+from typing import NamedTuple, TextIO
 
 import click
 
@@ -117,7 +117,7 @@ def sorted_occurrences(flights: list[Flight]) -> list[Occurrence]:
 def to_event(flight: Flight, occurrence: Occurrence) -> pyesdb.NewEvent:
     """Encode the event of an occurrence."""
     kind = KINDS[occurrence.kind]
-    data: dict[str, Any] = {
+    data: dict[str, object] = {
         "flight": flight.name,
         "origin": flight.tags[0][-3:],
         "destination": flight.tags[1][-3:],

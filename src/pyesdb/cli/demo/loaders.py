@@ -7,7 +7,6 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any
 
 import click
 
@@ -75,7 +74,7 @@ def _running_loaders(data: Path | str, source: Path, *flags: str) -> Generator[l
 
 def _iter_progress(processes: list[Process]) -> Iterator[tuple[int, int]]:
     """Yield (events stored, idle loaders). An idle loader has ended or delays its last append."""
-    queue: SimpleQueue[tuple[int, dict[str, Any] | None]] = SimpleQueue()
+    queue: SimpleQueue[tuple[int, dict[str, int] | None]] = SimpleQueue()
     for number, process in enumerate(processes):
         spawn_thread("demo-loader", _read_reports, number, process, queue)
     stored = [0] * len(processes)
@@ -92,7 +91,7 @@ def _iter_progress(processes: list[Process]) -> Iterator[tuple[int, int]]:
 
 
 def _read_reports(
-    number: int, process: Process, queue: SimpleQueue[tuple[int, dict[str, Any] | None]]
+    number: int, process: Process, queue: SimpleQueue[tuple[int, dict[str, int] | None]]
 ) -> None:
     for line in process.stdout or ():
         if line.endswith("\n"):

@@ -2,11 +2,14 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, Self
+from typing import TYPE_CHECKING, Self
 
 import click
 
 from pyesdb.cli.output import show
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 
 @dataclass
@@ -17,7 +20,7 @@ class Step:
     figure: str
     call: str
     lines: list[str] = field(default_factory=list[str])
-    data: dict[str, Any] = field(default_factory=dict[str, Any])
+    data: dict[str, object] = field(default_factory=dict[str, object])
     wrong: str = ""
 
 
@@ -67,8 +70,8 @@ class Reporter:
 class Progress:
     """A progress bar on a rich terminal, else no output; a context manager."""
 
-    def __init__(self, console: Any, total: int) -> None:
-        self._bar: Any = None
+    def __init__(self, console: "Console | None", total: int) -> None:
+        self._bar = None
         if console is not None:
             from rich.progress import Progress as Bar
 

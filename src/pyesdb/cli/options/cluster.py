@@ -15,7 +15,7 @@ from pyesdb.platform import IS_WINDOWS
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
 
-F = TypeVar("F", bound=Callable[..., Any])
+F = TypeVar("F", bound=Callable[..., object])
 _META_KEY = "pyesdb.cluster_options"
 
 

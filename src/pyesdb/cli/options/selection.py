@@ -1,14 +1,14 @@
 """The options --stream, --prefix, --type, --tag and --payload, combined into one selector."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import click
 
 import pyesdb
 from pyesdb.model.filters import filter_selector
 
-F = TypeVar("F", bound=Callable[..., Any])
+F = TypeVar("F", bound=Callable[..., object])
 _META_KEY = "pyesdb.selection"
 
 

@@ -3,7 +3,6 @@
 import os
 from collections.abc import Callable
 from functools import wraps
-from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -19,7 +18,7 @@ def with_serve_table(command: Callable[..., int]) -> Callable[..., int]:
     """
 
     @wraps(command)
-    def run(**arguments: Any) -> int:
+    def run(**arguments: object) -> int:
         context, settings = click.get_current_context(), current()
         table = dict(load(settings.config, os.environ).serve)
         if (data := table.pop("data", None)) and settings.data is None:

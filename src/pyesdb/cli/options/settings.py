@@ -19,7 +19,7 @@ from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import TABLE, Setting, check_settings
 from pyesdb.opening import is_address, resolve_target
 
-F = TypeVar("F", bound=Callable[..., Any])
+F = TypeVar("F", bound=Callable[..., object])
 _JSON_WORDS = ("null", "true", "false")
 
 
@@ -39,7 +39,7 @@ def current() -> Settings:
     return click.get_current_context().ensure_object(Settings)
 
 
-def _save_option(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _save_option(context: click.Context, parameter: click.Parameter, value: object) -> None:
     if value == "":  # probably an unset shell variable, so do not fall back to the default
         raise click.BadParameter(
             "The value is empty. Specify a value, or omit the option.", context, parameter
@@ -48,12 +48,12 @@ def _save_option(context: click.Context, parameter: click.Parameter, value: Any)
         setattr(context.ensure_object(Settings), parameter.name, value)
 
 
-def _on_data_option(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _on_data_option(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Save the --data directory. Reject JSON, which was probably meant as the event's data."""
     if value and not is_address(value):
         check_not_an_address(value)
     word = value.strip() if value else ""
-    if word and (word[0] in '{["' or word in _JSON_WORDS) and not os.path.exists(value):
+    if word and (word[0] in '{["' or word in _JSON_WORDS) and not os.path.exists(value or ""):
         raise click.BadParameter(
             "This looks like JSON, but --data names the directory of the database: an event's data "
             "is an argument, as in: pyesdb append STREAM TYPE '{...}'",
@@ -65,14 +65,14 @@ def _on_data_option(context: click.Context, parameter: click.Parameter, value: A
     _check_one_target(context)
 
 
-def _save_data_dir(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _save_data_dir(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     """Save --data for a command that creates local files. Reject a server address."""
     _on_data_option(context, parameter, value)
     if folder := context.ensure_object(Settings).data:  # --data may precede the command name
         check_not_an_address(folder)
 
 
-def _on_url_option(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+def _on_url_option(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
     if value and not is_address(value):
         raise click.BadParameter("An address has the form pyesdb://HOST:PORT", context, parameter)
     _save_option(context, parameter, value)
@@ -100,14 +100,14 @@ NO_DATABASE = "it uses no database. Omit --url"
 def refuse_url(why: str) -> Callable[[F], F]:
     """Add a hidden --url that fails with the reason `why`, before or after the command's name."""
 
-    def check(context: click.Context, _: click.Parameter, value: Any) -> None:
+    def check(context: click.Context, _: click.Parameter, value: str | None) -> None:
         if value is not None or context.ensure_object(Settings).url:
             raise click.UsageError(f"{context.command_path} does not take --url: {why}", context)
 
     return click.option("--url", hidden=True, expose_value=False, callback=check)
 
 
-def _data_option(text: str, *aliases: str, **attributes: Any) -> Callable[[F], F]:
+def _data_option(text: str, *aliases: str, **attributes: object) -> Callable[[F], F]:
     return _option(
         "--data",
         *aliases,
@@ -222,20 +222,20 @@ def setting_options(command: F) -> F:
         expose_value=False,
         callback=_on_set,
         metavar="KEY=VALUE",
-        help="Any setting by its name; null or none resets it to its inherited value.",
+        help="object setting by its name; null or none resets it to its inherited value.",
     )(command)
     for setting in reversed(TABLE):
         command = _setting_option(setting)(command)
     return command
 
 
-def settings_from_options(*, clearing: bool = False) -> Any:
+def settings_from_options(*, clearing: bool = False) -> dict[str, Any]:
     """Return the settings on this command line, as keyword arguments for `create_store` etc.
 
     `clearing`: include settings that are None, which resets them to their inherited values. A new
     store has nothing to reset. Raises InvalidConfig, before a database is opened or created.
     """
-    settings: dict[str, Any] = dict(click.get_current_context().meta.get(_META_KEY, {}))
+    settings: dict[str, object] = dict(click.get_current_context().meta.get(_META_KEY, {}))
     check_settings(settings, clearing=True)
     return settings if clearing else {k: v for k, v in settings.items() if v is not None}
 
@@ -278,8 +278,8 @@ def _on_set(context: click.Context, parameter: click.Parameter, pairs: tuple[str
         _set_once(context, key, _parse_setting(key, value))
 
 
-def _set_once(context: click.Context, name: str, value: Any) -> None:
-    settings: dict[str, Any] = context.meta.setdefault(_META_KEY, {})
+def _set_once(context: click.Context, name: str, value: object) -> None:
+    settings: dict[str, object] = context.meta.setdefault(_META_KEY, {})
     if name in settings:
         raise click.UsageError(f"{name} is given twice. Specify it once.", context)
     settings[name] = value

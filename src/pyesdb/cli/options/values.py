@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 import msgspec
+from click import Context, Parameter
 
 import pyesdb
 from pyesdb.config import text
@@ -26,7 +27,9 @@ class _Time(ParamType):
 
     name = "TIME"
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> int | datetime:
+    def convert(
+        self, value: object, param: Parameter | None, ctx: Context | None
+    ) -> int | datetime:
         """Parse the value into a timezone-aware datetime."""
         try:
             return text.parse_time(str(value))
@@ -39,10 +42,12 @@ class AsOf(_Time):
 
     name = "POSITION|TIME"
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> int | datetime:
+    def convert(
+        self, value: object, param: Parameter | None, ctx: Context | None
+    ) -> int | datetime:
         """Return the position, or the time with its zone."""
         if str(value).isascii() and str(value).isdigit():
-            return int(value)
+            return int(str(value))
         if re.fullmatch(r"[-+]?[0-9,_]+", str(value)):
             self.fail(f"{value!r} is not a position, which has only digits, or a time.", param, ctx)
         return super().convert(value, param, ctx)
@@ -53,7 +58,7 @@ class Start(AsOf):
 
     name = "N|end|TIME"
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> Any:
+    def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> Any:
         """Return the position, the time with its zone, or "end"."""
         if str(value).lower() == "end":
             return "end"
@@ -71,7 +76,7 @@ class _Duration(ParamType):
 
     name = "DURATION"
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> float:
+    def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> float:
         """Parse a positive duration into seconds."""
         try:
             seconds = text.parse_duration(str(value), "it")
@@ -85,7 +90,7 @@ class _Duration(ParamType):
 class _DurationWithUnit(_Duration):
     """A duration that controls deletion. The unit is required: a bare 30 might mean days."""
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> float:
+    def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> float:
         """Parse a duration into seconds, rejecting a bare number."""
         seconds = super().convert(value, param, ctx)
         if str(value).strip().replace(".", "", 1).isdigit():
@@ -98,7 +103,7 @@ class _DurationWithUnit(_Duration):
 class _Lifetime(_DurationWithUnit):
     """A duration that is often months long, so the unit "m" could be meant as months."""
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> float:
+    def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> float:
         """Parse a duration into seconds, rejecting a bare number and the unit "m"."""
         if problem := text.explain_ambiguous_unit(str(value)):
             self.fail(problem, param, ctx)
@@ -110,7 +115,7 @@ class _Expiry(ParamType):
 
     name = "WHEN"
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> Expiry:
+    def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> Expiry:
         """Parse the value into seconds, a timezone-aware datetime, or "never"."""
         try:
             return text.parse_expiry(str(value), UTC)

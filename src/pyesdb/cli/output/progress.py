@@ -3,11 +3,15 @@
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
 from pyesdb.cli.options.settings import current
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
+
 
 _WIDTH = 32
 
@@ -34,7 +38,7 @@ class _PlainBar:
 class _RichBar:
     """A progress bar drawn by the `rich` package."""
 
-    def __init__(self, what: str, bar: Any) -> None:
+    def __init__(self, what: str, bar: "Progress") -> None:
         self._bar = bar
         self._task = bar.add_task(what, total=None)
         bar.start()

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from itertools import groupby
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
@@ -25,6 +25,11 @@ from pyesdb.cli.output.documents import Document, Event, Snapshot
 from pyesdb.model.events import raw_metadata
 from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.results import stored_metadata
+
+if TYPE_CHECKING:
+    from rich.console import Console
+    from rich.text import Text
+
 
 _HEADERS = {"written": "last written"}
 SHORT = 20
@@ -57,7 +62,7 @@ def to_json(document: object) -> str:
     return text.printable(json_text)  # \u009b means the same in JSON, and a terminal ignores it
 
 
-def _is_raw_json(field: tuple[str, Any]) -> bool:
+def _is_raw_json(field: tuple[str, object]) -> bool:
     return isinstance(field[1], msgspec.Raw)
 
 
@@ -127,7 +132,7 @@ def print_documents(items: Iterable[Document], *columns: str) -> None:
 
 
 def _draw_table(
-    console: Any, headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]
+    console: "Console", headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]
 ) -> None:
     if not rows:
         console.print("none", style="dim")
@@ -151,7 +156,7 @@ def _draw_table(
     console.print(rich_table)
 
 
-def _print_stacked(console: Any, headers: Sequence[str], rows: list[list[str]]) -> None:
+def _print_stacked(console: "Console", headers: Sequence[str], rows: list[list[str]]) -> None:
     """Print each row as a block of lines, for a terminal that is too narrow for the columns."""
     width = max(map(len, headers))
     for first, *others in rows:
@@ -161,18 +166,18 @@ def _print_stacked(console: Any, headers: Sequence[str], rows: list[list[str]]) 
             console.print(_literal_text(*parts), soft_wrap=True)
 
 
-def _apply_style(word: str) -> Any:
+def _apply_style(word: str) -> "Text":
     return _literal_text((word, text.cell_colour(word)))
 
 
-def _literal_text(*parts: str | tuple[str, str]) -> Any:
+def _literal_text(*parts: str | tuple[str, str]) -> "Text":
     """Join optionally styled strings into a `Text`, in which rich parses no markup or emoji."""
     from rich.text import Text
 
     return Text.assemble(*parts)
 
 
-def rich_console() -> Any:
+def rich_console() -> "Console | None":
     """Return a rich console if rich is installed and stdout is a terminal, else None."""
     try:
         from rich.console import Console
@@ -225,7 +230,7 @@ def _is_valid_json(record: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
     return True
 
 
-def print_event_line(recorded: pyesdb.RecordedEvent, console: Any) -> None:
+def print_event_line(recorded: pyesdb.RecordedEvent, console: "Console | None") -> None:
     """Print an event as one human-readable line."""
     moment = text.when(recorded.time)
     stream = text.printable(recorded.stream)

@@ -10,9 +10,11 @@ from collections.abc import Awaitable, Coroutine
 from typing import Any, TypeVar, cast
 
 T = TypeVar("T")
+Answer = T | Awaitable[T]
+"""The return value of a method that both the sync and the async API have."""
 
 
-def finish(step: Coroutine[Any, Any, T]) -> T:
+def finish(step: Coroutine[object, None, T]) -> T:
     """Run a coroutine that never suspends, on this thread."""
     try:
         step.send(None)
@@ -22,7 +24,7 @@ def finish(step: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("A blocking step waited for an event loop.")
 
 
-async def run_inline(step: Coroutine[Any, Any, T]) -> T:
+async def run_inline(step: Coroutine[object, None, T]) -> T:
     """Run a step directly; used where no other thread is needed."""
     return await step
 
@@ -32,7 +34,7 @@ async def resolve(answer: Any) -> Any:
     return await answer if inspect.isawaitable(answer) else answer
 
 
-async def result_of(answer: T | Awaitable[T]) -> T:
+async def result_of(answer: Answer[T]) -> T:
     """Like `resolve`, for a call of the sync or the async API, whose result has a known type."""
     return await cast("Awaitable[T]", answer) if hasattr(answer, "__await__") else cast(T, answer)
 

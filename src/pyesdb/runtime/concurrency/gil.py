@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakKeyDictionary
 
 if TYPE_CHECKING:  # a program without an event loop does not load asyncio
@@ -36,13 +36,13 @@ class ThreadWaits:
         self._is_checking = False
         self._has_progressed = False
 
-    def add(self, loop: AbstractEventLoop, future: Future[Any]) -> None:
+    def add(self, loop: AbstractEventLoop, future: Future[T]) -> None:
         """Begin to wait for a future."""
         self._future_ids.add(id(future))
         if not self._is_checking:
             self._check_later(loop)
 
-    def discard(self, future: Future[Any]) -> None:
+    def discard(self, future: Future[T]) -> None:
         """End the wait for a future."""
         self._future_ids.discard(id(future))
         if not future.cancelled():

@@ -2,16 +2,22 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.model.checks import check_progress
 from pyesdb.model.errors import Unavailable, WrongEventLoop
 from pyesdb.runtime.concurrency.gil import run_in_executor
 
+if TYPE_CHECKING:
+    from concurrent.futures import Executor
+
+
 T = TypeVar("T")
 
 
-async def on_thread(loop: asyncio.AbstractEventLoop, executor: Any, function: Callable[[], T]) -> T:
+async def on_thread(
+    loop: asyncio.AbstractEventLoop, executor: "Executor | None", function: Callable[[], T]
+) -> T:
     """Run a blocking function on `executor`, or on the loop's default executor if that is None.
 
     Executors refuse work after the main thread has ended. The function then runs on this thread.
@@ -35,7 +41,7 @@ async def shield(future: "asyncio.Future[T]") -> T:
     return future.result()
 
 
-def _retrieve_exception(future: "asyncio.Future[Any]") -> None:
+def _retrieve_exception(future: "asyncio.Future[T]") -> None:
     if not future.cancelled():
         future.exception()
 
@@ -76,7 +82,7 @@ class BoundLoop:
             )
         return running
 
-    async def run(self, executor: Any, function: Callable[[], T]) -> T:
+    async def run(self, executor: "Executor | None", function: Callable[[], T]) -> T:
         """Run a blocking function on `executor`; None means the loop's default executor."""
         return await on_thread(self.check(), executor, function)
 

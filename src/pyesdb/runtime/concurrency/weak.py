@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import TypeVar
 from weakref import WeakValueDictionary
 
+K = TypeVar("K")
 V = TypeVar("V")
 
 
-def live_values(weak: WeakValueDictionary[Any, V]) -> list[V]:
+def live_values(weak: WeakValueDictionary[K, V]) -> list[V]:
     """Return the values of a weak dictionary.
 
     Iterating over it may raise RuntimeError even under a lock, because the thread that drops the

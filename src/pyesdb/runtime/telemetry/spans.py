@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 T = TypeVar("T")
-SpanBlock = AbstractContextManager[None, Any]
+SpanBlock = AbstractContextManager[None, bool | None]
 NO_SPAN: SpanBlock = nullcontext()
 JOIN_S = 3600
 """Older events link to their trace instead of joining it, so a replay reopens no old traces."""
@@ -137,8 +137,8 @@ def is_change(request: object) -> bool:
 
 
 def bookkeeping(
-    function: Callable[P, Coroutine[Any, Any, T]],
-) -> Callable[P, Coroutine[Any, Any, T]]:
+    function: Callable[P, Coroutine[object, None, T]],
+) -> Callable[P, Coroutine[object, None, T]]:
     """Decorate a coroutine whose own SQL statements must not start traces.
 
     Outside a span, it runs under an unsampled one, so that the sampler drops the spans of an

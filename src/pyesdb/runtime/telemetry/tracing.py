@@ -7,10 +7,14 @@ import sys
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any
+from typing import TYPE_CHECKING
 
 from pyesdb.model.formats.traceparents import trace_context_of
 from pyesdb.runtime.telemetry.log import logger
+
+if TYPE_CHECKING:
+    from opentelemetry.trace import SpanContext
+
 
 OPENTELEMETRY = "opentelemetry.trace"
 """Hot paths skip tracing unless this module is in `sys.modules`."""
@@ -42,7 +46,7 @@ class _IgnoredErrors:
 ignoring_errors = _IgnoredErrors()
 
 
-def current_span_context() -> Any:
+def current_span_context() -> "SpanContext | None":
     """Return the `SpanContext` of the caller's span, or None."""
     get_span = getattr(sys.modules.get(OPENTELEMETRY), "get_current_span", None)
     if get_span is None:  # OpenTelemetry is not imported, or is still being imported

@@ -1,14 +1,16 @@
 """`pyesdb store ...`: backup, restore, copy."""
 
+import os
 import time
 from collections.abc import Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
+from click import Context, Parameter
 from msgspec import UNSET
 
 import pyesdb
@@ -176,7 +178,9 @@ def _print_row(row: "BackedUp") -> None:
 class _BackupSource(click.Path):
     """A directory, or the URL of a bucket."""
 
-    def convert(self, value: Any, param: Any, ctx: Any) -> Any:
+    def convert(
+        self, value: str | os.PathLike[str], param: Parameter | None, ctx: Context | None
+    ) -> str | bytes | os.PathLike[str]:
         return value if is_bucket_url(str(value)) else super().convert(value, param, ctx)
 
 
