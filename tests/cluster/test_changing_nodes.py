@@ -16,11 +16,13 @@ import pyesdb
 from pyesdb import NewEvent, RequestError
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.upkeep.moving_logs import leaving_server
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.operations.cluster import describe, drain
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import run_here
+from tests.support.cluster.answers import to_info
 from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.placement import having, hosts
 from tests.support.cluster.ports import free_ports
@@ -35,13 +37,15 @@ LONGEST_S = 120
 # -- logs
 
 
-def stream(*current: str, late: str = "", offline: str = "") -> dict[str, Any]:
+def stream(*current: str, late: str = "", offline: str = "") -> StreamInfo:
     """A log whose leader is the first of these nodes."""
     leader, *others = [f"{name}-1" for name in current]
     replicas = [{"name": name, "current": True} for name in others]
     replicas += [{"name": f"{name}-1", "current": False} for name in late]
     replicas += [{"name": f"{name}-1", "current": True, "offline": True} for name in offline]
-    return {"config": {"num_replicas": 3}, "cluster": {"leader": leader, "replicas": replicas}}
+    return to_info(
+        {"config": {"num_replicas": 3}, "cluster": {"leader": leader, "replicas": replicas}}
+    )
 
 
 def test_a_log_leaves_one_drained_node_after_the_other() -> None:

@@ -60,7 +60,7 @@ def all_have_leaders(nodes: Nodes) -> bool:
         logs = nodes.replications[0].streams.infos(whole=True)
     except Unavailable:
         return False
-    return all(log["cluster"].get("leader") for log in logs)
+    return all(log.group.leader for log in logs)
 
 
 def scrubbing_of(nodes: Nodes) -> LogScrubber:

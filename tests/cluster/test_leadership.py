@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pyesdb.cluster.nats.connection import NatsConnection
-from pyesdb.cluster.nats.monitoring import streams_in
+from pyesdb.cluster.nats.replies import JetStreamState
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep import heartbeats
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX, Heartbeats
@@ -38,9 +38,8 @@ def servers() -> Iterator[Servers]:
 
 def leaders(server: LogServer) -> list[str]:
     """The leaders of the group of all servers, and of each stream."""
-    state: Any = server.monitor.ask("/jsz?streams=true") or {}
-    groups: Any = [state.get("meta_cluster"), *[one.get("cluster") for one in streams_in(state)]]
-    return [(group or {}).get("leader", "") for group in groups]
+    state = server.monitor.read("/jsz?streams=true", JetStreamState) or JetStreamState()
+    return [state.meta_cluster.leader, *[stream.cluster.leader for stream in state.streams]]
 
 
 def test_the_node_that_reaches_both_others_leads_all_groups(servers: Servers) -> None:

@@ -14,6 +14,7 @@ from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster.logs import new_streams
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
 from pyesdb.operations.cluster import describe
@@ -92,7 +93,7 @@ def test_only_the_first_log_waits_for_a_server_that_may_be_starting() -> None:
 
 
 def test_a_log_gains_replicas_as_nodes_return() -> None:
-    def grown(stream: dict[str, Any], placement: Placement, running: str) -> int | None:
+    def grown(stream: StreamInfo, placement: Placement, running: str) -> int | None:
         return (next_change(stream, placement, running) or {}).get("num_replicas")
 
     for zones in "   ", "xyz":
@@ -117,7 +118,7 @@ def test_a_missing_replica_is_requested_only_after_its_node_returns() -> None:
 
 def test_one_of_two_replicas_does_not_leave_a_drained_node() -> None:
     for stream in log("ab", 2), log("ab", 3):
-        stream["cluster"]["replicas"][0]["current"] = True
+        stream.group.replicas[0].current = True
         assert leaving_server(stream, {"b"}) is None
 
 

@@ -11,6 +11,7 @@ from typing import Any
 from unittest.mock import Mock
 from uuid import uuid4
 
+import msgspec
 import pytest
 
 import pyesdb
@@ -189,7 +190,7 @@ def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
     nodes: str, full: str, is_full: bool
 ) -> None:
     stream, followed = log_on(nodes, len(nodes)), Mock(after=0)
-    answers: Any = Answers({"streams": [stream], "total": 1, "limit": 256})
+    answers: Any = Answers({"streams": [msgspec.to_builtins(stream)], "total": 1, "limit": 256})
     with closing(Replication(answers, placed("     "), answers)) as logs:
         logs._receiver.logs = {"pyesdb-3": followed}
         logs.streams.full_servers._announced_at = dict.fromkeys(full, inf) | {

@@ -25,6 +25,7 @@ from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.process import find_server_pid
+from pyesdb.cluster.nats.replies import Peer
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
@@ -187,7 +188,7 @@ def test_the_status_reports_a_replica_that_could_not_take_over(
     replica: dict[str, Any], *, is_late: bool
 ) -> None:
     stream, rest = log("abc"), Mock()
-    stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "c-1", **replica}]
+    stream.group.replicas = [Peer("b-1", active=1), Peer("c-1", **replica)]
     with closing(Replication(rest, placed("   "), rest)) as logs:
         (found,) = logs.streams.sizes([stream])
     problem = compare_replicas(("shop", 3), {}, [], found, "").problem
@@ -196,7 +197,7 @@ def test_the_status_reports_a_replica_that_could_not_take_over(
 
 def test_the_remedy_does_not_name_a_server_whose_name_is_unknown() -> None:
     stream, rest = log("abc"), Mock()
-    stream["cluster"]["replicas"] = [{"name": "b-1", "active": 1}, {"name": "unknown (peer x)"}]
+    stream.group.replicas = [Peer("b-1", active=1), Peer("unknown (peer x)")]
     with closing(Replication(rest, placed("   "), rest)) as logs:
         (size,) = logs.streams.sizes([stream])
     assert compare_replicas(("shop", 3), {}, [], size, "").problem.endswith(Remedy.START_OTHERS)

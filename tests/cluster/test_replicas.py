@@ -15,6 +15,7 @@ from pyesdb import InvalidConfig, NewEvent, Unavailable
 from pyesdb.cluster.admin.take_over import TakeOver
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
+from pyesdb.cluster.nats.replies import Peer, StreamInfo
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
 from pyesdb.embedded.database import node_of
@@ -47,8 +48,8 @@ def test_a_store_has_its_own_number_of_replicas() -> None:
 
 def test_the_only_replica_of_a_log_gets_others_and_is_never_removed() -> None:
     for stream in log("a", 1), log("a", 3), log("ab", 1):
-        for replica in stream["cluster"]["replicas"]:
-            replica["current"] = True
+        for replica in stream.group.replicas:
+            replica.current = True
         assert leaving_server(stream, {"a"}) is None
     more = {"num_replicas": 3, "placement": None}
     assert next_change(log("a", 1), placed(NO_ZONES, 1, "a"), FIVE) == more
@@ -57,7 +58,7 @@ def test_the_only_replica_of_a_log_gets_others_and_is_never_removed() -> None:
 def test_the_log_of_a_single_node_reports_no_problem() -> None:
     rest: Any = None
     stream = log("a", 1)
-    del stream["cluster"]
+    stream.cluster = None
     with closing(Replication(rest, placed("x", 1), rest)) as logs:
         (found,) = logs.streams.sizes([stream])
     assert compare_replicas(("shop", 3), {}, [], found, "").problem == ""
@@ -82,7 +83,7 @@ def test_a_node_reads_the_newest_catalog_before_it_changes_the_number() -> None:
 
 
 def test_an_unresponsive_log_blocks_no_other_log() -> None:
-    def streams(*, whole: bool = False) -> list[dict[str, Any]]:
+    def streams(*, whole: bool = False) -> list[StreamInfo]:
         if whole:
             raise Unavailable("some logs do not answer at the moment")
         return [log("abc")]
@@ -95,7 +96,7 @@ def test_an_unresponsive_log_blocks_no_other_log() -> None:
 
 def test_a_log_leaves_a_server_that_has_outlived_its_node() -> None:
     stream = log("dbc")
-    stream["cluster"]["replicas"] = [{"name": f"{name}-1", "current": True} for name in "bc"]
+    stream.group.replicas = [Peer(f"{name}-1", current=True) for name in "bc"]
     duty, _, asked = moving(placed(NO_ZONES, drained="d"), lambda **_: [stream])
     duty.move()
     asked.assert_not_called()  # node d manages the logs that its server leads

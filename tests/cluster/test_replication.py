@@ -20,7 +20,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
 from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
-from tests.support.cluster.answers import Answers
+from tests.support.cluster.answers import Answers, to_info
 from tests.support.cluster.nodes import Nodes
 
 PLACED = Placement("abc", "a", 3)
@@ -30,8 +30,7 @@ def test_a_log_reports_how_many_replicas_it_lacks() -> None:
     """Until it has them, the status of the cluster must not say that all is well."""
     rest: Any = None
     config = {"name": "pyesdb-3", "num_replicas": 3, "metadata": {"store": "shop"}}
-    state = {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0}
-    stream = {"config": config, "state": state, "cluster": {"leader": "a-1"}}
+    stream = to_info({"config": config, "cluster": {"leader": "a-1"}})
     for replicas, said in (1, ""), (3, ""), (5, "its log has fewer replicas than it should have"):
         with closing(Replication(rest, Placement("abcde", "a", replicas), rest)) as logs:
             (log,) = logs.streams.sizes([stream])
@@ -94,7 +93,7 @@ def page(*leaders: str, first: int = 0, total: int = 2) -> dict[str, Any]:
 def test_a_page_of_unresponsive_logs_does_not_end_the_list() -> None:
     answers: Any = Answers(page(total=4), page("a", first=2, total=4))
     found = Replication(answers, PLACED, answers).streams.infos()
-    assert [stream["config"]["name"] for stream in found] == ["pyesdb-2"]
+    assert [stream.config.name for stream in found] == ["pyesdb-2"]
 
 
 def test_a_log_learns_of_its_leader_from_the_list_of_logs() -> None:

@@ -11,6 +11,7 @@ from pyesdb.cluster.logs.stream_info import has_first_leader
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log import parts
 from pyesdb.engine.log.periods import FIRST
+from tests.support.cluster.answers import to_info
 from tests.support.cluster.copies import are_equal, copies
 from tests.support.cluster.nodes import Nodes
 from tests.support.waiting import until
@@ -45,7 +46,7 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
     write(nodes, 100_000)
     (key,) = records.shared_streams()
     name = f"{nodes.prefix}-{key}"
-    while has_first_leader(logs.streams._ask("INFO", name)):
+    while has_first_leader(to_info(logs.streams._ask("INFO", name))):
         logs.streams._ask("LEADER.STEPDOWN", name)
         write(nodes)
     count = len(list(nodes.databases[0].store("shop").read("s")))

@@ -16,6 +16,7 @@ from pyesdb import Unavailable
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats import stopped_replicas
 from pyesdb.cluster.nats.connection import NatsConnection
+from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import find_server_pid
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
@@ -29,6 +30,8 @@ QUOTA = STREAM + "node write error: disk quota exceeded"
 
 class Servers:
     """The monitoring port of each node, and their clock."""
+
+    read = Monitor.read
 
     def __init__(self) -> None:
         self.now = 1000.0

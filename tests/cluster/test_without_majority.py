@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
@@ -11,6 +10,8 @@ import pytest
 import pyesdb
 from pyesdb import DeadlineExceeded, LeaderUnavailable
 from pyesdb.cluster.logs.stream_info import has_majority
+from pyesdb.cluster.nats.replies import StreamInfo
+from tests.support.cluster.answers import to_info
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.lost_logs import Shop
 from tests.support.cluster.serving import Cluster
@@ -28,11 +29,12 @@ def unheard(cluster: Cluster, name: str) -> float:
 
 
 def test_a_leader_that_is_cut_off_has_no_majority() -> None:
-    def log(*seconds: float, leader: str = "a") -> dict[str, Any]:
+    def log(*seconds: float, leader: str = "a") -> StreamInfo:
         """`seconds`: since each other replica answered; 0 for never."""
-        return {"cluster": {"leader": leader, "replicas": [{"active": s * 1e9} for s in seconds]}}
+        replicas = [{"active": int(s * 1e9)} for s in seconds]
+        return to_info({"cluster": {"leader": leader, "replicas": replicas}})
 
-    assert all(map(has_majority, [{}, log(), log(0.5, 60), log(1, 1, 0, 60)]))
+    assert all(map(has_majority, [to_info({}), log(), log(0.5, 60), log(1, 1, 0, 60)]))
     assert not any(map(has_majority, [log(6, 6), log(0, 0), log(1, 6, 6, 6), log(1, 1, leader="")]))
 
 

@@ -21,6 +21,7 @@ from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, key_of, nodes_of
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import LogMover, next_change
@@ -153,9 +154,9 @@ def test_a_new_log_names_its_nodes_and_is_created_elsewhere_if_they_are_down() -
     assert sent == [excluding(others)["placement"], None]
 
 
-def shared_log(nodes: str, wanted: int) -> dict[str, Any]:
+def shared_log(nodes: str, wanted: int) -> StreamInfo:
     stream = log(nodes, len(nodes))
-    stream["config"]["name"] = f"pyesdb-{shared_key('1', wanted)}"
+    stream.whole_config["name"] = f"pyesdb-{shared_key('1', wanted)}"
     return stream
 
 
@@ -233,7 +234,7 @@ class Five:
             return {}
         return {
             incarnation_of(one): nodes_of(one)
-            if one["cluster"].get("leader") and "desired" not in one["cluster"]
+            if one.group.leader and not is_moving(one)
             else frozenset()
             for one in streams
         }

@@ -10,7 +10,7 @@ from hashlib import blake2b
 from operator import itemgetter
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from pyesdb.client.address import Address
 from pyesdb.client.database import SyncRemoteDatabase, open_server
@@ -268,7 +268,7 @@ def ask_each(
     members: Sequence[Member], question: Callable[[Member], T], timeout_s: float
 ) -> dict[str, T | PyesdbError]:
     """Ask all given nodes concurrently, and return each node's answer or error, by name."""
-    answers: SimpleQueue[tuple[str, Any]] = SimpleQueue()
+    answers: SimpleQueue[tuple[str, T | PyesdbError]] = SimpleQueue()
 
     def ask(member: Member) -> None:
         try:

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
+from pyesdb.cluster.nats.replies import StreamInfo, to_reply
+
 
 class Answers:
     """A connection whose answers are given. The errors among them are raised."""
@@ -26,3 +28,8 @@ class Answers:
         if isinstance(answer, Exception):
             raise answer
         return answer
+
+
+def to_info(fields: dict[str, Any]) -> StreamInfo:
+    """A stream's info with these fields. By default, the stream is empty."""
+    return to_reply({"state": {}} | fields, StreamInfo)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.catalog.nodes import PlacementRules
+from tests.support.cluster.answers import to_info
 
 
 def placed(zones: str, copies: int = 3, drained: str = "", own: int = 0) -> Placement:
@@ -20,16 +22,13 @@ def placed(zones: str, copies: int = 3, drained: str = "", own: int = 0) -> Plac
     return found
 
 
-def log(nodes: str, count: int = 3, without: str = "", **group: Any) -> dict[str, Any]:
+def log(nodes: str, count: int = 3, without: str = "", **group: Any) -> StreamInfo:
     """A log on these nodes, whose tags exclude those in `without`."""
     leader, *others = [f"{name}-1" for name in nodes]
     replicas = [{"name": name, "active": 1} for name in others]
     config = {"name": "pyesdb-3", "num_replicas": count, "metadata": {"store": "shop"}}
-    return {
-        "config": config | (excluding(without) if without else {}),
-        "state": {"messages": 0, "first_seq": 0, "last_seq": 0, "bytes": 0},
-        "cluster": {"leader": leader, "replicas": replicas, **group},
-    }
+    config |= excluding(without) if without else {}
+    return to_info({"config": config, "cluster": {"leader": leader, "replicas": replicas, **group}})
 
 
 def excluding(nodes: str) -> dict[str, Any]:

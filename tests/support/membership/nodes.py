@@ -24,6 +24,7 @@ from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.membership.watch import Membership
 from pyesdb.cluster.nats.group import ServerGroup
+from pyesdb.cluster.nats.replies import StreamInfo, to_reply
 from pyesdb.cluster.nats.stopped_servers import NodeKnowledge
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import LogMover
@@ -107,7 +108,9 @@ class LogServer:
         self._directory, self._servers = process.directory, process.world.servers
         self.cluster, self.folder = process.cluster, process.directory.path
         self.data: Any = SimpleNamespace(is_guest=False, generation=self.own.generation)
-        monitor = SimpleNamespace(ask=lambda path: self._servers.monitor(self.own, path))
+        monitor = SimpleNamespace(
+            read=lambda path, kind: to_reply(self._servers.monitor(self.own, path), kind)
+        )
         settings: Any = SimpleNamespace(monitor=monitor, servers=self._servers)
         self.group = ServerGroup(self.cluster, settings, self.data)
         self.knowledge = NodeKnowledge()
@@ -298,7 +301,7 @@ class Process:
         (handler,) = [one for one in other.admin.handlers() if one.kind is type(request)]
         return handler.run(None, request)
 
-    def infos(self, *, whole: bool = False) -> list[dict[str, Any]]:
+    def infos(self, *, whole: bool = False) -> list[StreamInfo]:
         count = self.placement.log_replicas_min
         return self.world.servers.stream_infos(self.server.own, count, whole=whole)
 

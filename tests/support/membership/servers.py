@@ -13,7 +13,9 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.model.errors import Unavailable
+from tests.support.cluster.answers import to_info
 
 OFFLINE_TICKS = 3
 BANNED_TICKS = 12
@@ -184,7 +186,7 @@ class Servers:
                     "offline": server not in reached and silent >= OFFLINE_TICKS,
                 }
 
-    def stream_infos(self, server: Server, count: int, *, whole: bool) -> list[dict[str, Any]]:
+    def stream_infos(self, server: Server, count: int, *, whole: bool) -> list[StreamInfo]:
         """Describe the logs that answer. With `whole`, raise Unavailable unless all do."""
         answering = [key for key in self.logs if self.has_log(server, key)]
         if not self.has_leader(server) or (whole and len(answering) < len(self.logs)):
@@ -193,5 +195,6 @@ class Servers:
         for key in answering:
             leader = next(one for one in self.logs[key] if one in reached)
             group = {"leader": leader.name, "replicas": list(self._peers(leader, self.logs[key]))}
-            infos.append({"config": {"name": f"L-{key}", "num_replicas": count}, "cluster": group})
+            config = {"name": f"L-{key}", "num_replicas": count}
+            infos.append(to_info({"config": config, "cluster": group}))
         return infos

@@ -24,6 +24,7 @@ from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
+from tests.support.cluster.answers import to_info
 from tests.support.cluster.fake_stream import Pool
 
 NAMES = "abc"
@@ -261,7 +262,7 @@ class Cluster:
             await asyncio.sleep(1)
             for node in self.running():
                 assert self.stream is not None
-                node.log.on_info(self.stream.info())
+                node.log.on_info(to_info(self.stream.info()))
                 node.short_logs.run()
                 if node.log.status.state is State.BEHIND:
                     node.file = list(max([other.file for other in self.running()], key=len))

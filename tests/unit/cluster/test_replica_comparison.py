@@ -9,10 +9,12 @@ from unittest.mock import Mock
 import pytest
 
 from pyesdb import LeaderUnavailable
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.upkeep import replica_comparison
 from pyesdb.cluster.upkeep.replica_comparison import LEADER_S, ReplicaComparison
 from pyesdb.engine.log.periods import LogRecord, Period
 from pyesdb.engine.log.sharing import shared_key
+from tests.support.cluster.answers import to_info
 
 
 class Setting:
@@ -35,9 +37,9 @@ class Setting:
             last_entry=lambda *_: self.last,
         )
 
-    def _infos(self) -> list[dict[str, Any]]:
+    def _infos(self) -> list[StreamInfo]:
         info = {"config": {"name": "stream"}, "state": {"last_seq": self.last - 2}}
-        return [info | {"cluster": {"leader": "a" if self.has_leader else ""}}]
+        return [to_info(info | {"cluster": {"leader": "a" if self.has_leader else ""}})]
 
     def start(self) -> None:
         self.comparison = ReplicaComparison(self.node, self.logs)

@@ -17,6 +17,7 @@ from pyesdb.engine.log.contract import Batch, NotYetError, State
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry
 from pyesdb.runtime.telemetry.clock import now_us
+from tests.support.cluster.answers import to_info
 from tests.support.cluster.fake_stream import Server, Store, proposing, run, stored, until
 
 
@@ -299,7 +300,7 @@ def test_an_election_that_was_missed_is_found_before_entries_are_read() -> None:
         await until(lambda: store.numbers == [1])
         server.stored.append(stored(2, 25))
         store.others = {"b": Progress(2, 20)}
-        store.log.on_info(await server.ask("") | {"cluster": {"leader": "a-1"}})
+        store.log.on_info(to_info(await server.ask("") | {"cluster": {"leader": "a-1"}}))
         await until(lambda: store.log.status.state is State.UNCONFIRMED or 2 in store.numbers)
         assert store.numbers == [1]
 

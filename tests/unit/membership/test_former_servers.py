@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
 from pyesdb.cluster.upkeep.moving_logs import leaving_server
+from tests.support.cluster.answers import to_info
 
 UNKNOWN = "Server name unknown at this time (peerID: x)"
 
@@ -68,11 +68,11 @@ def test_a_second_server_of_an_unlisted_node_stays() -> None:
     assert removable(B, C, running("d-1"), stopped("d-0"), leaders=True) == []
 
 
-def log(leader: str, current: str, offline: str) -> dict[str, Any]:
+def log(leader: str, current: str, offline: str) -> StreamInfo:
     replicas = [{"name": f"{node}-1", "current": True} for node in current]
     replicas += [{"name": f"{node}-1", "offline": True} for node in offline]
     group = {"leader": f"{leader}-1", "replicas": replicas}
-    return {"config": {"num_replicas": 1 + len(replicas)}, "cluster": group}
+    return to_info({"config": {"num_replicas": 1 + len(replicas)}, "cluster": group})
 
 
 def test_a_log_leaves_two_dead_drained_nodes_one_after_the_other() -> None:

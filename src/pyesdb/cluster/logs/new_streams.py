@@ -15,12 +15,13 @@ import secrets
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple, NotRequired, TypedDict
 
 from pyesdb.cluster.logs.stream_info import has_majority
 from pyesdb.cluster.logs.streams import StreamManager
 from pyesdb.cluster.nats.configuration import placement_on
 from pyesdb.cluster.nats.connection import API_S, NO_SERVERS, NO_STREAM, NatsConnection, StreamError
+from pyesdb.cluster.nats.replies import StreamConfig, StreamInfo, to_reply
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import shared_key
 from pyesdb.engine.node.cluster.replication import NewStream
@@ -60,6 +61,25 @@ def new_stream_key(now: int, replicas: int, *, is_shared: bool) -> NewStream:
     unique = f"{seconds:x}x{secrets.token_hex(8)}"
     key = shared_key(unique, replicas) if is_shared else f"s{unique}"
     return NewStream(key, seconds * 1_000_000)
+
+
+class NewStreamConfig(TypedDict):
+    """The body of a request to create a stream."""
+
+    name: str
+    description: str
+    subjects: list[str]
+    retention: str
+    storage: str
+    num_replicas: int
+    discard: str
+    max_msg_size: int
+    allow_direct: bool
+    deny_delete: bool
+    republish: dict[str, str]
+    placement: NotRequired[dict[str, list[str]] | None]
+    metadata: NotRequired[dict[str, str]]
+    first_seq: NotRequired[int]
 
 
 class _Refusals(NamedTuple):
@@ -115,15 +135,16 @@ class StreamCreator:
         """Whether a stream exists, has a leader and has no message."""
         try:
             name = f"{self._streams.prefix}-{key}"
-            info = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
+            answer = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
         except Unavailable:
             return False
-        return has_majority(info) and not info["state"]["last_seq"]
+        info = to_reply(answer, StreamInfo)
+        return has_majority(info) and not info.state.last_seq
 
-    def config(self, key: str, replicas: int, placed_as: int) -> dict[str, Any]:
+    def config(self, key: str, replicas: int, placed_as: int) -> NewStreamConfig:
         """Return a new stream's settings. With zones, it is placed like the store `placed_as`."""
         prefix = self._streams.prefix
-        config: dict[str, Any] = {
+        config: NewStreamConfig = {
             "name": f"{prefix}-{key}",
             "description": "a period of a log",
             "subjects": [f"{prefix}.log.{key}"],
@@ -141,20 +162,20 @@ class StreamCreator:
             config["placement"] = placement_on(hosts, self._placement.nodes)
         return config
 
-    async def ensure(self, name: str, config: dict[str, Any]) -> dict[str, str]:
+    async def ensure(self, name: str, config: NewStreamConfig) -> dict[str, str]:
         """Create a stream unless it exists, and return its metadata. Raises Unavailable."""
         deadline = asyncio.get_running_loop().time() + 3 * API_S
         while True:
             try:
                 info = await self._find_or_create(name, config)
-                return dict(info["config"].get("metadata", {}))
+                return to_reply(info["config"], StreamConfig).metadata
             except Unavailable as error:  # the leader changed, or another node created the log
                 if asyncio.get_running_loop().time() > deadline:
                     raise
                 logger.debug("Cannot create the log %s yet: %s", name, error)
                 await asyncio.sleep(0.05)
 
-    async def _find_or_create(self, name: str, config: dict[str, Any]) -> dict[str, Any]:
+    async def _find_or_create(self, name: str, config: NewStreamConfig) -> dict[str, object]:
         try:
             return await self._connection.ask(f"STREAM.INFO.{name}", timeout_s=_LEADER_S)
         except StreamError as error:
@@ -162,7 +183,7 @@ class StreamCreator:
                 raise
         return await self._create_placed(config)
 
-    async def _create_placed(self, config: dict[str, Any]) -> dict[str, Any]:
+    async def _create_placed(self, config: NewStreamConfig) -> dict[str, object]:
         if "placement" in config:
             if info := await self._try_create(config):
                 return info
@@ -170,7 +191,7 @@ class StreamCreator:
             config = {**config, "placement": None}
         return await self._create_anywhere(config)
 
-    async def _create_anywhere(self, config: dict[str, Any]) -> dict[str, Any]:
+    async def _create_anywhere(self, config: NewStreamConfig) -> dict[str, object]:
         """Create a log with as many replicas as possible, and at least a majority of those wanted.
 
         JetStream assigns a replica to a server that is down only if the meta leader has seen that
@@ -213,7 +234,7 @@ class StreamCreator:
         self._refusals[count] = _Refusals(first, now, has_enough_nodes)
         return now - first >= (_RUNNING_SERVERS_S if has_enough_nodes else _SERVERS_S)
 
-    async def _try_create(self, config: dict[str, Any]) -> dict[str, Any] | None:
+    async def _try_create(self, config: NewStreamConfig) -> dict[str, object] | None:
         """Create a stream; returns None if JetStream has too few servers for it."""
         try:
             return await self._connection.ask(f"STREAM.CREATE.{config['name']}", config)

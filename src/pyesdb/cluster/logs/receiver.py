@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from nats.aio.msg import Msg
@@ -17,6 +17,7 @@ from pyesdb.cluster.logs.stream_info import has_majority
 from pyesdb.cluster.logs.stream_log import StreamLink, StreamLog
 from pyesdb.cluster.logs.streams import StreamManager
 from pyesdb.cluster.nats.connection import API_S, NatsConnection, to_stream_message
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.errors import Unavailable
@@ -159,7 +160,7 @@ class EntryReceiver:
         outage, began = _Outage(self._last_check, time.monotonic()), now_us()
         try:
             for stream in await self._streams.request_infos():
-                name = stream["config"]["name"]
+                name = stream.config.name
                 is_followed = name in unchecked and is_shared(name.rpartition("-")[2])
                 if has_majority(stream) or not (is_followed or self._streams.owner_of(name)):
                     without_majority.discard(name)
@@ -173,7 +174,7 @@ class EntryReceiver:
                         without_majority.add(name)
                     if self._streams.is_full(stream):
                         log.mark_full()
-                    elif "cluster" not in stream or stream["cluster"].get("leader"):
+                    elif stream.cluster is None or stream.cluster.leader:
                         log.mark_available()
         finally:
             self._record_outages(without_majority, outage)
@@ -181,9 +182,9 @@ class EntryReceiver:
             if unchecked or without_majority:
                 self._check_at = 0.0
 
-    def _compare_last_entry(self, stream: Mapping[str, Any]) -> None:
+    def _compare_last_entry(self, stream: StreamInfo) -> None:
         """Report a stream's last entry if its republished message was lost."""
-        name, last = stream["config"]["name"], stream["state"]["last_seq"]
+        name, last = stream.config.name, stream.state.last_seq
         owner = self._streams.owner_of(name)
         if owner and owner[1].after + last > self._last_entry(owner[0]):
             self._report_message(name, last)

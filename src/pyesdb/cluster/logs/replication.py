@@ -169,7 +169,7 @@ class Replication:
         if period is None or is_shared(period.stream):
             return self.last_entry(incarnation)
         request = ask_leader(self._connection, self.streams.stream_of(incarnation, period))
-        return period.after + int(self._connection.call(request, 2 * API_S)["state"]["last_seq"])
+        return period.after + self._connection.call(request, 2 * API_S).state.last_seq
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
         """See `Replication`."""

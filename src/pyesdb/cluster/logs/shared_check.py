@@ -7,9 +7,8 @@ node answers from memory or from its files, so its answer needs no index.
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -19,6 +18,7 @@ from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing
 from pyesdb.cluster.logs.roll_call import Roll, RollCall
 from pyesdb.cluster.logs.stream_check import PeriodCheck
 from pyesdb.cluster.logs.stream_info import has_first_leader, has_majority
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.parts import PeriodKey
@@ -32,7 +32,6 @@ _WITNESS_S = 60.0
 Its other replicas probably have lost entries too, and the stream's retirement would overwrite them
 with a `Close`. The limit keeps the other stores available if that node does not return.
 """
-Info = Mapping[str, Any]
 Answer = list[tuple[PeriodKey, Progress]]
 """A node's progress in some periods. A node of 0.2.0 sends only this list."""
 
@@ -149,7 +148,7 @@ class SharedStreamCheck:
             self._doubts[period] = _UnconfirmedPeriod(PeriodCheck(self._roll_call, *period, end))
         return self._doubts[period]
 
-    async def run(self, info: Info, catch_up: Callable[[], Awaitable[Info]]) -> None:
+    async def run(self, info: StreamInfo, catch_up: Callable[[], Awaitable[StreamInfo]]) -> None:
         """Ask once, and judge the held logs for which no answer is outstanding. Raises Unavailable.
 
         `catch_up` indexes all messages of the leader that `info` is from, and returns newer info.
@@ -212,7 +211,9 @@ class SharedStreamCheck:
 
         return Extent(period[1] + 1, index.last_entry(period), time_of)
 
-    def _apply_verdict(self, log: PartLog, own: Progress, verdict: Verdict, info: Info) -> None:
+    def _apply_verdict(
+        self, log: PartLog, own: Progress, verdict: Verdict, info: StreamInfo
+    ) -> None:
         doubt, state, error = self._doubts[log.period], State.UNCONFIRMED, None
         short_since, is_lost = None, False
         self._incomplete.pop(log, None)

@@ -19,10 +19,11 @@ from typing import NamedTuple
 import msgspec
 
 from pyesdb.cluster.logs.roll_call import RollCall
-from pyesdb.cluster.logs.shared_check import Info, SharedStreamCheck
+from pyesdb.cluster.logs.shared_check import SharedStreamCheck
 from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
 from pyesdb.cluster.logs.stream_log import StreamLink, is_lasting, start_task
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError, StreamMessage
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.part_log import PartLog, PartLogs
 from pyesdb.engine.log.part_sender import Flight, Job
@@ -86,7 +87,7 @@ class SharedStream(StreamLink[Flight]):
         is_unreadable = any(map(is_lasting, list(self._unreadable.values())))
         return self._is_stuck() or is_unreadable or self.check.has_lost_entries()
 
-    def is_indexed_under(self, info: Info) -> bool:
+    def is_indexed_under(self, info: StreamInfo) -> bool:
         """Whether the index has caught up with the leader that `info` is from."""
         return self._leadership == leadership_of(info) and self.indexed_since is not None
 
@@ -209,7 +210,7 @@ class SharedStream(StreamLink[Flight]):
             info = await self._fetch_info()
             if leadership_of(info) is None:
                 raise LeaderUnavailable("The log has no leader at the moment.")
-            is_short = info["state"]["last_seq"] < self.logs.index.messages
+            is_short = info.state.last_seq < self.logs.index.messages
             is_same = not is_short and await self._leader_matches_index()
         except Unavailable as error:
             self._on_unavailable(error)
@@ -246,7 +247,7 @@ class SharedStream(StreamLink[Flight]):
                 raise
             return None
 
-    async def _judge_held_logs(self, info: Info) -> None:
+    async def _judge_held_logs(self, info: StreamInfo) -> None:
         """Keep checking whether held logs may resume, until the leader changes."""
         await self._wait_for_index(info)
         self.indexed_since = time.monotonic()
@@ -270,15 +271,15 @@ class SharedStream(StreamLink[Flight]):
                 async with asyncio.timeout(pause if before or remaining else None):
                     await self._has_new_log.wait()
 
-    async def _catch_up(self) -> Info:
+    async def _catch_up(self) -> StreamInfo:
         info = await self._fetch_info()
         if leadership_of(info) != self._leadership:
             raise LeaderUnavailable("The leader of the log has changed.")
         await self._wait_for_index(info)
         return info
 
-    async def _wait_for_index(self, info: Info) -> None:
-        self.on_last_entry(last := info["state"]["last_seq"])
+    async def _wait_for_index(self, info: StreamInfo) -> None:
+        self.on_last_entry(last := info.state.last_seq)
         while self.logs.index.messages < last:
             self._has_grown.clear()
             await self._has_grown.wait()

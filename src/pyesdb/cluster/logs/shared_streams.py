@@ -7,9 +7,10 @@ from functools import partial
 from typing import Any
 
 from pyesdb.cluster.logs.disk_progress import DiskProgress
-from pyesdb.cluster.logs.shared_check import TOPIC, Answer, Info, Report, SharedQuestion
+from pyesdb.cluster.logs.shared_check import TOPIC, Answer, Report, SharedQuestion
 from pyesdb.cluster.logs.shared_stream import SharedStream, StreamContext
 from pyesdb.cluster.logs.stream_log import StreamLink
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import Batch, LogStatus, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.part_log import PartLog
@@ -110,7 +111,7 @@ class SharedStreams:
         stream = self._streams.get(key)
         return stream.indexed_since if stream else None
 
-    def is_indexed_under(self, key: str, info: Info) -> bool:
+    def is_indexed_under(self, key: str, info: StreamInfo) -> bool:
         """See `SharedStream.is_indexed_under`."""
         stream = self._streams.get(key)
         return stream is not None and stream.is_indexed_under(info)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -12,6 +11,7 @@ from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.errors import LeaderUnavailable
@@ -81,7 +81,7 @@ class PeriodCheck:
     def _known_replicas(self) -> dict[str, Progress]:
         return {**self.missing, **self.replicas}  # a node that stops still has its entries
 
-    async def judge(self, extent: Extent, info: Mapping[str, Any]) -> Verdict:
+    async def judge(self, extent: Extent, info: StreamInfo) -> Verdict:
         """Compare the recorded answers with the leader's entries. Raises Unavailable."""
         name, end, self._times = self._roll_call.own_name, self._end, {}
 
@@ -103,7 +103,7 @@ class PeriodCheck:
         self.missing = missing if verdict is Verdict.SHORT else {}
         return verdict
 
-    def _needs_leaders_node(self, info: Mapping[str, Any]) -> bool:
+    def _needs_leaders_node(self, info: StreamInfo) -> bool:
         """Whether a replica's clock matches no checked entry, and the leader's node is silent.
 
         The leader may hold a stale entry, which the replica on its node would reveal.
@@ -112,7 +112,7 @@ class PeriodCheck:
             self._times.get(replica.entry) and replica.clock not in (0, *self._times.values())
             for replica in self.replicas.values()
         )
-        leader = node_of(info.get("cluster", {}).get("leader", "")) or self._roll_call.own_name
+        leader = node_of(info.group.leader) or self._roll_call.own_name
         return unexplained and leader not in self.replicas and UNKNOWN not in self.replicas.values()
 
 
@@ -131,7 +131,7 @@ class StreamCheck(PeriodCheck):
         self._connection = connection
         self.question = question
 
-    async def run(self, info: Mapping[str, Any], own: Progress) -> Verdict:
+    async def run(self, info: StreamInfo, own: Progress) -> Verdict:
         """Judge the stream, given the info from its leader. Raises Unavailable."""
         extent = self._extent(info)
         is_trusted = has_first_leader(info) and not self.missing  # the stream lost no entries
@@ -145,9 +145,9 @@ class StreamCheck(PeriodCheck):
             extent = self._extent(newer)
         return await self.judge(extent, info)
 
-    def _extent(self, info: Mapping[str, Any]) -> Extent:
-        state = info["state"]
-        first, last = self.after + max(1, state["first_seq"]), self.after + state["last_seq"]
+    def _extent(self, info: StreamInfo) -> Extent:
+        state = info.state
+        first, last = self.after + max(1, state.first_seq), self.after + state.last_seq
         return Extent(first, last, self._read_entry_time)
 
     async def _read_entry_time(self, entry: int) -> int | None:

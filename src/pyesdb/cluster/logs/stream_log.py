@@ -19,9 +19,9 @@ import sys
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 import msgspec
 
@@ -32,9 +32,11 @@ from pyesdb.cluster.logs.stream_info import (
     ask_leader,
     has_first_leader,
     has_majority,
+    is_moving,
     leadership_of,
 )
 from pyesdb.cluster.nats import connection as c
+from pyesdb.cluster.nats.replies import ApiError, PublishAck, StreamInfo
 from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import Progress
@@ -172,22 +174,22 @@ class StreamLink(ABC, Generic[_Sent]):
         else:
             self._set_refused()
 
-    def _resume(self, info: Mapping[str, Any]) -> None:
+    def _resume(self, info: StreamInfo) -> None:
         self._confirmed.set()
         self._leadership, self._has_first_leader = leadership_of(info), has_first_leader(info)
-        self._oldest_time = c.to_epoch_us(info["created"]) - _SKEW_US if "created" in info else 0
-        self._last = max(self._last, self.after + info["state"]["last_seq"])
+        self._oldest_time = c.to_epoch_us(info.created) - _SKEW_US if info.created else 0
+        self._last = max(self._last, self.after + info.state.last_seq)
         if self.status.state in (State.NO_LEADER, State.FULL) and not self.status.error:
             self.mark_available()
         else:
             self._set_state(State.OPEN)
         self._advance()
 
-    def on_info(self, info: Mapping[str, Any]) -> None:
+    def on_info(self, info: StreamInfo) -> None:
         """Check the polled stream info for a missed election or missed entries."""
         if not self._confirmed.is_set():
             return
-        leadership, last = leadership_of(info), self.after + info["state"]["last_seq"]
+        leadership, last = leadership_of(info), self.after + info.state.last_seq
         if leadership == self._leadership:
             self.on_last_entry(last)
         elif leadership is not None or last >= self._next:
@@ -195,11 +197,10 @@ class StreamLink(ABC, Generic[_Sent]):
 
     # -- entries
 
-    async def _fetch_info(self) -> dict[str, Any]:
+    async def _fetch_info(self) -> StreamInfo:
         """Fetch JetStream's stream info; raises Unavailable."""
         info = await ask_leader(self._connection, self.stream)
-        is_changing = "desired" in info.get("cluster", {})
-        self._may_be_alone = is_changing or info.get("config", {}).get("num_replicas") == _PAIR
+        self._may_be_alone = is_moving(info) or info.config.num_replicas == _PAIR
         return info
 
     async def _read_one(self, number: int) -> c.StreamMessage:
@@ -368,19 +369,19 @@ class StreamLink(ABC, Generic[_Sent]):
                     await self._check_replicas()
                 body = self._encode(batch)
                 answer = await self._connection.request(self._subject, body, _ACK_TIMEOUT_S)
-                ack = msgspec.json.decode(answer)
+                ack = msgspec.json.decode(answer, type=PublishAck)
             except LeaderUnavailable:
                 self._set_refused()
                 self.expect_election()
             except Unavailable as error:  # the batch may be stored, but resending is harmless
                 logger.debug("%s: %s", self.stream, error)
             else:
-                if "error" not in ack:
+                if ack.error is None:
                     self._set_state(State.OPEN)
                     await asyncio.sleep(_LATE_S)
-                    self.on_last_entry(self.after + ack["seq"])
+                    self.on_last_entry(self.after + ack.seq)
                     return
-                self._on_refusal(ack["error"])
+                self._on_refusal(ack.error)
             await asyncio.sleep(backoff.take())
         self._sending.pop(batch, None)
         self._notify()
@@ -392,19 +393,18 @@ class StreamLink(ABC, Generic[_Sent]):
         removed, JetStream lets the other replica commit alone until it has added a new replica.
         """
         try:
-            group = (await self._fetch_info()).get("cluster", {})
+            group = (await self._fetch_info()).group
         except Unavailable as error:
             raise LeaderUnavailable(str(error)) from None
-        others: list[dict[str, Any]] = group.get("replicas") or []
-        has_second = group.get("leader") and any(replica.get("active") for replica in others)
+        has_second = group.leader and any(replica.active for replica in group.replicas)
         if self._may_be_alone and not has_second:
             raise LeaderUnavailable("The log has no second replica at the moment.")
 
-    def _on_refusal(self, error: dict[str, object]) -> None:
-        if error.get("err_code") == c.LOG_FULL:
+    def _on_refusal(self, error: ApiError) -> None:
+        if error.err_code == c.LOG_FULL:
             self._full_refusals += 1
         else:
-            logger.warning("The log %s refuses entries: %s", self.stream, error.get("description"))
+            logger.warning("The log %s refuses entries: %s", self.stream, error.description)
         self._set_refused()
 
     def _set_refused(self) -> None:
@@ -521,7 +521,7 @@ class StreamLog(StreamLink[Batch]):
         self.check.is_suspect = short_since is not None
         try:
             info = await self._fetch_info()
-            if self.after + info["state"]["first_seq"] > self._next:
+            if self.after + info.state.first_seq > self._next:
                 self._set_state(State.BEHIND)
                 return True
             if leadership_of(info) is None:
@@ -616,7 +616,7 @@ class StreamLog(StreamLink[Batch]):
             self._deliverer = 0
             self._idle.set()
             if delay_s is None:
-                self._connection.call_soon(self._on_delivered, deliver, [])
+                self._connection.call_soon(self._on_delivered, deliver, list[c.StreamMessage]())
             else:
                 self._connection.call_soon(self._redeliver_later, delay_s, deliver, messages)
 
@@ -642,7 +642,7 @@ def is_lasting(since: float) -> bool:
     return time.monotonic() - since >= _OLD_ANSWERS_S
 
 
-def start_task(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+def start_task(work: Coroutine[object, None, None]) -> asyncio.Task[None]:
     """Start a task, and log any unexpected error in it."""
     task = asyncio.create_task(work)
     task.add_done_callback(_log_task_error)

@@ -6,9 +6,10 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.stream_info import (
@@ -29,6 +30,7 @@ from pyesdb.cluster.nats.connection import (
     StreamError,
     to_epoch_us,
 )
+from pyesdb.cluster.nats.replies import StreamConfig, StreamInfo, StreamList, StreamNames, to_reply
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
@@ -127,7 +129,7 @@ class StreamManager:
         info = self._ask(
             "INFO", self.stream_of(incarnation, period or self.newest_period(incarnation))
         )
-        return dict(info["config"].get("metadata", {}))
+        return to_reply(info["config"], StreamConfig).metadata
 
     def begins_after(self, incarnation: int, period: Period) -> int:
         """Return the number of a period's first retained entry, minus 1. Raises Unavailable."""
@@ -135,7 +137,7 @@ class StreamManager:
         info = self._connection.call(request, 2 * API_S)
         if is_shared(period.stream):  # it is never truncated
             return period.after
-        first: int = info["state"]["first_seq"]
+        first = info.state.first_seq
         if not first and leadership_of(info) is None:  # this replica may not have caught up
             raise LeaderUnavailable("The log has no leader at the moment.")
         return period.after + max(1, first) - 1
@@ -153,9 +155,10 @@ class StreamManager:
         names: list[str] = []
         while True:
             body = {"offset": len(names), "subject": f"{self.prefix}.log.*"}
-            page = self._connection.call(self._connection.ask("STREAM.NAMES", body), 2 * API_S)
-            names += page["streams"] or []
-            if not page["streams"] or len(names) >= page["total"]:
+            answer = self._connection.call(self._connection.ask("STREAM.NAMES", body), 2 * API_S)
+            page = to_reply(answer, StreamNames)
+            names += page.streams
+            if not page.streams or len(names) >= page.total:
                 return [name.rpartition("-")[2] for name in names]
 
     def written_streams(self) -> list[str]:
@@ -163,11 +166,10 @@ class StreamManager:
         return [
             key_of(stream)
             for stream in self._connection.call(self.request_infos(whole=True), 4 * API_S)
-            if stream["config"]["name"].startswith(f"{self.prefix}-")
-            and stream["state"]["last_seq"]
+            if stream.config.name.startswith(f"{self.prefix}-") and stream.state.last_seq
         ]
 
-    def infos(self, *, whole: bool = False) -> list[dict[str, Any]]:
+    def infos(self, *, whole: bool = False) -> list[StreamInfo]:
         """Return JetStream's info for each recorded or listed stream; raises Unavailable.
 
         A log that does not answer is omitted. If `whole` is true, such a log raises Unavailable
@@ -175,28 +177,30 @@ class StreamManager:
         """
         existing = self._connection.call(self.request_infos(whole=whole), 4 * API_S)
         shared = self.records.shared_streams() if self.records else ()
-        streams: list[dict[str, Any]] = []
+        streams: list[StreamInfo] = []
         for stream in existing:
             if key_of(stream) in shared:
                 streams.append(stream)
-            elif owner := self.owner_of(stream["config"]["name"]):
-                streams.append(stream | {"incarnation": owner[0]})
+            elif owner := self.owner_of(stream.config.name):
+                streams.append(replace(stream, incarnation=owner[0]))
         return streams
 
-    async def request_infos(self, *, whole: bool = False) -> list[dict[str, Any]]:
+    async def request_infos(self, *, whole: bool = False) -> list[StreamInfo]:
         """Fetch JetStream's stream info for all streams, page by page."""
-        streams: list[dict[str, Any]] = []
+        streams: list[StreamInfo] = []
         offset = 0
         while True:
-            page = await self._connection.ask("STREAM.LIST", {"offset": offset})
-            streams += page["streams"] or []
-            if whole and page.get("missing"):
+            page = to_reply(
+                await self._connection.ask("STREAM.LIST", {"offset": offset}), StreamList
+            )
+            streams += page.streams
+            if whole and page.missing:
                 raise Unavailable("Some logs do not answer at the moment.")
-            offset += page["limit"]  # a page omits the streams that did not answer
-            if offset >= page["total"]:
+            offset += page.limit  # a page omits the streams that did not answer
+            if offset >= page.total:
                 return streams
 
-    def sizes(self, streams: Iterable[dict[str, Any]] | None = None) -> list[LogSize]:
+    def sizes(self, streams: Iterable[StreamInfo] | None = None) -> list[LogSize]:
         """Describe the open periods in `streams`, or in all streams. Raises Unavailable."""
         sizes: list[LogSize] = []
         for stream in self.infos() if streams is None else streams:
@@ -215,29 +219,29 @@ class StreamManager:
                 )
         return sizes
 
-    def size_of(self, stream: Mapping[str, Any]) -> LogSize:
+    def size_of(self, stream: StreamInfo) -> LogSize:
         """Return a stream's size, with message numbers as bounds. If shared, incarnation is -1."""
-        config, state, group = stream["config"], stream["state"], stream.get("cluster", {})
+        config, state, group = stream.config, stream.state, stream.cluster
         nodes, shares = nodes_of(stream), is_shared(key_of(stream))
         return LogSize(
-            config.get("metadata", {}).get("store", ""),
+            config.metadata.get("store", ""),
             -1 if shares else incarnation_of(stream),
-            state["first_seq"],
-            state["last_seq"],
-            state["bytes"],
-            to_epoch_us(state["first_ts"]) if state["messages"] else now_us(),
+            state.first_seq,
+            state.last_seq,
+            state.bytes,
+            to_epoch_us(state.first_ts) if state.messages else now_us(),
             # in a single-node cluster, a log has no Raft group
-            node_of(group.get("leader", "")) if group else self._placement.own,
+            node_of(group.leader) if group else self._placement.own,
             nodes,
-            max(0, wanted_replicas(stream, self._placement) - config["num_replicas"]),
-            self._placement.is_crowded(nodes, config["num_replicas"]),
+            max(0, wanted_replicas(stream, self._placement) - config.num_replicas),
+            self._placement.is_crowded(nodes, config.num_replicas),
             is_moving(stream),
             self.full_servers.nodes() & (nodes or {self._placement.own}),
             lagging_nodes(stream),
             is_shared=shares,
         )
 
-    def is_full(self, stream: Mapping[str, Any]) -> bool:
+    def is_full(self, stream: StreamInfo) -> bool:
         """True if at least half of a log's servers are full, so the others have no majority."""
         nodes = nodes_of(stream) or {self._placement.own}
         return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
@@ -254,7 +258,7 @@ class StreamManager:
         """
         name, index, first = f"{self.prefix}-{key}", PartIndex(), 1
         info = self._connection.call(ask_leader(self._connection, name), 2 * API_S)
-        last, attempts = info["state"]["last_seq"], 0
+        last, attempts = info.state.last_seq, 0
         while first <= last and attempts < _READS_MAX:
             attempts += 1
             for message in self._connection.call(self._connection.read(name, first), 4 * API_S):
@@ -302,7 +306,7 @@ class StreamManager:
             if error.number != NO_STREAM:
                 raise
 
-    def _ask(self, verb: str, name: str, body: Any = None) -> dict[str, Any]:
+    def _ask(self, verb: str, name: str, body: dict[str, int] | None = None) -> dict[str, object]:
         request = self._connection.ask(f"STREAM.{verb}.{name}", body)
         return self._connection.call(request, 2 * API_S)
 

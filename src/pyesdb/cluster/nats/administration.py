@@ -30,7 +30,7 @@ def step_down(settings: NatsSettings, successor: str) -> str:
     )
 
 
-def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> str:
+def _request_change(settings: NatsSettings, endpoint: str, body: dict[str, object]) -> str:
     try:
         answer = asyncio.run(_call_api(settings, endpoint, body))
     except (OSError, Error, ValueError) as error:
@@ -83,7 +83,9 @@ async def _connect(settings: NatsSettings) -> Any:
     )
 
 
-async def _call_api(settings: NatsSettings, endpoint: str, body: dict[str, Any]) -> dict[str, Any]:
+async def _call_api(
+    settings: NatsSettings, endpoint: str, body: dict[str, object]
+) -> dict[str, object]:
     client = await _connect(settings)
     try:
         answer = await client.request(f"$JS.API.{endpoint}", json.dumps(body).encode(), TIMEOUT_S)

@@ -8,25 +8,26 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from base64 import b64decode
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from concurrent.futures import CancelledError, Future
 from datetime import UTC, datetime, timedelta
 from functools import wraps
-from typing import Any, NamedTuple, ParamSpec, TypeVar
+from typing import Any, NamedTuple, ParamSpec, TypeVar, TypeVarTuple
 
 import msgspec
 import nats.errors
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
+from pyesdb.cluster.nats.replies import ApiError, StoredMessage, to_reply
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 T = TypeVar("T")
 P = ParamSpec("P")
+Ts = TypeVarTuple("Ts")
 API_S = 5.0
 """Timeout for a request to the JetStream API."""
 LEADER_S = 1.0
@@ -62,8 +63,8 @@ class StreamMessage(NamedTuple):
 
 
 def _cancellable(
-    method: Callable[P, Coroutine[Any, Any, T]],
-) -> Callable[P, Coroutine[Any, Any, T]]:
+    method: Callable[P, Coroutine[object, None, T]],
+) -> Callable[P, Coroutine[object, None, T]]:
     """Raise CancelledError if the task was cancelled during a call of the NATS client.
 
     The client swallows a cancellation while it flushes, and so does `asyncio.wait_for` of Python
@@ -89,7 +90,7 @@ class NatsConnection:
 
     def __init__(self, url: str, user: str, password: str) -> None:
         self._url, self._user, self._password = url, user, password
-        self._queued: deque[tuple[Callable[..., None], tuple[Any, ...]]] = deque()
+        self._queued: deque[tuple[Callable[..., None], tuple[object, ...]]] = deque()
         self._is_woken = False
         self._loop = asyncio.new_event_loop()
         self._client: Any = Client()  # the NATS client's types are incomplete
@@ -140,11 +141,11 @@ class NatsConnection:
 
     # -- from other threads
 
-    def start(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+    def start(self, work: Coroutine[object, None, T]) -> Future[T]:
         """Start a coroutine on the connection's thread."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
-    def call(self, work: Coroutine[Any, Any, T], timeout_s: float) -> T:
+    def call(self, work: Coroutine[object, None, T], timeout_s: float) -> T:
         """Run a coroutine and return its result; raises Unavailable if it takes too long."""
         future = self.start(work)
         try:
@@ -155,7 +156,7 @@ class NatsConnection:
         except CancelledError:
             raise Unavailable("The node is shutting down: use another node.") from None
 
-    def call_soon(self, function: Callable[..., None], *args: Any) -> None:
+    def call_soon(self, function: Callable[[*Ts], None], *args: *Ts) -> None:
         """Call a function on the connection's thread. Does nothing after `close`.
 
         Consecutive calls wake the thread once, because each wake-up makes the caller yield the GIL.
@@ -227,9 +228,9 @@ class NatsConnection:
             ) from None
 
     async def ask(
-        self, what: str, body: dict[str, Any] | None = None, timeout_s: float = API_S
-    ) -> dict[str, Any]:
-        """Call the JetStream API, for example STREAM.INFO.name; raises StreamError."""
+        self, what: str, body: Mapping[str, object] | None = None, timeout_s: float = API_S
+    ) -> dict[str, object]:
+        """Call the JetStream API, such as STREAM.INFO.name; see `replies`. Raises StreamError."""
         data = b"" if body is None else msgspec.json.encode(body)
         return _decode_answer(await self.request(f"$JS.API.{what}", data, timeout_s))
 
@@ -310,17 +311,15 @@ class NatsConnection:
             if not answers:
                 raise
             answer = _decode_answer(answers[0])
-        message = answer["message"]
-        return StreamMessage(
-            number, to_epoch_us(message["time"]), b64decode(message.get("data", ""))
-        )
+        message = to_reply(answer["message"], StoredMessage)
+        return StreamMessage(number, to_epoch_us(message.time), message.data)
 
 
-def _decode_answer(data: bytes) -> dict[str, Any]:
+def _decode_answer(data: bytes) -> dict[str, object]:
     answer = msgspec.json.decode(data)
     if "error" in answer:
-        error = answer["error"]
-        number, text = error.get("err_code", 0), error.get("description", "an error")
+        error = to_reply(answer["error"], ApiError)
+        number, text = error.err_code, error.description
         raise StreamError(f"The log server answered: {text} (error {number}).", number=number)
     return answer
 

@@ -3,13 +3,13 @@
 import re
 import socket
 from contextlib import suppress
-from typing import Any
 
 from pyesdb.cluster.members import Cluster, Member, url_host
 from pyesdb.cluster.nats.administration import measure_clock_offsets, remove_server, step_down
 from pyesdb.cluster.nats.configuration import NatsSettings, node_of
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup, Routes
 from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.log import logger
@@ -28,25 +28,24 @@ class ServerGroup:
         self.emptied: frozenset[str] = frozenset()
         """The drained nodes whose servers no longer hold any logs."""
 
-    def _fetch_group_state(self) -> dict[str, Any]:
-        return (self._settings.monitor.ask("/jsz") or {}).get("meta_cluster") or {}
+    def _fetch_group_state(self) -> RaftGroup:
+        state = self._settings.monitor.read("/jsz", JetStreamState)
+        return state.meta_cluster if state else RaftGroup()
 
     def has_majority(self) -> bool:
         """True if the group has a leader, and more than half of its servers run."""
         if not self._cluster.others:
             return True
         group = self._fetch_group_state()
-        others: list[dict[str, Any]] = group.get("replicas") or []
-        running = 1 + sum(1 for server in others if not server.get("offline"))
-        return bool(group.get("leader")) and 2 * running > int(group.get("cluster_size", 0))
+        running = 1 + sum(1 for server in group.replicas if not server.offline)
+        return bool(group.leader) and 2 * running > group.cluster_size
 
-    def is_formed(self, state: dict[str, Any], *, is_joining: bool = False) -> bool:
-        """True if streams can be used. `state` is the answer to /jsz."""
-        if state.get("disabled") or not state.get("config"):
+    def is_formed(self, state: JetStreamState, *, is_joining: bool = False) -> bool:
+        """True if streams can be used."""
+        if state.disabled or not state.config:
             return False
-        group: dict[str, Any] = state.get("meta_cluster") or {}
         if self._cluster.others and not (
-            group.get("leader") and (is_joining or not self.count_former_servers())
+            state.meta_cluster.leader and (is_joining or not self.count_former_servers())
         ):
             return False
         return self.accepts_clients()
@@ -60,11 +59,11 @@ class ServerGroup:
 
     def leader(self) -> str:
         """Return the name of the server that leads the group, or ""."""
-        return str(self._fetch_group_state().get("leader") or "")
+        return self._fetch_group_state().leader
 
     def size(self) -> int:
         """Return how many servers count toward the group's majority."""
-        return int(self._fetch_group_state().get("cluster_size", 1))
+        return self._fetch_group_state().cluster_size or 1
 
     def count_former_servers(self) -> int:
         """Count the servers in the group that belong to no member, and are not connected."""
@@ -73,25 +72,23 @@ class ServerGroup:
 
     def nodes(self) -> set[str]:
         """Return the nodes of the group's other servers, as far as their names are known."""
-        replicas: list[dict[str, Any]] = self._fetch_group_state().get("replicas") or []
-        return {node_of(str(peer["name"])) for peer in replicas}
+        return {node_of(peer.name) for peer in self._fetch_group_state().replicas}
 
     def remove_former_servers(self, own_name: str, knowledge: NodeKnowledge) -> bool:
         """Remove former servers, if this server leads. Returns True if nothing is left to do."""
         if not self._cluster.others:
             return True
         group = self._fetch_group_state()
-        if not group.get("leader"):
+        if not group.leader:
             return False
-        replicas: list[dict[str, Any]] = group.get("replicas") or []
         is_complete = self.size() == len(self._cluster.members) and not self.emptied
-        if is_complete or group["leader"] != own_name:
+        if is_complete or group.leader != own_name:
             return True
         connected = self.connected_names()
         servers = [
-            Server(name, str(peer["peer"]), bool(peer.get("offline")), name in connected)
-            for peer in replicas
-            if (name := str(peer["name"]))
+            Server(peer.name, peer.peer, peer.offline, peer.name in connected)
+            for peer in group.replicas
+            if peer.name
         ]
         listed = frozenset([member.name for member in self._cluster.members])
         state = GroupState(self._cluster.node, listed, self.emptied)
@@ -117,11 +114,11 @@ class ServerGroup:
 
     def remote_servers(self) -> list[RemoteLogServer]:
         """Return the servers connected to this node's server. Two may have the same name."""
-        routes: list[Any] = (self._settings.monitor.ask("/routez") or {}).get("routes") or []
+        routes = (self._settings.monitor.read("/routez", Routes) or Routes()).routes
         servers = {
-            route.get("remote_id"): RemoteLogServer(str(route["remote_name"]), str(route.get("ip")))
+            route.remote_id: RemoteLogServer(route.remote_name, route.ip)
             for route in routes
-            if route.get("remote_name")  # the name is missing until the handshake is complete
+            if route.remote_name
         }
         return list(servers.values())
 
@@ -139,18 +136,17 @@ class ServerGroup:
         addresses = set(_REFUSED.findall(self._data.log_tail(self._data.began)))
         return [member for member in self.missing_members() if addresses & _addresses(member)]
 
-    def explain_timeout(self, state: dict[str, Any] | None, timeout_s: float) -> str:
-        """Explain why the group has not formed in time. `state` is the answer to /jsz."""
+    def explain_timeout(self, state: JetStreamState | None, timeout_s: float) -> str:
+        """Explain why the group has not formed in time."""
         name, log = self._cluster.name, self._data.log
         prefix = f"The log servers of the cluster {name!r} were not ready within {timeout_s:g} s: "
         if state is None:
             return f"{prefix}this node's log server does not answer; see {log}"
-        if state.get("disabled"):
+        if state.disabled:
             return f"{prefix}this node's log server cannot use its disk: {self._data.exit_reason()}"
         if missing := self.missing_members():
             return prefix + describe_missing(missing)
-        group: dict[str, Any] = state.get("meta_cluster") or {}
-        size, leader = group.get("cluster_size"), group.get("leader")
+        size, leader = state.meta_cluster.cluster_size, state.meta_cluster.leader
         return (
             f"{prefix}all are connected; their group has {size} servers and "
             f"{f'the leader {leader}' if leader else 'no leader'}. See {log}. If most nodes "

@@ -12,9 +12,8 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import Any
 
-from pyesdb.cluster.nats.monitoring import streams_in
+from pyesdb.cluster.nats.replies import JetStreamState, StreamDetail
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import Unavailable
@@ -36,7 +35,7 @@ def find_files(server: LogServer, existing: Collection[str]) -> dict[int, Path] 
 
 def written_streams(server: LogServer) -> list[str]:
     """Return the names of the server's streams that have ever been written to."""
-    return [stream["name"] for stream in _list_streams(server) if stream["state"]["last_seq"]]
+    return [stream.name for stream in _list_streams(server) if stream.state.last_seq]
 
 
 def _walk_files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[str]]:
@@ -51,19 +50,20 @@ def _walk_files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[
 
 def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
     """Return the stream and Raft group names whose folders are still in use."""
-    streams, groups = _list_streams(server), server.monitor.ask("/raftz")
+    streams = _list_streams(server)
+    groups = server.monitor.read("/raftz", dict[str, dict[str, object]])
     if groups is None and server.cluster.others:
         raise Unavailable("The log server does not answer.")
     # By default, /raftz lists the group of all servers. That group's log has no entries of streams.
     names = {name for of_account in (groups or {}).values() for name in of_account}
     for stream in streams:
-        if stream["name"] in existing:
-            names |= {stream["name"], stream.get("stream_raft_group", "")}
+        if stream.name in existing:
+            names |= {stream.name, stream.stream_raft_group}
     return names
 
 
-def _list_streams(server: LogServer) -> list[dict[str, Any]]:
-    state = server.monitor.ask("/jsz?streams=true&raft=true")
+def _list_streams(server: LogServer) -> list[StreamDetail]:
+    state = server.monitor.read("/jsz?streams=true&raft=true", JetStreamState)
     if state is None:
         raise Unavailable("The log server does not answer.")
-    return streams_in(state)
+    return state.streams

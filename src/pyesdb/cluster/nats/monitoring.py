@@ -7,11 +7,16 @@ streams' metadata, because nodes of older releases read them there.
 
 import http.client
 import json
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
+
+import msgspec
 
 from pyesdb.cluster.nats.ports import LOOPBACK
+from pyesdb.cluster.nats.replies import to_reply
 from pyesdb.model.access import Secret
+from pyesdb.runtime.telemetry.log import logger
 
+R = TypeVar("R")
 TIMEOUT_S = 5.0
 _JSON_STATUSES = http.client.OK, http.client.SERVICE_UNAVAILABLE
 """/healthz reports its errors with the status SERVICE_UNAVAILABLE."""
@@ -23,21 +28,26 @@ class Monitor(NamedTuple):
     port: int
     base_path: Secret
 
-    def ask(self, path: str) -> dict[str, Any] | None:
+    def ask(self, path: str) -> dict[str, object] | None:
         """Fetch the JSON at a path such as /jsz. Return None if the server does not answer."""
         connection = http.client.HTTPConnection(LOOPBACK, self.port, timeout=TIMEOUT_S)
         try:
             connection.request("GET", self.base_path + path)
             answer = connection.getresponse()
-            body = json.loads(answer.read()) if answer.status in _JSON_STATUSES else None
-        except (OSError, http.client.HTTPException, ValueError):
+            if answer.status not in _JSON_STATUSES:
+                return None
+            body = json.loads(answer.read())
+            return msgspec.convert(body, dict[str, object])
+        except (OSError, http.client.HTTPException, ValueError, msgspec.ValidationError):
             return None
         finally:
             connection.close()
-        return body if isinstance(body, dict) else None  # pyright: ignore[reportUnknownVariableType]
 
-
-def streams_in(state: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the streams of all accounts from the answer to /jsz?streams=true."""
-    accounts: list[dict[str, Any]] = state.get("account_details") or []
-    return [stream for account in accounts for stream in account.get("stream_detail", ())]
+    def read(self, path: str, kind: type[R]) -> R | None:
+        """Fetch a path as one of the `replies`. Return None if the server does not answer."""
+        answer = self.ask(path)
+        try:
+            return None if answer is None else to_reply(answer, kind)
+        except msgspec.ValidationError as error:
+            logger.warning("The log server's reply to %s is not understood: %s", path, error)
+            return None

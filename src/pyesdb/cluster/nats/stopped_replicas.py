@@ -13,12 +13,12 @@ from __future__ import annotations
 import re
 import time
 from math import inf
-from typing import Any
 
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.cluster.nats.monitoring import Monitor
+from pyesdb.cluster.nats.replies import Health, Routes
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import logger
@@ -79,8 +79,8 @@ class StoppedReplicaWatch:
 
     def _find_stop_reason(self, monitor: Monitor, now: float) -> str:
         """Return why a replica has stopped, or "". A replica that is catching up does not count."""
-        items: list[dict[str, Any]] = (monitor.ask("/healthz?details=true") or {}).get("errors", [])
-        errors = [str(item.get("error")) for item in items]
+        health = monitor.read("/healthz?details=true", Health) or Health()
+        errors = [item.error for item in health.errors]
         self._since = {error: self._since.get(error, now) for error in errors}
         for error, since in self._since.items():
             is_lasting = now - since >= LASTING_S
@@ -90,12 +90,11 @@ class StoppedReplicaWatch:
 
     def _may_stop(self, monitor: Monitor, error: str) -> bool:
         """True if the other servers form a majority without this server, or no majority exists."""
-        answer = monitor.ask("/routez") if self._cluster.others else {}
+        answer = monitor.read("/routez", Routes) if self._cluster.others else Routes()
         if answer is None:
             return False
-        routes: list[dict[str, Any]] = answer.get("routes") or []
         others, cutoff = {peer.name for peer in self._cluster.others}, now_us() - CONNECTED_S * 1e6
-        starts = [(node_of(route.get("remote_name", "")), route["start"]) for route in routes]
+        starts = [(node_of(route.remote_name), route.start) for route in answer.routes]
         connected = others.intersection(node for node, _ in starts)
         steady = others.intersection(node for node, at in starts if to_epoch_us(at) <= cutoff)
         majority = len(self._cluster.members) // 2 + 1

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from contextlib import closing
 from math import inf
 from pathlib import Path
-from typing import Any
 
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.nats.configuration import USER, NatsSettings
@@ -31,6 +30,7 @@ from pyesdb.cluster.nats.ports import (
 )
 from pyesdb.cluster.nats.process import end_process, find_server_pid
 from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.replies import JetStreamState, Routes, ServerIdentity
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
 from pyesdb.cluster.nats.stopped_servers import NodeKnowledge
 from pyesdb.engine.sqlite.files import size_of
@@ -213,11 +213,12 @@ class LogServer:
 
     def check_sync(self) -> None:
         """Raise InvalidConfig unless the server syncs each entry. Call once clients can connect."""
-        state = next(filter(None, (self.monitor.ask("/jsz") for _ in range(3))), None)
+        state = next(
+            filter(None, (self.monitor.read("/jsz", JetStreamState) for _ in range(3))), None
+        )
         if state is None:
             raise Fault(f"nats-server did not report its settings: see {self.data.log}, and retry.")
-        settings: dict[str, Any] = state.get("config") or {}
-        if settings and not state.get("disabled") and not settings.get("sync_always"):
+        if state.config and not state.disabled and not state.config.sync_always:
             raise InvalidConfig(
                 "nats-server would acknowledge entries before they are on the disk, though "
                 f"{self.data.file} says sync_interval: always: use a release that supports this "
@@ -249,7 +250,7 @@ class LogServer:
                     logger.info("The cluster is not complete: %s", describe_missing(awaited))
                     reported_at = time.monotonic()
                 checked_at = time.monotonic()
-            state = self.monitor.ask("/jsz")
+            state = self.monitor.read("/jsz", JetStreamState)
             if state is not None and self.group.is_formed(state, is_joining=is_joining()):
                 self.check_sync()
                 return
@@ -335,7 +336,7 @@ class LogServer:
         while not self._stopping.wait(WATCH_S):
             try:
                 if time.monotonic() > polled_at + STATE_S:
-                    state = self.monitor.ask("/jsz") or {}
+                    state = self.monitor.read("/jsz", JetStreamState) or JetStreamState()
                     self._check_full(state)
                     self._stop_if_disabled(state)
                     self._restart_if_alone()
@@ -414,11 +415,10 @@ class LogServer:
             self._damage = message
             logger.error("%s", message)
 
-    def _check_full(self, state: dict[str, Any]) -> None:
-        settings: dict[str, Any] = state.get("config") or {}
-        was_full, limit = self.is_full, settings.get("max_storage", inf)
-        self.is_full = state.get("storage", 0) > limit
-        if self.is_full and not was_full:
+    def _check_full(self, state: JetStreamState) -> None:
+        was_full, limit = self.is_full, state.config.max_storage if state.config else None
+        self.is_full = limit is not None and state.storage > limit
+        if limit is not None and self.is_full and not was_full:
             logger.error(
                 "The logs in %s have reached their limit of %d MiB, so this node takes no entries. "
                 "Make room on its disk and restart it, which raises the limit.",
@@ -434,12 +434,12 @@ class LogServer:
         """
         return self._disabled > 0 or time.monotonic() < self._caught_up_at
 
-    def _stop_if_disabled(self, state: dict[str, Any]) -> None:
+    def _stop_if_disabled(self, state: JetStreamState) -> None:
         """Stop a server that a full disk has disabled, once space is available.
 
         The server would never resume by itself. `_watch` starts it again.
         """
-        self._disabled = self._disabled + 1 if state.get("disabled") else 0
+        self._disabled = self._disabled + 1 if state.disabled else 0
         if self._disabled < _DISABLED_CHECKS:
             return
         self._caught_up_at = time.monotonic() + CATCH_UP_S
@@ -464,12 +464,12 @@ class LogServer:
         connection before it starts an election.
         """
         process = self._process
-        routes = self.monitor.ask("/routez") if self.cluster.others else None
+        routes = self.monitor.read("/routez", Routes) if self.cluster.others else None
         with self._process_lock:
             # `begin_generation` replaced the process
             if routes is None or process is not self._process:
                 return
-            had_others, self._had_others = self._had_others, bool(routes.get("routes"))
+            had_others, self._had_others = self._had_others, bool(routes.routes)
             if had_others and not self._had_others:
                 logger.warning("nats-server has lost all its peers, and restarts to wait for them.")
                 self._restart()
@@ -504,6 +504,5 @@ def stop_orphaned_server(folder: Path) -> None:
 
 def _is_answering(settings: NatsSettings, digest: str, version: str) -> bool:
     """True if a server with this name, configuration and release answers."""
-    state = settings.monitor.ask("/varz") or {}
-    expected = {"server_name": settings.server_name, "config_digest": digest, "version": version}
-    return expected.items() <= state.items()
+    expected = ServerIdentity(settings.server_name, digest, version)
+    return settings.monitor.read("/varz", ServerIdentity) == expected

@@ -10,11 +10,10 @@ from __future__ import annotations
 import asyncio
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager
-from typing import Any
 
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import API_S, NatsConnection
-from pyesdb.cluster.nats.monitoring import streams_in
+from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
 from pyesdb.runtime.concurrency.background import run_periodic
@@ -58,39 +57,38 @@ class LeadershipTransfer:
         state = self._state()
         pending = self._step_down(
             {
-                stream["name"]: {"placement": {"preferred": successor}}
-                for stream in streams_in(state)
-                if (successor := self._pick_successor(stream.get("cluster")))
+                stream.name: {"placement": {"preferred": successor}}
+                for stream in state.streams
+                if (successor := self._pick_successor(stream.cluster))
             }
         )
-        if successor := self._pick_successor(state.get("meta_cluster")):
+        if successor := self._pick_successor(state.meta_cluster):
             self._server.group.step_down(successor)
         wait([pending], API_S)
 
     def hand_over_logs(self) -> None:
         """Step down as the leader of all logs, without choosing a successor."""
-        led = [info for info in streams_in(self._state()) if self._followers(info.get("cluster"))]
-        wait([self._step_down({stream["name"]: {} for stream in led})], API_S)
+        led = [info for info in self._state().streams if self._followers(info.cluster)]
+        wait([self._step_down({stream.name: {} for stream in led})], API_S)
 
-    def _state(self) -> dict[str, Any]:
+    def _state(self) -> JetStreamState:
         """Fetch local stream state. A cluster-wide listing would wait for the unreachable node."""
-        return self._server.monitor.ask("/jsz?streams=true") or {}
+        return self._server.monitor.read("/jsz?streams=true", JetStreamState) or JetStreamState()
 
-    def _followers(self, group: dict[str, Any] | None) -> list[str]:
+    def _followers(self, group: RaftGroup) -> list[str]:
         """The other servers of a Raft group, if this node's server leads the group."""
-        if not group or group.get("leader") != self._server.server_name:
+        if group.leader != self._server.server_name:
             return []
-        replicas: list[dict[str, Any]] = group.get("replicas") or []
-        return [replica["name"] for replica in replicas]
+        return [replica.name for replica in group.replicas]
 
-    def _pick_successor(self, group: dict[str, Any] | None) -> str | None:
+    def _pick_successor(self, group: RaftGroup) -> str | None:
         """The server that should lead a group instead of this node's, if there is one."""
         followers = self._followers(group)
         if all(self._heartbeats.is_reachable(node_of(name)) for name in followers):
             return None
         return next((name for name in followers if node_of(name) in self._better_nodes), None)
 
-    def _step_down(self, requests: dict[str, dict[str, Any]]) -> Future[None]:
+    def _step_down(self, requests: dict[str, dict[str, object]]) -> Future[None]:
         """Send a step-down request for each stream. The next round retries any failures."""
 
         async def send_all() -> None:

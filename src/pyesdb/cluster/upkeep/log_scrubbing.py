@@ -12,12 +12,12 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import AbstractContextManager
-from typing import Any
 
 from pyesdb.cluster.logs.record_changes import retire_streams
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import key_of
 from pyesdb.cluster.logs.streams import LogSize
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.context import Context
@@ -75,7 +75,7 @@ class LogScrubber:
             else:
                 self._scrub_own(stream)
 
-    def _scrub_shared(self, stream: dict[str, Any]) -> None:
+    def _scrub_shared(self, stream: StreamInfo) -> None:
         key = key_of(stream)
         if gap := self._last_gap(key, self._replication.streams.size_of(stream)._replace(first=1)):
             logger.error(
@@ -87,7 +87,7 @@ class LogScrubber:
             assert self._node.periods is not None
             retire_streams(self._node.periods.records, [key])
 
-    def _scrub_own(self, stream: dict[str, Any]) -> None:
+    def _scrub_own(self, stream: StreamInfo) -> None:
         messages = self._replication.streams.size_of(stream)
         for log in self._replication.streams.sizes([stream]):  # none if the period has ended
             gap = self._last_gap(key_of(stream), messages)

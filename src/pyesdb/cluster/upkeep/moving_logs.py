@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection
-from typing import Any
 from zlib import crc32
 
 from pyesdb.cluster.logs.replication import Replication
@@ -33,6 +32,7 @@ from pyesdb.cluster.logs.stream_info import (
 )
 from pyesdb.cluster.nats.configuration import node_of, placement_on
 from pyesdb.cluster.nats.connection import API_S, NatsConnection, StreamError
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared
@@ -91,9 +91,9 @@ class LogMover:
         except Unavailable as error:
             logger.debug("The logs are not moved now: %s", error)
 
-    def _is_responsible(self, stream: dict[str, Any]) -> bool:
+    def _is_responsible(self, stream: StreamInfo) -> bool:
         """Whether this node manages a log. The first node stands in for a leader's dead node."""
-        leader: str = stream.get("cluster", {}).get("leader", "")
+        leader = stream.group.leader
         placement = self._replication.placement
         running = [node for node in placement.nodes if self.is_running(node)]
         if leader and node_of(leader) not in running:
@@ -115,7 +115,7 @@ class LogMover:
             return False
         return all(map(has_majority, streams))
 
-    def _list_streams(self) -> tuple[list[dict[str, Any]], bool]:
+    def _list_streams(self) -> tuple[list[StreamInfo], bool]:
         """Return the logs that answer, and whether all logs answered.
 
         A log that does not answer must not keep the other logs from moving.
@@ -125,35 +125,35 @@ class LogMover:
         except Unavailable:
             return self._replication.streams.infos(), False
 
-    def _has_right_replica_count(self, stream: dict[str, Any], running: Collection[str]) -> bool:
+    def _has_right_replica_count(self, stream: StreamInfo, running: Collection[str]) -> bool:
         count = possible_replicas(stream, self._replication.placement, running)
-        return stream["config"]["num_replicas"] == count
+        return stream.config.num_replicas == count
 
-    def _is_settled(self, stream: dict[str, Any], running: Collection[str]) -> bool:
+    def _is_settled(self, stream: StreamInfo, running: Collection[str]) -> bool:
         is_due = is_moving(stream) or is_misplaced(stream, self._replication.placement)
         return self._has_right_replica_count(stream, running) and not is_due
 
-    def _adjust_replicas(self, stream: dict[str, Any], running: Collection[str]) -> None:
-        config, placement = stream["config"], self._replication.placement
+    def _adjust_replicas(self, stream: StreamInfo, running: Collection[str]) -> None:
+        config, placement = stream.config, self._replication.placement
         try:
             if change := next_change(stream, placement, running):
-                self._call_api(f"STREAM.UPDATE.{config['name']}", config | change)
-                logger.info("The log %s changes: %s", config["name"], change)
+                self._call_api(f"STREAM.UPDATE.{config.name}", stream.whole_config | change)
+                logger.info("The log %s changes: %s", config.name, change)
             elif not placement.has_zones and (
                 leaving := leaving_server(stream, placement.rules.drained)
             ):
-                self._call_api(f"STREAM.PEER.REMOVE.{config['name']}", {"peer": leaving})
-                logger.info("The log %s leaves the server %s.", config["name"], leaving)
+                self._call_api(f"STREAM.PEER.REMOVE.{config.name}", {"peer": leaving})
+                logger.info("The log %s leaves the server %s.", config.name, leaving)
         except StreamError as error:  # no other server can host the log yet
-            logger.info("The log %s stays where it is: %s", config["name"], error)
+            logger.info("The log %s stays where it is: %s", config.name, error)
 
-    def _call_api(self, endpoint: str, body: dict[str, Any]) -> None:
+    def _call_api(self, endpoint: str, body: dict[str, object]) -> None:
         self._connection.call(self._connection.ask(endpoint, body), 2 * API_S)
 
 
-def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
+def is_misplaced(stream: StreamInfo, placement: Placement) -> bool:
     """True if the cluster has zones and the log must move to other servers."""
-    nodes, count = nodes_of(stream), stream["config"]["num_replicas"]
+    nodes, count = nodes_of(stream), stream.config.num_replicas
     if len(placement.nodes) == 1:
         return False
     return placement.has_zones and (
@@ -163,26 +163,24 @@ def is_misplaced(stream: dict[str, Any], placement: Placement) -> bool:
     )
 
 
-def possible_replicas(
-    stream: dict[str, Any], placement: Placement, running: Collection[str]
-) -> int:
+def possible_replicas(stream: StreamInfo, placement: Placement, running: Collection[str]) -> int:
     """Return how many replicas a log should have now. Only running nodes can add a replica."""
     nodes = nodes_of(stream).union(set(running).intersection(placement.active_nodes))
-    limit = max(stream["config"]["num_replicas"], len(nodes))
+    limit = max(stream.config.num_replicas, len(nodes))
     return min(wanted_replicas(stream, placement), limit)
 
 
 def next_change(
-    stream: dict[str, Any], placement: Placement, running: Collection[str]
-) -> dict[str, Any] | None:
+    stream: StreamInfo, placement: Placement, running: Collection[str]
+) -> dict[str, object] | None:
     """Return the stream settings that must change next, or None if no change is due.
 
     JetStream refuses to move a stream and change its number of replicas in the same update.
     """
-    config, key, nodes = stream["config"], key_of(stream), nodes_of(stream)
-    tags = config.get("placement", {}).get("tags")
+    config, key, nodes = stream.config, key_of(stream), nodes_of(stream)
+    tags = config.placement.tags or None
     replicas = possible_replicas(stream, placement, running)
-    if config["num_replicas"] != replicas:
+    if config.num_replicas != replicas:
         return {"num_replicas": replicas, "placement": None}
     if not placement.has_zones:
         return {"placement": None} if tags else None
@@ -198,24 +196,23 @@ def next_change(
     return {"placement": None if target["tags"] == tags else target}  # a move needs new tags
 
 
-def leaving_server(stream: dict[str, Any], drained: Collection[str]) -> str | None:
+def leaving_server(stream: StreamInfo, drained: Collection[str]) -> str | None:
     """Return the next drained server to remove from a log, if all other replicas are current.
 
     Servers are removed one at a time, because each new replica must catch up first. A log with
     fewer than three replicas must grow first: JetStream would replace a sole replica with an empty
     replica, and would let the survivor of two replicas commit entries alone.
     """
-    group = stream["cluster"]
-    replicas: list[dict[str, Any]] = group.get("replicas") or []
-    current = [peer["name"] for peer in replicas if peer.get("current") and not peer.get("offline")]
-    names = [*[peer["name"] for peer in replicas], group["leader"]]
-    if min(len(names), stream["config"]["num_replicas"]) < _REPLICAS_TO_LEAVE:
+    group, replicas = stream.group, stream.group.replicas
+    current = [peer.name for peer in replicas if peer.current and not peer.offline]
+    names = [*[peer.name for peer in replicas], group.leader]
+    if min(len(names), stream.config.num_replicas) < _REPLICAS_TO_LEAVE:
         return None
-    lost = {p["name"] for p in replicas if p.get("offline") and node_of(p["name"]) in drained}
+    lost = {p.name for p in replicas if p.offline and node_of(p.name) in drained}
     if 2 * len(lost) >= len(names):
         lost = set[str]()
     for name in names:
         awaited = {*names} - (lost if name in lost else {name})
-        if node_of(name) in drained and {*current, group["leader"]}.issuperset(awaited):
-            return str(name)
+        if node_of(name) in drained and {*current, group.leader}.issuperset(awaited):
+            return name
     return None

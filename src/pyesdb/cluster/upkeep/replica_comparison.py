@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping
-from typing import Any
 
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
+from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import idle_state
@@ -73,7 +73,7 @@ class ReplicaComparison:
         except Unavailable:
             infos = []
         led = {
-            info["config"]["name"]: info
+            info.config.name: info
             for info in infos
             if has_majority(info) and leadership_of(info) is not None
         }
@@ -117,7 +117,11 @@ class ReplicaComparison:
         return state.entry if state is not None else 0
 
     def _is_compared(
-        self, incarnation: int, entry: int, led: Mapping[str, Any], leaderless: dict[int, float]
+        self,
+        incarnation: int,
+        entry: int,
+        led: Mapping[str, StreamInfo],
+        leaderless: dict[int, float],
     ) -> bool:
         """`led` has the info of each stream that has a leader and a majority, by name."""
         streams, shared = self._replication.streams, self._replication.shared
@@ -131,7 +135,7 @@ class ReplicaComparison:
             return now - leaderless.setdefault(incarnation, now) >= LEADER_S
         leaderless.pop(incarnation, None)
         if not is_shared(period.stream):
-            return entry <= period.after + info["state"]["last_seq"]
+            return entry <= period.after + info.state.last_seq
         if not shared.is_indexed_under(period.stream, info):
             return shared.is_unusable(period.stream)
         return entry <= shared.last_entry(incarnation, period)

@@ -8,7 +8,7 @@ import json
 import math
 from collections import Counter, deque
 from collections.abc import Mapping
-from typing import Any, cast, get_origin
+from typing import Any, TypeAlias, TypeGuard, cast, get_origin
 
 import msgspec
 
@@ -26,9 +26,23 @@ from pyesdb.model.formats.pydantic_models import (
 )
 from pyesdb.model.refusals import over_limit
 
+Json: TypeAlias = Any
+"""A decoded JSON value whose shape a user has chosen."""
+JsonDict: TypeAlias = dict[str, Json]
+
 JSON = "application/json"
 OCTETS = "application/octet-stream"
 _SEE_BYTES = advice("; its bytes are in .data", "see_bytes")
+
+
+def is_object(value: object) -> TypeGuard[JsonDict]:
+    """Whether a decoded JSON value is an object."""
+    return isinstance(value, dict)
+
+
+def is_array(value: object) -> TypeGuard[list[Json]]:
+    """Whether a decoded JSON value is an array."""
+    return isinstance(value, list)
 
 
 def _encode_hook(value: Any) -> Any:
