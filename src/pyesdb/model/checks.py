@@ -1,6 +1,5 @@
 """Checks of plain arguments. Each raises RequestError and says what to pass instead."""
 
-from typing import Any
 from uuid import UUID
 
 from pyesdb.model.error_text import AN_INT
@@ -46,7 +45,7 @@ def check_bool(value: object, what: str) -> bool:
     return value
 
 
-def check_one_of(value: object, what: str, allowed: tuple[str, ...]) -> Any:
+def check_one_of(value: object, what: str, allowed: tuple[str, ...]) -> str:
     """Check that a value is one of the allowed strings."""
     if not isinstance(value, str) or value not in allowed:
         raise RequestError(

@@ -6,7 +6,6 @@ work on bytes, because the limits of a parser differ between nodes.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -54,7 +53,7 @@ class ContextMetadata:
         return msgspec.json.encode(missing) if missing else b""
 
 
-def to_context(metadata: Mapping[str, Any] | None) -> ContextMetadata | None:
+def to_context(metadata: Mapping[str, object] | None) -> ContextMetadata | None:
     """Check and encode the argument `metadata` of `Database.store`. Raises InvalidEvent."""
     encoded = b"" if metadata is None else encoding.encode_metadata(metadata)
     return ContextMetadata(encoded) if encoded else None

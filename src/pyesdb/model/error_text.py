@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
-from typing import Any, Self
+from typing import Self
 
 import msgspec
 
@@ -41,7 +41,7 @@ class Message(str):
         message.parts = parts
         return message
 
-    def __reduce__(self) -> tuple[Any, ...]:
+    def __reduce__(self) -> tuple[object, ...]:
         return Message, (self.parts,)
 
     def __add__(self, other: str) -> Message:  # pyright: ignore[reportIncompatibleMethodOverride]

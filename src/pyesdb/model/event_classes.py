@@ -22,10 +22,10 @@ def kind_of(cls: object) -> Kind | None:
         return None
     if issubclass(cls, msgspec.Struct):
         return "struct"
-    return _kind_by_attributes(cast("type[Any]", cls))
+    return _kind_by_attributes(cast("type[object]", cls))
 
 
-def _kind_by_attributes(cls: type[Any]) -> Kind | None:
+def _kind_by_attributes(cls: type) -> Kind | None:
     if hasattr(cls, "__attrs_attrs__"):
         return "attrs"
     if hasattr(cls, "__dataclass_fields__"):

@@ -10,7 +10,7 @@ an error never stores its events twice.
 
 # pyright: reportPrivateUsage=false
 
-from typing import Any
+from collections.abc import Sequence
 from uuid import UUID
 
 from pyesdb.model.events import NewEvent, Place, Record
@@ -33,7 +33,7 @@ on_fork(after_in_child=_after_fork)
 
 
 def assign_ids(
-    events: list[Any], records: list[Record], place: Place, *, same: bool
+    events: Sequence[object], records: list[Record], place: Place, *, same: bool
 ) -> list[Record]:
     """Return an append's records, giving new ids to events that are being reused.
 
@@ -63,7 +63,11 @@ def assign_ids(
 
 
 def derive_ids(
-    events: list[Any], records: list[Record], effect_id: UUID, stream: str | None, offset: int
+    events: Sequence[object],
+    records: list[Record],
+    effect_id: UUID,
+    stream: str | None,
+    offset: int,
 ) -> list[Record]:
     """Like `assign_ids`, for an append under an effect id, whose retry has new NewEvents.
 
@@ -120,7 +124,7 @@ def is_id_used(event: NewEvent, place: Place) -> bool:
         return event._record[1] not in failed_ids
 
 
-def record_failure(events: list[Any], records: list[Record], place: Place) -> None:
+def record_failure(events: Sequence[object], records: list[Record], place: Place) -> None:
     """Record a failed or uncertain append, so that a retry uses the same ids."""
     with _lock:
         attempts = {

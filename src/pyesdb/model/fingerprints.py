@@ -35,7 +35,7 @@ _IGNORED_FIELDS = {
     "decorator_list",
 }  # fmt: skip
 """AST fields that do not affect behaviour, or that differ between Python versions."""
-_DISPATCHING_METHOD: type[Any] = type(singledispatchmethod(repr).__get__(None))
+_DISPATCHING_METHOD: type = type(singledispatchmethod(repr).__get__(None))
 """The class of a bound singledispatchmethod. Before Python 3.14 that is a plain function."""
 
 
@@ -69,7 +69,7 @@ class _Describer:
         if value is None or isinstance(value, _SCALARS):
             return f"{type(value).__name__} {value!r}"
         if isinstance(value, type):
-            return name_of(cast("type[Any]", value))
+            return name_of(value)
         if id(value) in self._path:
             return "itself"
         self._path.append(id(value))
@@ -80,14 +80,14 @@ class _Describer:
 
     def _describe_contents(self, value: Any) -> str:
         if isinstance(value, Mapping):
-            pairs = cast("Mapping[Any, Any]", value).items()
+            pairs = cast("Mapping[object, object]", value).items()
             return self._join(sorted(f"{self.of(k)}: {self.of(v)}" for k, v in pairs))
         if isinstance(value, (set, frozenset)):
-            return self._join(sorted(map(self.of, cast("set[Any]", value))))
+            return self._join(sorted(map(self.of, cast("set[object]", value))))
         if isinstance(value, (tuple, list)):
-            return self._join(map(self.of, cast("list[Any]", value)))
+            return self._join(map(self.of, cast("list[object]", value)))
         if isinstance(value, partial):
-            bound = cast("partial[Any]", value)
+            bound = cast("partial[object]", value)
             return self._join([self.of(bound.func), self.of(bound.args), self.of(bound.keywords)])
         if isinstance(value, MethodType):
             return self._join([self.of(value.__func__), self._describe_object(value.__self__)])
@@ -103,19 +103,19 @@ class _Describer:
         if hasattr(value, "__wrapped__"):  # an lru_cache wrapper is not a function
             return self.of(value.__wrapped__)
         if callable(value):
-            call_method: Any = getattr(type(value), "__call__", None)  # noqa: B004
+            call_method = getattr(type(value), "__call__", None)  # noqa: B004
             return self._join([self.of(call_method), self._describe_object(value)])
-        cls = cast("type[Any]", type(value))
+        cls = cast("type[object]", type(value))
         return self._describe_object(value) if kind_of(cls) else name_of(cls)
 
     @staticmethod
     def _join(texts: Iterable[str]) -> str:
         return f"({', '.join(texts)})"
 
-    def _describe_object(self, owner: Any) -> str:
+    def _describe_object(self, owner: object) -> str:
         """Describe an object by its class and its own values; nested objects by their class."""
         if isinstance(owner, type):
-            return name_of(cast("type[Any]", owner))
+            return name_of(owner)
         slots = [getattr(cls, "__slots__", ()) for cls in type(owner).__mro__]
         names = {name for slot in slots for name in ([slot] if isinstance(slot, str) else slot)}
         names |= set(getattr(owner, "__dict__", ()))
@@ -124,7 +124,7 @@ class _Describer:
             for name in sorted(names)
             if name[:2] != "__"
         ]
-        return self._join([name_of(cast("type[Any]", type(owner))), *attributes])
+        return self._join([name_of(type(owner)), *attributes])
 
     def _describe_function(self, function: FunctionType) -> str:
         if id(function) in self._seen_functions:
@@ -150,22 +150,22 @@ class _Describer:
                 yield f"{name}: {self.of(value)}"
 
 
-def _closure_values(function: FunctionType) -> dict[str, Any]:
+def _closure_values(function: FunctionType) -> dict[str, object]:
     """Return a function's closure variables by name."""
-    values: dict[str, Any] = {}
+    values: dict[str, object] = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # the cell is empty
             values[name] = cell.cell_contents
     return values
 
 
-def _dispatch_registry(function: Any) -> Mapping[Any, Any] | None:
+def _dispatch_registry(function: object) -> Mapping[object, object] | None:
     """Return a singledispatch's implementations. The rest of its closure changes at run time."""
-    method: Any = getattr(getattr(function, "register", None), "__self__", None)
+    method = getattr(getattr(function, "register", None), "__self__", None)
     if isinstance(method, singledispatchmethod):
         return cast("Any", method).dispatcher.registry
     registry = getattr(function, "registry", None) if hasattr(function, "dispatch") else None
-    return cast("Mapping[Any, Any]", registry) if isinstance(registry, Mapping) else None
+    return cast("Mapping[object, object]", registry) if isinstance(registry, Mapping) else None
 
 
 def _bound_objects(method: object) -> list[object]:
@@ -271,7 +271,7 @@ def bytecode(code: CodeType) -> Iterator[bytes]:
         if isinstance(const, CodeType):
             yield from bytecode(const)
         elif isinstance(const, frozenset):
-            yield repr(sorted(map(repr, cast("frozenset[Any]", const)))).encode()
+            yield repr(sorted(map(repr, const))).encode()
         else:
             yield repr(const).encode()
 
@@ -279,7 +279,7 @@ def bytecode(code: CodeType) -> Iterator[bytes]:
 # --- shapes of classes
 
 
-def of_shape(hint: Any, within: tuple[Any, ...] = (), *, code: bool = False) -> str:
+def of_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False) -> str:
     """Describe a type by the names, types and defaults of its fields, as far as JSON shows them.
 
     `code`: also with the functions that change values of a new object.
@@ -296,7 +296,7 @@ def of_shape(hint: Any, within: tuple[Any, ...] = (), *, code: bool = False) -> 
         return f"{of_shape(origin, within)}[{inner}]"
     if not isinstance(hint, type):
         return "None" if hint is None else str(hint)
-    cls = cast("type[Any]", hint)
+    cls = cast("type[object]", hint)
     if cls in within:
         return cls.__qualname__
     if issubclass(cls, Enum):
@@ -343,14 +343,14 @@ def _find_init_hooks(cls: Any) -> Iterator[object]:
             yield unbound
 
 
-def _resolve_hints(cls: type) -> dict[str, Any]:
+def _resolve_hints(cls: type) -> dict[str, object]:
     try:
         return get_type_hints(cls)
     except (NameError, TypeError, AttributeError):
         return _raw_annotations(cls)
 
 
-def _raw_annotations(cls: type) -> dict[str, Any]:
+def _raw_annotations(cls: type) -> dict[str, object]:
     """Return a class's annotations, as strings if one uses a TYPE_CHECKING-only name."""
     try:
         return dict(getattr(cls, "__annotations__", None) or {})

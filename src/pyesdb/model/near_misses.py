@@ -10,13 +10,19 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain, islice, product
-from typing import Any, cast
 
 from msgspec.structs import replace
 
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import RecordedEvent, raw_metadata
-from pyesdb.model.formats.encoding import decode_json, payload_key, payload_value, scalar_of_key
+from pyesdb.model.formats.encoding import (
+    decode_json,
+    is_array,
+    is_object,
+    payload_key,
+    payload_value,
+    scalar_of_key,
+)
 from pyesdb.model.formats.json_paths import find_values
 from pyesdb.model.patterns import compile_later
 from pyesdb.model.redaction import DATA
@@ -46,13 +52,13 @@ def as_other_type(key: str) -> str | None:
     return payload_key(json.loads(value.lower())) if _SCALAR.fullmatch(value.lower()) else None
 
 
-def _decode(text: bytes) -> Any:
+def _decode(text: bytes) -> object:
     with suppress(InvalidEvent):
         return decode_json(text, "data")
     return None
 
 
-def _find_alike(document: Any, path: str) -> list[tuple[str, Any]]:
+def _find_alike(document: object, path: str) -> list[tuple[str, object]]:
     """Return the values that a path may mean, each with its path as a redaction writes it."""
     keys = plain_path(path).split(".")
     spellings = [keys, keys[1:]] if keys[0] == DATA and keys[1:] else [keys]
@@ -61,17 +67,17 @@ def _find_alike(document: Any, path: str) -> list[tuple[str, Any]]:
     return []
 
 
-def _walk(value: Any, keys: list[str], trail: tuple[str, ...]) -> Iterator[tuple[str, Any]]:
+def _walk(value: object, keys: list[str], trail: tuple[str, ...]) -> Iterator[tuple[str, object]]:
     """Follow keys in any letter case, and into every element of an array."""
     if not keys:
         yield ".".join(trail), value
-    elif isinstance(value, dict):
-        for name, inner in cast("dict[str, Any]", value).items():
+    elif is_object(value):
+        for name, inner in value.items():
             if keys[0] == "*" or name.casefold() == keys[0].casefold():
                 yield from _walk(inner, keys[1:], (*trail, "*" if keys[0] == "*" else name))
-    elif isinstance(value, list):
+    elif is_array(value):
         is_index = keys[0] == "*" or keys[0].isdecimal()
-        for index, inner in enumerate(cast("list[Any]", value)):
+        for index, inner in enumerate(value):
             if not is_index:
                 yield from _walk(inner, keys, (*trail, "*"))
             elif keys[0] in ("*", str(index)):
@@ -180,7 +186,7 @@ class _Comparison:
         for fields in product(*fixed, *varied[:_VARIED_FIELDS_MAX]):
             yield self._widen_names(clause).and_(Clause(payload=fields))
 
-    def _explain(self, clause: Clause, event: RecordedEvent, document: Any) -> str | None:
+    def _explain(self, clause: Clause, event: RecordedEvent, document: object) -> str | None:
         """Return "" for a match, the causes of a near miss, and None for any other event."""
         patterns = replace(clause, streams=None, types=None, tags=())
         if not patterns.matches_names(event.stream, event.type, ()):
@@ -213,11 +219,11 @@ class _Comparison:
                 return f"{cause} Repeat the filter for each {kind}, or use {python}."
         return None
 
-    def _explain_field(self, path: str, key: str, document: Any) -> str | None:
+    def _explain_field(self, path: str, key: str, document: object) -> str | None:
         if path not in self._absent_paths:
             return self._explain_value(path, key, payload_value(document, path))
         for working_form, value in _find_alike(document, path):
-            items = cast("list[Any]", value) if isinstance(value, list) else [value]
+            items = value if is_array(value) else [value]
             for stored in map(payload_key, items):
                 if (cause := self._explain_value(path, key, stored, working_form)) is None:
                     continue

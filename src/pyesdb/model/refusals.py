@@ -190,7 +190,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
 
 def over_limit(setting: str, limit: int, value: int) -> LimitExceeded:
     """Build the error for a call that exceeds a limit."""
-    fields: dict[str, Any] = {"limit": limit, "value": value, "setting": setting}
+    fields: dict[str, object] = {"limit": limit, "value": value, "setting": setting}
     return LimitExceeded(text_of(LimitExceeded.code, fields), **fields)
 
 

@@ -9,12 +9,13 @@ from base64 import b64decode
 from collections.abc import Callable
 from datetime import datetime
 from functools import lru_cache
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple
 from uuid import UUID
 
 import msgspec
 
 import pyesdb
+from pyesdb.model.formats.encoding import Json, JsonDict, is_array
 from pyesdb.transfer.export_format import JSON, decode_metadata, is_json_text
 from pyesdb.transfer.times import parse_time
 
@@ -64,7 +65,7 @@ class Cells:
         """The names of all fields, including those that are null."""
         self._fields = {name: value for name, value in fields.items() if bytes(value) != b"null"}
 
-    def value(self, *names: str) -> Any:
+    def value(self, *names: str) -> Json:
         """Decode the first of these fields that exists. Return None if none does."""
         for name in names:
             if name in self._fields:
@@ -123,7 +124,7 @@ class Cells:
                 return raw if raw[:1] != b'"' else json_text(_decode_value(raw), name)
         return None
 
-    def mapping(self, *names: str) -> dict[str, Any]:
+    def mapping(self, *names: str) -> JsonDict:
         """Parse a field as a JSON object. Returns {} if the field is missing."""
         raw = self.json(*names) or b"{}"
         if not raw.startswith(b"{"):
@@ -186,8 +187,6 @@ def parse_tags(value: object) -> list[str]:
         value = (
             _decode_value(text) if text.startswith("[") and is_json_text(text.encode()) else value
         )
-    if isinstance(value, list):
-        items = cast("list[Any]", value)
-        if all(isinstance(tag, str) for tag in items):
-            return items
+    if is_array(value) and all(isinstance(tag, str) for tag in value):
+        return value
     raise pyesdb.InvalidEvent(f'tags must be a JSON array, as ["order:17"], not {value!r:.60}.')

@@ -8,12 +8,13 @@ import csv
 import warnings
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 from uuid import UUID
 
 import msgspec
 
 import pyesdb
+from pyesdb.model.formats.encoding import Json
 from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import (
@@ -199,7 +200,7 @@ class _ResolvedEvent(msgspec.Struct):
     event: msgspec.Raw
 
 
-def _explain_unknown_format(fields: Any) -> str:
+def _explain_unknown_format(fields: Json) -> str:
     names = ", ".join(map(repr, sorted(fields)[:12]))
     stores = ", ".join(sorted({store.name for store in FOREIGN_FORMATS}))
     list_field = next((name for name, value in fields.items() if bytes(value)[:2] == b"[{"), None)

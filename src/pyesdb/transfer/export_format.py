@@ -7,12 +7,12 @@ Invariant: an import restores the same bytes.
 from datetime import datetime
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any
 from uuid import UUID
 
 import msgspec
 
 import pyesdb
+from pyesdb.model.formats.encoding import Json, JsonDict
 from pyesdb.model.formats.json_text import escape_separators
 
 VERSION = 1
@@ -33,7 +33,7 @@ class Header(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     store: str
     incarnation: int
     created: datetime
-    select: list[Any] | None
+    select: list[Json] | None
     after: int
     head: int
     source: str
@@ -58,7 +58,7 @@ class Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     time: datetime | None = None
     content_type: str | None = None
     tags: list[str] = msgspec.field(default_factory=list[str])
-    metadata: dict[str, Any] = msgspec.field(default_factory=dict[str, Any])
+    metadata: JsonDict = msgspec.field(default_factory=JsonDict)
     data: msgspec.Raw = _NOTHING
     data_base64: bytes | None = None
 
@@ -71,7 +71,7 @@ def _raw_number(number: str) -> msgspec.Raw:
 
 encode = msgspec.json.Encoder().encode
 decode_line = msgspec.json.Decoder(Line, float_hook=_raw_number).decode
-decode_metadata = msgspec.json.Decoder(dict[str, Any], float_hook=_raw_number).decode
+decode_metadata = msgspec.json.Decoder(JsonDict, float_hook=_raw_number).decode
 decode_header = msgspec.json.Decoder(Header).decode
 decode_trailer = msgspec.json.Decoder(Trailer).decode
 _decode_json = msgspec.json.Decoder().decode
@@ -92,7 +92,7 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Head
     return header, name
 
 
-def selector_to_plain(select: pyesdb.Selector | None) -> list[Any] | None:
+def selector_to_plain(select: pyesdb.Selector | None) -> list[Json] | None:
     """Convert a selector to canonical plain values (A | B equals B | A); None selects all."""
     if select is None or select == pyesdb.select.everything:
         return None
@@ -122,7 +122,7 @@ def event_to_line(event: pyesdb.RecordedEvent) -> Line:
     return line
 
 
-def _metadata_of(event: pyesdb.RecordedEvent) -> dict[str, Any]:
+def _metadata_of(event: pyesdb.RecordedEvent) -> JsonDict:
     stored = event._metadata  # pyright: ignore[reportPrivateUsage]
     return decode_metadata(stored) if stored else {}
 

@@ -6,13 +6,17 @@ the metadata, or left out if they only hold the position of the event.
 
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 import pyesdb
+from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import stored_metadata
 from pyesdb.transfer.cells import Cells, NewId, Row, normalise_name
 from pyesdb.transfer.export_format import decode_metadata
+
+_Place = tuple[str, int | None, str | None]
+"""A field of the old store, its number, and the stream within which that number counts."""
 
 
 def _build_row(
@@ -20,8 +24,8 @@ def _build_row(
     stream: str,
     type_: str,
     content: tuple[bytes, str | None],
-    metadata: dict[str, Any],
-    place: tuple[str, int | None, str | None],
+    metadata: JsonDict,
+    place: _Place,
     event_id: UUID | None = None,
     time: datetime | None = None,
 ) -> Row:
@@ -39,7 +43,7 @@ def _build_row(
     return Row(stream, event, event_id is not None, old_position)
 
 
-def _old_position(cells: Cells, position_field: str, version_field: str, stream: str) -> Any:
+def _old_position(cells: Cells, position_field: str, version_field: str, stream: str) -> _Place:
     """Return the event's global position in the old store, or else its stream version."""
     number = cells.number(position_field)
     if number is not None:
@@ -89,7 +93,7 @@ def _read_axon(cells: Cells) -> Row:
             "convert_from(lo_get(payload), 'UTF8') AS payload, and meta_data likewise."
         )
     data, content_type = cells.content("meta_data")
-    metadata: dict[str, Any]
+    metadata: JsonDict
     if content_type == "application/json" and data.lstrip().startswith(b"{"):
         metadata = decode_metadata(data)
     else:
@@ -150,7 +154,7 @@ def _read_kurrent(cells: Cells) -> Row:
     if data_type is None and not is_binary:
         raise pyesdb.InvalidEvent("data is not JSON, and no field marks it as binary (isJson).")
     commit = cells.value("commit_position")
-    place: Any = ("commit_position", cells.number("commit_position"), None)
+    place: _Place = ("commit_position", cells.number("commit_position"), None)
     if commit is None:
         version_fields = ("event_number", "revision", "stream_position")
         place = ("event_number", cells.number(*version_fields), stream)

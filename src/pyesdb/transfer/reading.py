@@ -13,7 +13,7 @@ import re
 import zlib
 from collections.abc import Callable, Iterator
 from os import PathLike
-from typing import Any, BinaryIO, Self, TypeVar, cast
+from typing import Any, BinaryIO, Protocol, Self, TypeVar, cast
 
 import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
@@ -74,10 +74,14 @@ def _skip_number(_: str) -> None:
 _OBJECTS = json.JSONDecoder(parse_int=_skip_number, parse_float=_skip_number)
 
 
+class _Readable(Protocol):
+    def read(self, size: int, /) -> bytes: ...
+
+
 class _RawReader(io.RawIOBase):
     """Adapts any object with `read` to a raw file, so that it can be buffered and peeked."""
 
-    def __init__(self, source: Any) -> None:
+    def __init__(self, source: _Readable) -> None:
         self._source: Callable[[int], bytes] = getattr(source, "read1", source.read)
         self._ended = False
         self._rest = b""
@@ -101,7 +105,7 @@ class _RawReader(io.RawIOBase):
         return size
 
 
-def _to_buffered(source: Any) -> io.BufferedReader:
+def _to_buffered(source: _Readable) -> io.BufferedReader:
     return io.BufferedReader(_RawReader(source), _BLOCK)
 
 
@@ -173,7 +177,7 @@ class LineReader(Iterator[bytes]):
             if self._peek().startswith(magic):
                 raise self.invalid(f"not a file of events but {description}", 1)
 
-    def _open_zstd(self) -> Any:
+    def _open_zstd(self) -> _Readable:
         if (zstd := zstd_module()) is None:
             raise self.invalid(
                 'it is compressed with zstd: pip install "pyesdb[zstd]", or unpack it '

@@ -12,12 +12,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from hashlib import blake2b, sha1
 from itertools import islice
-from typing import Any, NamedTuple, Protocol, cast
+from typing import NamedTuple, Protocol
 from uuid import NAMESPACE_URL, UUID
 
 import msgspec
 
 import pyesdb
+from pyesdb.model.formats.encoding import is_object
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
 from pyesdb.transfer.errors import SourceConflict
@@ -70,7 +71,7 @@ _DIGITS_MAX = 15
 """A float preserves any decimal number with at most this many digits."""
 
 
-def _normalise_number(text: str) -> Any:
+def _normalise_number(text: str) -> object:
     """Normalise a number with a fraction: 1.50 is 1.5, 2.0 is 2, and no digit is lost."""
     if "." in text and "e" not in text and "E" not in text:
         text = text.rstrip("0")
@@ -383,12 +384,12 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     )
 
 
-def _core_metadata(metadata: Mapping[str, Any]) -> Mapping[str, Any]:
+def _core_metadata(metadata: Mapping[str, object]) -> Mapping[str, object]:
     """Return the metadata without the CloudEvent attributes that version 0.1.0 did not record."""
     cloudevent = metadata.get("cloudevent")
-    if not isinstance(cloudevent, dict):
+    if not is_object(cloudevent):
         return metadata
-    attributes: dict[str, Any] = dict(cast("dict[str, Any]", cloudevent))
+    attributes = dict(cloudevent)
     for name in ("time", "datacontenttype", "data"):
         attributes.pop(name, None)
     return {**metadata, "cloudevent": attributes}

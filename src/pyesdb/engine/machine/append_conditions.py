@@ -4,14 +4,13 @@ Invariant: the number of rows that a condition examines is bounded, and the boun
 the file. This limits how long an append can block the store.
 """
 
-from typing import Any
-
 from pyesdb.engine.machine.refusals import over_limit
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import limits
 from pyesdb.model.calls.outcomes import Refused
 from pyesdb.model.commands import Condition
 from pyesdb.model.selectors import Clause
+from pyesdb.model.sql import SqlValue
 
 _NARROW = 256
 
@@ -88,7 +87,7 @@ def _find_match(tx: Tx, clause: Clause, after: int, budget: _ScanBudget) -> int 
     return _query_position(tx, "event_after", after)
 
 
-def _query_position(tx: Tx, name: str, *args: Any) -> int | None:
+def _query_position(tx: Tx, name: str, *args: SqlValue) -> int | None:
     rows = tx.all(name, *args)
     return rows[0][0] if rows else None
 

@@ -8,25 +8,23 @@ Invariants:
 - Repeating the command is harmless, so its outcome is not recorded.
 """
 
-from typing import Any
-
 from pyesdb.engine.machine.deliveries import Deliveries
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import IN_FLIGHT, decode_clauses, find_by_number
 from pyesdb.engine.machine.tidy import has_pending_task
 from pyesdb.engine.machine.transaction import Tx
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model import commands as c
 from pyesdb.model.calls.feeds import DATA, METADATA, EventRow, NewClaim
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import EVERYTHING, Clause
+from pyesdb.model.sql import SqlValue
 
 EVENTS_MAX, EVENT_BYTES_MAX = 512, 16 << 10
 """The command examines at most this many events, each with at most this much data and metadata."""
 _STREAM_ID, _FIRST_VISIBLE = 11, 12
-
-Row = tuple[Any, ...]
 
 
 class NewestEvents:
@@ -76,7 +74,7 @@ def claim_new(tx: Tx, command: c.ClaimNew, newest: NewestEvents) -> Done | Refus
     selected = None if rows is None else _select_events(decode_clauses(subscription.clauses), rows)
     if rows is None or selected is None or not _may_deliver(deliveries, command, selected):
         return Done()
-    values: list[Any] = []
+    values: list[SqlValue] = []
     lease = tx.now + rules.ack_timeout
     for row in selected:
         values += (id_, row[2], row[_STREAM_ID], IN_FLIGHT, command.consumer, lease, 1, "")

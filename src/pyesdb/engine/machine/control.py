@@ -1,17 +1,18 @@
 """Settings, seals, identity and versions: commands that change the rules for later commands."""
 
 from collections.abc import Mapping
-from typing import Any
 
 import msgspec
 
 from pyesdb.engine.machine import tidy
 from pyesdb.engine.machine.state import MACHINE_VERSION, REVISIONS_SINCE, Settings
 from pyesdb.engine.machine.transaction import Tx, newer_machine_error
+from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.commands import Adopt, Configure, RaiseMachine, Seal
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import NewerFormat
+from pyesdb.model.sql import SqlValue
 
 PREVIOUS = "lives"
 """The key of `previous_incarnations` in the table `meta`."""
@@ -37,7 +38,7 @@ def _apply_settings(tx: Tx, command: Configure | Adopt) -> None:
         tidy.start_indexing(tx, previous_paths, settings.indexed_payload)
 
 
-def _parse_settings(settings: Mapping[str, Any]) -> Settings:
+def _parse_settings(settings: Mapping[str, object]) -> Settings:
     try:
         return msgspec.convert(settings, Settings)
     except msgspec.ValidationError as error:
@@ -51,14 +52,14 @@ def _settings_rows(revision: int, settings: Settings, *, frozen: bool) -> dict[s
 
 def initial_meta_rows(
     revision: int,
-    settings: Mapping[str, Any],
+    settings: Mapping[str, object],
     frozen: bool,  # noqa: FBT001  (as in `Configure`)
 ) -> dict[str, int | bytes]:
     """The settings of a new store, as rows of the table `meta` in a file without entries."""
     return _settings_rows(revision, _parse_settings(settings), frozen=frozen)
 
 
-def _set_meta_rows(tx: Tx, rows: Mapping[str, Any]) -> None:
+def _set_meta_rows(tx: Tx, rows: Mapping[str, SqlValue]) -> None:
     for key, value in rows.items():
         tx.set_meta(key, value)
 
@@ -84,17 +85,17 @@ def adopt(tx: Tx, command: Adopt) -> Done:
     return Done()
 
 
-def store_in(meta: Mapping[str, Any]) -> tuple[object, object]:
+def store_in(meta: Mapping[str, SqlValue]) -> tuple[object, object]:
     """Return the database id and the incarnation from a file's `meta` table."""
     return meta.get("database"), meta.get("incarnation")
 
 
-def previous_incarnations(meta: Mapping[str, Any]) -> tuple[int, ...]:
+def previous_incarnations(meta: Mapping[str, SqlValue]) -> tuple[int, ...]:
     """Previous incarnations of a restored store, whose history this store continues."""
     return tuple(map(int, str(meta.get(PREVIOUS, "")).split()))
 
 
-def _format_previous(meta: Mapping[str, Any], identity: Mapping[str, int | str]) -> str:
+def _format_previous(meta: Meta, identity: Mapping[str, int | str]) -> str:
     if any(meta.get(key) != identity.get(key) for key in ("database", "store")):
         return ""
     old_and_new = meta["incarnation"], identity["incarnation"]

@@ -12,7 +12,6 @@ command does not grow with the number of parked or waiting events.
 """
 
 from itertools import pairwise
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -32,10 +31,12 @@ from pyesdb.engine.machine.subscriptions import (
 )
 from pyesdb.engine.machine.tidy import has_pending_task, is_dropping, run_pending_tasks
 from pyesdb.engine.machine.transaction import Tx
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model import commands as c
 from pyesdb.model import limits
 from pyesdb.model.calls.outcomes import Done, Refused
 from pyesdb.model.redaction import redacted_paths
+from pyesdb.model.sql import SqlValue
 
 LOST = "the consumer was lost"
 LATE = "not acknowledged in time"
@@ -61,7 +62,7 @@ class Deliveries:
             )
         }
 
-    def run_for_positions(self, name: str, positions: list[int], *first: Any) -> None:
+    def run_for_positions(self, name: str, positions: list[int], *first: SqlValue) -> None:
         """Run a statement for many positions of this subscription."""
         if positions:
             self.tx.find(name, positions, *first, self.subscription.id)
@@ -219,7 +220,7 @@ class ClaimHandler(Deliveries):
         for stream, consumer, _ in self.in_flight.values() if self.rules.in_order else ():
             if self.holders.setdefault(stream, consumer) != consumer:
                 self.holders[stream] = _SEVERAL_CONSUMERS
-        self.redeliveries: list[list[Any]] = []
+        self.redeliveries: list[list[int | str]] = []
         self.alone = False
         """Whether the next due event must be delivered alone, but the consumer holds others."""
 
@@ -242,7 +243,7 @@ class ClaimHandler(Deliveries):
         self._redeliver(rows)
         return True
 
-    def _redeliver(self, rows: list[tuple[Any, ...]]) -> None:
+    def _redeliver(self, rows: list[Row]) -> None:
         """Redeliver queued events. Their attempts count from now on."""
         rows = rows[: self.free]
         self._redeliver_rows(rows)
@@ -254,7 +255,7 @@ class ClaimHandler(Deliveries):
                     self._deliver_following(row[1])
             self.set_heads(row[1] for row in rows)
 
-    def _redeliver_rows(self, rows: list[tuple[Any, ...]]) -> None:
+    def _redeliver_rows(self, rows: list[Row]) -> None:
         lease = self.tx.now + self.rules.ack_timeout
         self.run_for_positions("give_again", [row[0] for row in rows], self.consumer, lease)
         self.redeliveries += [
@@ -267,7 +268,7 @@ class ClaimHandler(Deliveries):
         if not self.free:
             return
         barrier = earliest(*self.subscription.queue(stream)[2:])
-        run: list[tuple[Any, ...]] = []
+        run: list[Row] = []
         for row in self.tx.all("waiting_run", self.subscription.id, stream, self.free):
             position, _, _, _, lost_by, due = row
             blocked = barrier is not None and position > barrier
@@ -289,7 +290,7 @@ class ClaimHandler(Deliveries):
         streams: dict[int, int] = dict(self.tx.find("event_streams", positions))  # type: ignore[arg-type]
         blocked = self.find_blocked_streams(set(streams.values()))
         lease = self.tx.now + self.rules.ack_timeout
-        rows: list[Any] = []
+        rows: list[SqlValue] = []
         waiting: list[int] = []
         taken_count = 0
         for position in command.positions:

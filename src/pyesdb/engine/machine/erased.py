@@ -7,14 +7,13 @@ name cannot be read from the file. The prefix `MARK` cannot occur in a user's st
 
 from collections.abc import Mapping
 from hashlib import blake2b
-from typing import Any
 
 MARK = "\x1a"
 KEY = "erased_names"
 """The `meta` row that holds the key for hashing erased names."""
 
 
-def erased_name(name: str, meta: Mapping[str, Any]) -> str | None:
+def erased_name(name: str, meta: Mapping[str, object]) -> str | None:
     """The digest that replaces an erased name; None if the store has erased none."""
     key = meta.get(KEY)
     if not isinstance(key, bytes):

@@ -22,6 +22,7 @@ from pyesdb.model.calls.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.commands import AppendEvents, Command, EventKeys, stream_append, weight
 from pyesdb.model.events import Record
 from pyesdb.model.redaction import is_original
+from pyesdb.model.sql import SqlValue
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
 CURSOR = "prune_keys_after"
@@ -241,7 +242,7 @@ def _append_unstored(
 
 
 def _record_keys(tx: Tx, parts: Sequence[Sequence[_Event]], results: Sequence[Result]) -> None:
-    values: list[bytes | int] = []
+    values: list[SqlValue] = []
     for events, (stream, count, version, position) in zip(parts, results, strict=True):
         for offset, event in enumerate(events, 1 - count):
             values += event.key, event.content, tx.now, stream, version + offset, position + offset

@@ -35,7 +35,7 @@ def last_close(meta: Mapping[str, Any]) -> tuple[int, str]:
     return (meta[_CLOSED], meta[_SUCCESSOR]) if is_own else (0, "")
 
 
-def _store_identity(meta: Mapping[str, Any]) -> str:
+def _store_identity(meta: Mapping[str, object]) -> str:
     return f"{meta.get('database')} {meta.get('incarnation')}"
 
 

@@ -1,11 +1,9 @@
 """Builds refusals, each with a code and fields. `model.refusals` has their messages."""
 
-from typing import Any
-
 from pyesdb.model.calls.outcomes import Refused
 
 
-def refuse(code: str, **fields: Any) -> Refused:
+def refuse(code: str, **fields: object) -> Refused:
     """Build a refusal. `code` identifies an error in `model.errors`."""
     return Refused(code, fields)
 

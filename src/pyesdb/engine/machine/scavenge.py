@@ -10,12 +10,11 @@ hidden versions of a stream may have gaps, and `swept` stays at its first remain
 """
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from pyesdb.engine.machine.forgetting import record_removals
 from pyesdb.engine.machine.state import ERASING_PAST_DEFERRED_SINCE, Stream
 from pyesdb.engine.machine.stored_appends import (
-    Row,
     append_around,
     append_from,
     array_header_bytes,
@@ -25,6 +24,7 @@ from pyesdb.engine.machine.stored_appends import (
 )
 from pyesdb.engine.machine.subscriptions import decode_clauses
 from pyesdb.engine.machine.transaction import Tx
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.commands import Scavenge, encoded_bytes
 from pyesdb.model.errors import InvalidEvent
@@ -36,7 +36,7 @@ from pyesdb.model.selectors import Selector
 _STREAMS = 100
 _ROWS = 16
 """At most this many events are loaded at once, because each may be a megabyte."""
-Ask = Callable[..., list[tuple[Any, ...]]]
+Ask = Callable[..., list[Row]]
 """Runs a named statement and returns all rows."""
 
 
@@ -80,7 +80,7 @@ class NeededEvents:
         if position <= cursor:
             return bool(self._query("owes", id_, position))
 
-        def document() -> Any:
+        def document() -> object:
             try:
                 return decode_json(record[4], "data")
             except InvalidEvent:

@@ -1,10 +1,12 @@
 """The state of a store between two entries."""
 
 import builtins
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
+
+from pyesdb.engine.sqlite.statements import Row
 
 MACHINE_VERSION = 5
 """The newest machine version that this release implements. DESIGN.md says which rules came with
@@ -93,7 +95,7 @@ def decode_state(data: Any) -> State:
 
 
 def newest_state(
-    ask: Callable[[str], Iterable[Sequence[Any]]], decode: Callable[[Any], State] = decode_state
+    ask: Callable[[str], Iterable[Row]], decode: Callable[[bytes], State] = decode_state
 ) -> State:
     """The state after the last entry of a store; `ask` returns the rows of a named statement.
 

@@ -1,15 +1,13 @@
 """Reads the remaining events of one append, whose digest a scavenge or a redaction recomputes."""
 
-from typing import Any
-
 from pyesdb.engine.machine.append import payload_rows, stored_digest
 from pyesdb.engine.machine.tidy import unfinished_indexes
 from pyesdb.engine.machine.transaction import Tx
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.commands import events_digest
 from pyesdb.model.events import Record
 from pyesdb.model.formats.encoding import decode_json, is_json
 
-Row = tuple[Any, ...]
 """A row of the statement `events_to_sweep`. It begins with version, position and digest."""
 
 

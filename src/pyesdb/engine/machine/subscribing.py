@@ -25,7 +25,7 @@ from pyesdb.model.subscriptions import Rules
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def _parse_rules(settings: dict[str, Any]) -> Rules | Refused:
+def _parse_rules(settings: dict[str, object]) -> Rules | Refused:
     """Parse a subscription's settings. Raises NewerFormat for settings of a later release."""
     try:
         rules = msgspec.convert(settings, Rules)
@@ -120,7 +120,7 @@ def widen(tx: Tx, command: c.WidenSubscription) -> Done | Refused:
     return Done(subscription.cursor if added else 0)
 
 
-def _set_rules(subscription: Subscription, rules: Rules, **fields: Any) -> None:
+def _set_rules(subscription: Subscription, rules: Rules, **fields: object) -> None:
     """Store new settings, and apply them to the existing deliveries."""
     tx, previous = subscription.tx, subscription.rules
     subscription.save_rules(msgspec.structs.replace(previous, **_rules_to_dict(rules), **fields))

@@ -7,12 +7,12 @@ name, have no effect. Undelivered and unacknowledged events are in `machine.deli
 
 from collections.abc import Callable, Iterable
 from functools import cache
-from typing import Any
 
 import msgspec
 
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.transaction import Tx
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Refused
 from pyesdb.model.commands import SaveSubscription
 from pyesdb.model.selectors import Clause
@@ -37,7 +37,7 @@ _CONFLICT = "subscription_already_exists"
 class Subscription:
     """The row of a subscription."""
 
-    def __init__(self, tx: Tx, row: tuple[Any, ...]) -> None:
+    def __init__(self, tx: Tx, row: Row) -> None:
         self.tx = tx
         self.id: int = row[0]
         self.clauses: bytes = row[1]

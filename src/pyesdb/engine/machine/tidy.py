@@ -103,7 +103,7 @@ def indexed_paths(meta: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple([path for path in paths if _INDEX + path not in meta])
 
 
-def unfinished_indexes(meta: Mapping[str, Any]) -> set[str]:
+def unfinished_indexes(meta: Mapping[str, object]) -> set[str]:
     """The paths whose index is being built or dropped."""
     return {key.removeprefix(_INDEX) for key in meta if key.startswith(_INDEX)}
 

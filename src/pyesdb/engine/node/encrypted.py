@@ -1,7 +1,5 @@
 """What the catalog records of a new store's encryption."""
 
-from typing import Any
-
 import msgspec
 
 from pyesdb.engine.log.encoding import ENCRYPTION_SINCE
@@ -11,7 +9,7 @@ from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import NewerFormat
 
 
-def encryption_data(node: Context, store_id: str, check: KeyCheck) -> dict[str, Any]:
+def encryption_data(node: Context, store_id: str, check: KeyCheck) -> dict[str, object]:
     """Return the fields of an encrypted store's StoreCreated. Raises NewerFormat."""
     if node.replication is None:
         return {"encrypted": True}

@@ -16,6 +16,7 @@ from typing import TypeVar
 from pyesdb.engine.node.catalog.catalog import (
     ERASED,
     REMOVED,
+    NewData,
     Record,
     append_to_catalog,
     store_stream,
@@ -104,7 +105,7 @@ def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T
     raise last_error
 
 
-def append_event(node: Context, record: Record, kind: str, data: dict[str, object]) -> None:
+def append_event(node: Context, record: Record, kind: str, data: NewData) -> None:
     """Append an event to a store's stream after `record`; raises WrongExpectedVersion."""
     change = store_stream(record.store_id), record.version, kind, data
     if kind in FREEING_EVENTS:

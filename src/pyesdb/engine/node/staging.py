@@ -19,7 +19,6 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
 from uuid import uuid4
 
 from pyesdb.engine.node.catalog.catalog import CREATED
@@ -64,7 +63,7 @@ class Draft:
             files.sync(self.folder.parent)
 
 
-def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict[str, Any]:
+def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict[str, object]:
     """Encrypt a draft with the key of its future id; returns data for StoreCreated.
 
     `key` is the draft's present key. Raises AccessDenied rather than decrypt encrypted content.

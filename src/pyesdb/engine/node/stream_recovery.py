@@ -57,7 +57,9 @@ def _drop_truncation_mark(runtime: StoreRuntime, stream: str) -> None:
     if isinstance(before, int) and before > info.first_version:
         custom = decode_exactly(stored_metadata(info), "custom")
         del custom[_TRUNCATE_BEFORE]
-        changes = {"custom": encode(custom, "custom") if custom else None}
+        changes: dict[str, int | bytes | None] = {
+            "custom": encode(custom, "custom") if custom else None
+        }
         command = with_digest(
             SetStreamMetadata, uuid7_bytes(), stream, changes, revision=info.revision
         )

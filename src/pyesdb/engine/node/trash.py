@@ -9,7 +9,6 @@ the store's catalog stream with an expected version, so only one succeeds.
 import os
 import time
 from contextlib import closing
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -157,7 +156,7 @@ def clean_catalog_replica(node: Context) -> bool:
 
 def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
     """An event's position and its data without the tenant's texts, padded to the same length."""
-    data: dict[str, Any] = event.json()
+    data = event.json()
     for settings in settings_with_texts(data):
         for name in TEXT_SETTINGS:
             settings.pop(name, None)

@@ -11,11 +11,10 @@ import os
 from collections.abc import Callable, Generator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import FAILURES, system_errno, translate, typed_errors
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.platform.files import CREATE_NEW, remove_file, rename
@@ -52,7 +51,7 @@ class FileSnapshot:
             self.connection.execute("BEGIN").fetchall()
             self.identity = files.identity_of(self.connection)
 
-    def all(self, name: str) -> list[tuple[Any, ...]]:
+    def all(self, name: str) -> list[Row]:
         """Run a named statement and return all rows."""
         with typed_errors(self.path):
             return self.connection.execute(statement(name)).fetchall()

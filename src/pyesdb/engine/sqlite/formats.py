@@ -6,12 +6,10 @@ events, which enter the large indexes later (`machine.transaction`).
 Invariant: a view of format 1 never answers from a file of a later format, where it would miss rows.
 """
 
-from typing import Any
-
 import apsw
 
 from pyesdb.engine.sqlite.forking import in_sqlite
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 
 FIRST_FORMAT = 1
 """The format of a new file, unless the catalog records the store's machine version."""
@@ -60,7 +58,7 @@ def adapt_views(connection: apsw.Connection) -> bool:
     return True
 
 
-def _execute_plain(connection: apsw.Connection, text: str) -> list[tuple[Any, ...]]:
+def _execute_plain(connection: apsw.Connection, text: str) -> list[Row]:
     """Use a plain cursor, because the connection's cursors call `adapt_views`."""
     with in_sqlite():
         return apsw.Cursor(connection).execute(text, can_cache=False).fetchall()

@@ -17,7 +17,7 @@ import msgspec
 
 from pyesdb.engine.sqlite import files, formats
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
 from pyesdb.model.formats.encoding import is_json
@@ -208,11 +208,9 @@ def _file_changed_error(path: Path) -> Unavailable:
     return Unavailable(f"{path} was replaced or opened for writing meanwhile. Try again.")
 
 
-def _fetch_rows(
-    cursor: apsw.Cursor, columns: tuple[str, ...]
-) -> tuple[list[tuple[Any, ...]], bool]:
+def _fetch_rows(cursor: apsw.Cursor, columns: tuple[str, ...]) -> tuple[list[Row], bool]:
     """Return the rows that fit in a result, and whether there are more."""
-    rows: list[tuple[Any, ...]] = []
+    rows: list[Row] = []
     size = len(msgspec.msgpack.encode(columns))
     if size > limits.SQL_TEXT_BYTES_MAX:
         raise InvalidSql("The names of the result's columns are too long. Rename them with AS.")

@@ -55,7 +55,7 @@ from pyesdb.model.results import (
 )
 from pyesdb.model.selectors import Selector, check_selector
 
-T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 ReplicaState = Literal["running", "current", "current if possible"]
 
 
@@ -72,8 +72,8 @@ Settings = Annotated[Mapping[str, Any], "settings"]
 SettingChanges = Annotated[Mapping[str, Any], "setting changes"]
 
 
-class Request(msgspec.Struct, Generic[T], frozen=True, tag=True):
-    """A request whose answer is a T."""
+class Request(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
+    """A request whose answer is a T_co."""
 
     LONG: ClassVar[bool] = False
     """Whether the request may take minutes, and so must not run in a small thread pool."""
@@ -725,8 +725,8 @@ class VerifyCatalog(Request[VerifyResult], frozen=True):
     LONG = True
 
 
-class Job(msgspec.Struct, Generic[T], frozen=True, tag=True):
-    """Long work on one store, whose answer is a T. It reports its progress and can be cancelled."""
+class Job(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
+    """Long work on one store, whose answer is a T_co. It reports progress and can be cancelled."""
 
     CHANGES: ClassVar[bool] = False
     """Whether the job changes the store."""

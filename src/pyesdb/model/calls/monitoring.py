@@ -90,6 +90,7 @@ class StoreList(msgspec.Struct, frozen=True):
     """Pass this as `after`, with the same sort order, to get the next page."""
 
 
+StoreFilter = Literal["all", "attention", "active", "idle"]
 StoreOrder = Literal["id", "status", "rate", "events", "streams", "size", "lag", "last_event"]
 
 
@@ -104,7 +105,7 @@ class ListStoreRows(Request[StoreList], frozen=True):
     prefix: str = ""
     tags: tuple[str, ...] = ()
     store_id: str | None = None
-    show: Literal["all", "attention", "active", "idle"] = "all"
+    show: StoreFilter = "all"
     """A store is active if it recorded an event in the period (by default, the last hour)."""
     sort: StoreOrder = "id"
     descending: bool = False

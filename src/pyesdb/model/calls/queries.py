@@ -24,7 +24,7 @@ from pyesdb.model.sql import Parameters, SqlResult
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import Kept, ParkedEvent, SubscriptionInfo
 
-T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 accepts_lag = ContextVar("accepts_lag", default=False)
 """Whether this thread or task is inside `from_any_replica`."""
@@ -40,8 +40,8 @@ def from_any_replica() -> Generator[None]:
         accepts_lag.reset(token)
 
 
-class Query(msgspec.Struct, Generic[T], frozen=True, tag=True):
-    """A query whose answer is a T."""
+class Query(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
+    """A query whose answer is a T_co."""
 
 
 class Head(Query[int], frozen=True):

@@ -6,7 +6,6 @@ first. No accepted command makes the machine raise an exception.
 """
 
 from collections.abc import Iterable
-from typing import Any
 
 import msgspec
 
@@ -277,7 +276,7 @@ def _check_new_subscription(command: c.SaveSubscription) -> None:
     _check_rules(command.settings, command.custom or b"")
 
 
-def _check_rules(settings: dict[str, Any], custom: bytes) -> None:
+def _check_rules(settings: dict[str, object], custom: bytes) -> None:
     if len(custom) > limits.SUBSCRIPTION_CUSTOM_BYTES_MAX:
         raise over_limit("subscription_custom", limits.SUBSCRIPTION_CUSTOM_BYTES_MAX, len(custom))
     _check_json_object(custom, "custom metadata")

@@ -87,7 +87,7 @@ def is_encodable(value: Any, *, inside: bool = True) -> bool:
     )
 
 
-def _any_replaced(new_parts: Iterable[Any], old_parts: Iterable[Any]) -> bool:
+def _any_replaced(new_parts: Iterable[object], old_parts: Iterable[object]) -> bool:
     return any(new is not old for new, old in zip(new_parts, old_parts, strict=True))
 
 
@@ -109,12 +109,12 @@ def fields_of(cls: Any) -> tuple[tuple[str, ...], frozenset[str]]:
 
 
 @lru_cache(maxsize=4096)
-def may_omit(cls: Any) -> bool:
+def may_omit(cls: type) -> bool:
     """Whether msgspec may leave out fields of objects of a class, judging by its annotations."""
     return _may_omit(cls, set())
 
 
-def _may_omit(hint: Any, seen: set[Any]) -> bool:
+def _may_omit(hint: Any, seen: set[type]) -> bool:
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Literal or hint in _PLAIN or hint is Ellipsis:
         return False

@@ -15,7 +15,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any, Literal, cast
+from typing import Literal, cast
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 import msgspec
@@ -23,6 +23,7 @@ import msgspec
 from pyesdb.model.error_text import named
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.formats import encoding
+from pyesdb.model.formats.encoding import Json, JsonDict, is_object
 from pyesdb.model.formats.timestamps import parse_timestamp
 
 METADATA_KEY = "cloudevent"
@@ -37,9 +38,9 @@ Form = Literal["none", "json", "text", "base64"]
 """The form of data in a CloudEvent: none, a JSON value, text, or base64."""
 
 
-def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
+def parse(source: Mapping[str, Json] | bytes) -> JsonDict:
     """Convert a CloudEvent to constructor arguments for NewEvent; raises InvalidEvent."""
-    document: Any = source
+    document: Json = source
     raw_data = b""
     if isinstance(source, bytes):
         document = encoding.decode_exactly(source, "The CloudEvent")
@@ -49,7 +50,7 @@ def parse(source: Mapping[str, Any] | bytes) -> dict[str, Any]:
         raise InvalidEvent(
             "A CloudEvent must be " + named("object", "a mapping, or its JSON as bytes") + "."
         )
-    event: dict[str, Any] = dict(cast("Mapping[str, Any]", document))
+    event = dict(cast("Mapping[str, Json]", document))
     if event.get("specversion") != "1.0":
         raise InvalidEvent(f"CloudEvents 1.0 expected, found {event.get('specversion')!r:.40}")
     for name in ("id", "source", "type"):
@@ -91,16 +92,16 @@ def render(
     created: datetime,
     content_type: str,
     data: bytes,
-    metadata: dict[str, Any],
+    metadata: JsonDict,
     tags: tuple[str, ...],
     exact: bool,
-) -> dict[str, Any]:
+) -> JsonDict:
     """The CloudEvent of a recorded event, ready for any JSON encoder.
 
     `metadata` comes from `decode_exactly`. If `exact` is true, the data and the numbers in
     extensions are `msgspec.Raw`. They then keep their digits, but only msgspec can encode them.
     """
-    event: dict[str, Any] = {"specversion": "1.0", "type": type}
+    event: JsonDict = {"specversion": "1.0", "type": type}
     extra = _pop_attributes(metadata, id)
     if extra is None:
         event |= {"id": str(id), "source": f"pyesdb:{source}", "subject": stream}
@@ -131,7 +132,7 @@ def render(
     return event
 
 
-def data_member(data: bytes, content_type: str | None) -> dict[str, Any]:
+def data_member(data: bytes, content_type: str | None) -> JsonDict:
     """The member `data` or `data_base64` of a CloudEvent with this data. JSON is `msgspec.Raw`."""
     return _to_data_member(data, _default_form(data, content_type or encoding.JSON))
 
@@ -144,21 +145,21 @@ def normalize_data(data: bytes, content_type: str) -> bytes:
     return data
 
 
-def _to_data_member(data: bytes, form: Form) -> dict[str, Any]:
+def _to_data_member(data: bytes, form: Form) -> JsonDict:
     if form == "base64":
         return {"data_base64": b64encode(data).decode()}
     return {"data": data.decode() if form == "text" else msgspec.Raw(data)}
 
 
-def _pop_attributes(metadata: dict[str, Any], id_: UUID) -> dict[str, Any] | None:
+def _pop_attributes(metadata: JsonDict, id_: UUID) -> JsonDict | None:
     """Take the attributes of another program's event out of the metadata.
 
     Metadata of that name may also be the user's own; then its id does not match this event.
     """
-    value: Any = metadata.get(METADATA_KEY)
-    if not isinstance(value, dict):
+    value = metadata.get(METADATA_KEY)
+    if not is_object(value):
         return None
-    extra = dict(cast("dict[str, Any]", value))
+    extra = dict(value)
     source, name = extra.get("source"), extra.get("id")
     if not isinstance(source, str) or not isinstance(name, str):
         return None
@@ -179,7 +180,7 @@ class _RawData(msgspec.Struct):
     data: msgspec.Raw = msgspec.Raw(b"")
 
 
-def _extract_data(event: dict[str, Any], raw_data: bytes) -> tuple[bytes, str, Form]:
+def _extract_data(event: JsonDict, raw_data: bytes) -> tuple[bytes, str, Form]:
     """Return the data, its content type and its form. `raw_data` is the JSON text, if known."""
     declared = event.get("datacontenttype")
     if declared is not None and not isinstance(declared, str):
@@ -238,7 +239,7 @@ def _is_json(data: bytes) -> bool:
     return True
 
 
-def _json_extension(event: dict[str, Any], name: str, default: Any) -> Any:
+def _json_extension(event: JsonDict, name: str, default: Json) -> Json:
     text = event.get(name)
     if text is None:
         return default

@@ -8,7 +8,7 @@ import json
 import math
 from collections import Counter, deque
 from collections.abc import Mapping
-from typing import Any, TypeAlias, TypeGuard, cast, get_origin
+from typing import Any, TypeAlias, TypeGuard, TypeVar, cast, get_origin
 
 import msgspec
 
@@ -30,6 +30,7 @@ Json: TypeAlias = Any
 """A decoded JSON value whose shape a user has chosen."""
 JsonDict: TypeAlias = dict[str, Json]
 
+T = TypeVar("T")
 JSON = "application/json"
 OCTETS = "application/octet-stream"
 _SEE_BYTES = advice("; its bytes are in .data", "see_bytes")
@@ -45,14 +46,13 @@ def is_array(value: object) -> TypeGuard[list[Json]]:
     return isinstance(value, list)
 
 
-def _encode_hook(value: Any) -> Any:
+def _encode_hook(value: object) -> object:
     if isinstance(value, msgspec.Raw):  # only reached by the check of numbers
         return _decoder.decode(value)
     if is_model(value.__class__):
         return dump(value)
     if isinstance(value, Mapping):
-        items: Mapping[Any, Any] = value  # pyright: ignore[reportUnknownVariableType]
-        return dict(items)
+        return dict(cast("Mapping[object, object]", value))
     raise TypeError(f"a {type(value).__name__} cannot be encoded as JSON")
 
 
@@ -66,12 +66,12 @@ _decoder = msgspec.json.Decoder()
 _exact_decoder = msgspec.json.Decoder(float_hook=_keep_digits)
 
 
-def _check_numbers(value: Any) -> None:
+def _check_numbers(value: object) -> None:
     if isinstance(value, float):
         if not math.isfinite(value):
             raise ValueError(f"{value} is not a JSON number: use None or a string")
     elif isinstance(value, (dict, list, tuple)):
-        items: Any = value.values() if isinstance(value, dict) else value  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]
+        items: Json = value.values() if isinstance(value, dict) else value  # pyright: ignore[reportUnknownVariableType, reportUnknownMemberType]
         for item in items:
             _check_numbers(item)
 
@@ -110,13 +110,13 @@ def encode(value: Any, what: str) -> bytes:
     return encoded
 
 
-def to_builtins(value: Any, what: str) -> Any:
+def to_builtins(value: object, what: str) -> Json:
     """The dicts, lists and scalars that `encode` writes for a value. Raises InvalidEvent."""
     encode(value, what)
     return msgspec.to_builtins(with_omitted_fields(value), enc_hook=_encode_hook)
 
 
-def encode_data(data: Any, content_type: str | None, what: str = "data") -> tuple[bytes, str]:
+def encode_data(data: object, content_type: str | None, what: str = "data") -> tuple[bytes, str]:
     """The stored bytes and content type of event or snapshot data; raises InvalidEvent."""
     if content_type is not None:
         check_content_type(content_type)
@@ -192,7 +192,7 @@ def encode_metadata(metadata: object, what: str = "metadata") -> bytes:
         return _check_decodable(bytes(metadata), what)
     if not isinstance(metadata, Mapping):
         raise InvalidEvent(f"{what} must be a mapping, not {type(metadata).__name__}.")
-    pairs: dict[Any, Any] = dict(metadata)  # pyright: ignore[reportUnknownArgumentType]
+    pairs: dict[object, object] = dict(metadata)  # pyright: ignore[reportUnknownArgumentType]
     for key in pairs:
         if not isinstance(key, str):
             raise InvalidEvent(f"{what} keys must be strings, not {key!r:.60}.")
@@ -217,7 +217,7 @@ def is_json(content_type: str) -> bool:
     return base == JSON or base.endswith("+json") or base == "text/json"
 
 
-def decode_json(data: bytes, what: str, of: object = None) -> Any:
+def decode_json(data: bytes, what: str, of: object = None) -> Json:
     """Decode JSON. Raises InvalidEvent.
 
     The error message begins with "`what` of `of`". `of` is formatted only for the error, because
@@ -230,7 +230,7 @@ def decode_json(data: bytes, what: str, of: object = None) -> Any:
         raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
 
 
-def decode_exactly(data: bytes, what: str) -> Any:
+def decode_exactly(data: bytes, what: str) -> Json:
     """Like `decode_json`, but preserve every digit, for values that will be re-encoded.
 
     Numbers that are not integers are `msgspec.Raw` instead of floats.
@@ -241,7 +241,7 @@ def decode_exactly(data: bytes, what: str) -> Any:
         raise InvalidEvent(f"{what} is not JSON: {error}" + _SEE_BYTES) from error
 
 
-def original_if_lossy(data: bytes, decoded: Any) -> bytes:
+def original_if_lossy(data: bytes, decoded: object) -> bytes:
     """Return `data` if encoding `decoded` would change it (1.10 to 1.1), else b""."""
     return b"" if not data or _encoder.encode(decoded) == data else data
 
@@ -255,7 +255,7 @@ def decode_hook(cls: Any, value: Any) -> Any:
     raise TypeError(f"a {cls.__name__} has no JSON representation")
 
 
-def decode_as(data: bytes, type_: type[Any], what: str, of: object = None) -> Any:
+def decode_as(data: bytes, type_: type[T], what: str, of: object = None) -> T:
     """Decode `data` as a pydantic or msgspec type. For `what` and `of`, see `decode_json`."""
     try:
         if is_model(type_):
@@ -271,7 +271,7 @@ def encode_tags(tags: tuple[str, ...]) -> bytes:
     return _encoder.encode(tags) if tags else b""
 
 
-def payload_key(value: Any) -> str | None:
+def payload_key(value: Json) -> str | None:
     """Return a JSON scalar's canonical text, for comparisons; None for arrays and objects.
 
     Numbers compare by value (1 == 1.0), booleans and null only with themselves.
@@ -291,7 +291,7 @@ def payload_key(value: Any) -> str | None:
             return None
 
 
-def scalar_of_key(key: str) -> Any:
+def scalar_of_key(key: str) -> Json:
     """The inverse of `payload_key`. Infinity stays a string, because JSON cannot express it."""
     kind, _, text = key.partition(":")
     if kind == "s" or text.endswith("inf"):
@@ -318,7 +318,7 @@ def deeper_than(data: bytes, limit: int) -> bool:
 _MISSING = object()
 
 
-def payload_value(document: Any, path: str) -> str | None:
+def payload_value(document: Json, path: str) -> str | None:
     """Look up a dotted path in a JSON document. Return the scalar's `payload_key`, or None."""
     if isinstance(document, dict) and path in document:
         return payload_key(document[path])
@@ -329,7 +329,7 @@ def payload_value(document: Any, path: str) -> str | None:
     return None if document is _MISSING else payload_key(document)
 
 
-def check_keys(value: Any) -> None:
+def check_keys(value: object) -> None:
     """Raise ValueError if two keys of one mapping in a value become the same text.
 
     A reader keeps only one of their values. This runs for every event, and nearly all have only
@@ -341,7 +341,7 @@ def check_keys(value: Any) -> None:
         json.loads(_encode_unmerged(value), object_pairs_hook=_refuse_repeated, parse_int=str)
 
 
-def _refuse_repeated(pairs: list[tuple[str, Any]]) -> None:
+def _refuse_repeated(pairs: list[tuple[str, object]]) -> None:
     if len(dict(pairs)) < len(pairs):
         ((name, _),) = Counter(name for name, _ in pairs).most_common(1)
         raise ValueError(
@@ -352,9 +352,9 @@ def _refuse_repeated(pairs: list[tuple[str, Any]]) -> None:
 
 def _members(value: object) -> object:
     if isinstance(value, Mapping):
-        return dict(cast("Mapping[Any, Any]", value))
+        return dict(cast("Mapping[object, object]", value))
     if isinstance(value, deque):  # pydantic encodes it, msgspec does not
-        return list(cast("deque[Any]", value))
+        return list(cast("deque[object]", value))
     return field_values(value) if is_model(value.__class__) else None
 
 

@@ -12,12 +12,12 @@ from typing import Any, cast
 
 
 @lru_cache(maxsize=4096)
-def is_model(cls: Any) -> bool:
+def is_model(cls: object) -> bool:
     """Whether a class is a pydantic model, or behaves like one."""
     return hasattr(cls, "model_validate_json") and hasattr(cls, "model_dump")
 
 
-def dump(model: Any) -> Any:
+def dump(model: Any) -> object:
     """Encode a model in pydantic's own JSON forms, which it can validate (bytes are text there).
 
     If a field contains an object of a subclass, only the fields of the annotated class are stored.
@@ -31,7 +31,7 @@ def dump_json(model: Any) -> str:
     return model.model_dump_json() if hasattr(model, "model_dump_json") else "null"
 
 
-def field_values(model: Any) -> list[Any]:
+def field_values(model: object) -> list[object]:
     """The values of a model's fields and its extra fields, without running its serializers."""
     return [*getattr(model, "__dict__", {}).values(), getattr(model, "model_extra", None)]
 
@@ -43,7 +43,7 @@ def dump_with_subclasses(model: Any) -> Any:
 
 
 @lru_cache(maxsize=1024)
-def _subclass_options(cls: Any) -> dict[str, Any]:
+def _subclass_options(cls: Any) -> dict[str, object]:
     name = "polymorphic_serialization"
     is_supported = name in inspect.signature(cls.model_dump).parameters
     return {name if is_supported else "serialize_as_any": True}  # the name in older versions
@@ -72,16 +72,16 @@ def build_decoder(cls: Any) -> Callable[[bytes], Any]:
 
 
 @lru_cache(maxsize=1024)
-def _dump_options(cls: Any) -> dict[str, Any]:
+def _dump_options(cls: Any) -> dict[str, object]:
     """Choose a model's dump options. Use field names if pydantic cannot read its aliases back."""
-    options: dict[str, Any] = {"mode": "json"}
+    options: dict[str, object] = {"mode": "json"}
     parameters = inspect.signature(cls.model_dump).parameters
     if "by_alias" in parameters and (_names_and_aliases(cls)[2] or any(_write_only_aliases(cls))):
         options["by_alias"] = False
     return options
 
 
-def _names_and_aliases(cls: Any) -> tuple[set[str], set[str], bool]:
+def _names_and_aliases(cls: object) -> tuple[set[str], set[str], bool]:
     """Names and aliases of all fields, including nested models, and whether any clash."""
     names: set[str] = set()
     aliases: set[str] = set()
@@ -95,7 +95,7 @@ def _names_and_aliases(cls: Any) -> tuple[set[str], set[str], bool]:
     return names, aliases, has_clash
 
 
-def _write_only_aliases(cls: Any) -> Iterator[str]:
+def _write_only_aliases(cls: object) -> Iterator[str]:
     """Aliases that are used for writing but not for reading."""
     for fields in _iter_fields(cls):
         for name, field in fields.items():
@@ -116,7 +116,7 @@ def _validation_keys(field: Mapping[str, Any]) -> set[str]:
 
 
 @lru_cache(maxsize=1024)
-def is_discriminated(cls: Any) -> bool:
+def is_discriminated(cls: object) -> bool:
     """False if a field accepts several models without a discriminator, so JSON is ambiguous."""
     for node in _walk_schema(cls):
         if node.get("type") == "union":
@@ -131,23 +131,23 @@ def is_discriminated(cls: Any) -> bool:
 
 
 @lru_cache(maxsize=1024)
-def has_dataclasses(cls: Any) -> bool:
+def has_dataclasses(cls: object) -> bool:
     """Whether a model, or a model inside it, has fields for dataclasses."""
     return any(node.get("type") == "dataclass" for node in _walk_schema(cls))
 
 
-def _iter_fields(cls: Any) -> Iterator[Mapping[str, Any]]:
+def _iter_fields(cls: object) -> Iterator[Mapping[str, Any]]:
     """The fields of a model and of its nested models."""
     return (node["fields"] for node in _walk_schema(cls) if node.get("type") == "model-fields")
 
 
-def _walk_schema(cls: Any) -> Iterator[Mapping[str, Any]]:
+def _walk_schema(cls: object) -> Iterator[Mapping[str, Any]]:
     """Yield every node in a model's pydantic core schema."""
-    stack: list[Any] = [getattr(cls, "__pydantic_core_schema__", None)]
+    stack: list[object] = [getattr(cls, "__pydantic_core_schema__", None)]
     while stack:
         node = stack.pop()
         if isinstance(node, (list, tuple)):
-            stack += cast("list[Any]", node)
+            stack += cast("list[object]", node)
         elif isinstance(node, Mapping):
             mapping = cast("Mapping[str, Any]", node)
             yield mapping

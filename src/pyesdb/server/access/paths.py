@@ -110,7 +110,7 @@ class PathRedactor:
         self._logged.add(text)
         logger.warning("A call of a client failed: %s", text)
 
-    def answer(self, answer: Any, identity: Identity) -> Any:
+    def answer(self, answer: object, identity: Identity) -> Any:
         """Remove the server's paths from the answer to a request or a job."""
         if _is_admin(identity):
             return answer
@@ -138,7 +138,7 @@ class PathRedactor:
                     answer, events=[self._redact_event(event, identity) for event in answer.events]
                 )
             case dict():
-                answers = cast("dict[str, Any]", answer)
+                answers = cast("dict[str, object]", answer)
                 return {name: self.answer(value, identity) for name, value in answers.items()}
             case _:
                 return answer

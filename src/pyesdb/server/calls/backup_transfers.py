@@ -14,7 +14,7 @@ from collections.abc import Generator, Iterable
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -160,7 +160,7 @@ class Transfers:
         on_step: OnProgress,
         *,
         is_stale: bool = False,
-    ) -> Any:
+    ) -> object:
         """Run one step of a transfer. After an error, its file is deleted.
 
         If `is_stale`, a backup that is written now may lack acknowledged events.

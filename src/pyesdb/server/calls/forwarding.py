@@ -20,7 +20,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -79,13 +79,13 @@ Nodes = Callable[[int | None], Sequence["Address"]]
 """Returns the other nodes, in the order in which to try them for a store's incarnation."""
 
 
-def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[Any]) -> bool:
+def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[object]) -> bool:
     """True if a request copies or seals a store whose newest events are only on other nodes."""
     replica = request.REPLICA and database.node.running(getattr(request, request.REPLICA[0]))
     return replica is not None and replica.health.is_halted
 
 
-def catch_up_for(database: EmbeddedDatabase, request: a.Request[Any], *, is_last: bool) -> bool:
+def catch_up_for(database: EmbeddedDatabase, request: a.Request[object], *, is_last: bool) -> bool:
     """Wait until this replica has all acknowledged events, before a backup or a copy.
 
     Raises StoreStarting if that fails, so that another node is tried. If the store has no majority,
@@ -290,7 +290,7 @@ class Forwarder:
             return [self._transfers[transfer]]
         return self.all.nodes(incarnation)
 
-    def has_file_of(self, request: a.Request[Any]) -> bool:
+    def has_file_of(self, request: a.Request[object]) -> bool:
         """True if a request belongs to a transfer whose file is on another node."""
         return isinstance(request, files.TransferRequest) and request.transfer in self._transfers
 

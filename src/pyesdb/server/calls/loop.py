@@ -15,7 +15,6 @@ import threading
 import time
 from collections.abc import Callable
 from contextvars import Context
-from typing import Any
 
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
@@ -104,7 +103,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         super().stop()
 
     def call_soon_threadsafe(  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, callback: Callable[..., object], *args: Any, context: Context | None = None
+        self, callback: Callable[..., object], *args: object, context: Context | None = None
     ) -> asyncio.Handle:
         """Schedule a callback from any thread. A call from the work skips waking a stopped loop."""
         if self._absent_thread_id == threading.get_ident():

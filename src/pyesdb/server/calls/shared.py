@@ -202,8 +202,8 @@ class SharedState:
         return store
 
     def administer(
-        self, request: a.Request[Any], on_progress: OnProgress | None, visible: Visible
-    ) -> Any:
+        self, request: a.Request[object], on_progress: OnProgress | None, visible: Visible
+    ) -> object:
         """Answer a request. A handler of the server or its cluster replaces the database's."""
         for owner in self, self.options.overview, self.options.recovery, self.options.members:
             for handler in owner.handlers() if owner else ():

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import msgspec
 
@@ -37,9 +36,9 @@ _STORE_ID_FIELDS = ("as", "from")
 def administer(
     shared: SharedState,
     identity: Identity,
-    request: a.Request[Any],
+    request: a.Request[object],
     on_progress: Callable[[int, int], None] | None,
-) -> Any:
+) -> object:
     """Answer a request, limited to the stores that the client may see."""
     if isinstance(request, a.ListFigures) and not identity.is_peer:
         return shared.statistics(identity.may_see)
@@ -79,7 +78,7 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
     return database.default if usable else DEFAULT
 
 
-def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, Any]]:
+def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, object]]:
     hidden = hidden_templates(node, identity)
     templates = listing.list_templates(node)
     return {name: dict(settings) for name, settings in templates.items() if name not in hidden}
@@ -110,7 +109,7 @@ def _may_see_event(identity: Identity, event: RecordedEvent) -> bool:
 
 
 def _without_hidden_ids(event: RecordedEvent, identity: Identity) -> RecordedEvent:
-    data: dict[str, Any] = event.json()
+    data = event.json()
     hidden = [key for key in _STORE_ID_FIELDS if key in data and not identity.may_see(data[key])]
     if not hidden:
         return event

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -162,7 +161,7 @@ class _RestartReply:
     def is_slow(self) -> bool:
         return self.original.is_slow
 
-    def _ignore(self, *_: Any, **__: Any) -> None:
+    def _ignore(self, *_: object, **__: object) -> None:
         pass
 
     result = progress = _ignore

@@ -10,12 +10,13 @@ import json
 import math
 import re
 from functools import reduce
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from pyesdb.model.calls.browsing import Previews, TextSearch
 from pyesdb.model.errors import InvalidSelector
+from pyesdb.model.formats.encoding import Json
 from pyesdb.model.selectors import Query, Selector, select
 
 CHARACTERS_MAX, TERMS_MAX = 2_000, 20
@@ -29,7 +30,7 @@ class Term(NamedTuple):
     """One condition. `kind` is "type", "stream", "tag", "word", or "data" with a `path`."""
 
     kind: str
-    value: Any
+    value: Json
     is_pattern: bool = False
     path: str = ""
 
@@ -86,7 +87,7 @@ def _unquote(text: str) -> str:
     return re.sub(r"\\(.)", r"\1", text[1:-1]) if text.startswith('"') else text
 
 
-def _parse_scalar(text: str) -> Any:
+def _parse_scalar(text: str) -> Json:
     """Parse a word as a JSON number, boolean or null. Return any other word unchanged."""
     if text[0] in "[{":
         return text

@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable, Mapping
 from datetime import UTC, datetime, tzinfo
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar, cast, get_args
+from typing import TYPE_CHECKING, TypeVar, get_args
 from urllib.parse import quote, urlencode
 from zoneinfo import ZoneInfo
 
@@ -15,6 +15,7 @@ from pyesdb.model import limits
 from pyesdb.model.calls.monitoring import Period
 from pyesdb.model.errors import PyesdbError, RequestError, StoreRemoved, Unauthenticated
 
+Word = TypeVar("Word", bound=str)
 if TYPE_CHECKING:
     from starlette.requests import Request
 
@@ -66,14 +67,14 @@ class InputValues:
             raise RequestError(f"The value of {name!r} must be a whole number, not {text!r:.60}.")
         return number
 
-    def choice(self, name: str, *allowed: str) -> str:
+    def choice(self, name: str, *allowed: Word) -> Word:
         """Return one of the allowed words. The first word is the default."""
         text = self.text(name) or allowed[0]
         if text not in allowed:
             raise RequestError(
                 f"The value of {name!r} must be one of {', '.join(allowed)}, not {text!r:.60}."
             )
-        return text
+        return next(word for word in allowed if word == text)
 
     def position_or_time(self, name: str) -> int | datetime | None:
         """Return a position or a time, or None. A time without a zone is in the user's zone."""
@@ -143,7 +144,7 @@ class Visit(InputValues):
     @property
     def period(self) -> Period:
         """The time span that this page's charts cover."""
-        return cast("Period", self.choice("period", *get_args(Period)))
+        return self.choice("period", *get_args(Period))
 
     @cached_property
     def path(self) -> str:

@@ -6,7 +6,7 @@ import asyncio
 import math
 import re
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 from starlette.responses import Response
@@ -100,7 +100,7 @@ def _compile_path(path: str) -> re.Pattern[str]:
     return re.compile(PREFIX + ("/?" if path == "/" else segments))
 
 
-def _decode_headers(route: Route, request: Request) -> Any:
+def _decode_headers(route: Route, request: Request) -> object:
     """Decode the route's headers, and refuse a header that it would be harmful to ignore."""
     if route.takes and request.headers.get("content-encoding", "identity").lower() != "identity":
         raise with_status(RequestError("Send the body without a Content-Encoding."), 415)
@@ -116,7 +116,7 @@ def _decode_headers(route: Route, request: Request) -> Any:
     return headers
 
 
-def _decode_body(route: Route, request: Request, body: bytes) -> Any:
+def _decode_body(route: Route, request: Request, body: bytes) -> object:
     if not body and route.is_body_optional:
         return None
     request.require(route.takes)
@@ -138,8 +138,8 @@ def _refuse_body(route: Route, body: bytes) -> None:
 
 
 async def _run_handler(
-    route: Route, request: Request, query: Parameters, arguments: dict[str, Any]
-) -> Any:
+    route: Route, request: Request, query: Parameters, arguments: dict[str, object]
+) -> object:
     """Run the handler under the request's timeout, which does not cover a streamed body."""
     timeout_s = query.timeout
     if timeout_s is None and not isinstance(query, Reading):
@@ -161,7 +161,7 @@ async def _run_handler(
         ) from None
 
 
-def _to_response(route: Route, request: Request, result: Any) -> Response:
+def _to_response(route: Route, request: Request, result: object) -> Response:
     if isinstance(result, Response):
         result.headers.update(request.answer_headers)
         return result

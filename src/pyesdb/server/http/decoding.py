@@ -59,12 +59,12 @@ def _explain_error(error: Exception) -> str:
 class _Parameter(NamedTuple):
     """Converts the text of a parameter to its declared type."""
 
-    hint: Any
+    hint: object
     kinds: frozenset[type[inspect.Type]]
     is_list: bool
     pattern: str | None
 
-    def convert(self, texts: list[str], what: str) -> Any:
+    def convert(self, texts: list[str], what: str) -> object:
         if len(texts) > 1 and not self.is_list:
             raise RequestError(f"The {what} is repeated. Send it once.")
         values = [self._parse_value(text) for text in texts]
@@ -86,7 +86,7 @@ class _Parameter(NamedTuple):
             return f"{'A value' if self.is_list else repr(text[:80])} does not match {self.pattern}"
         return message.replace("got `string`", f"got {text[:80]!r}")
 
-    def _parse_value(self, text: str) -> Any:
+    def _parse_value(self, text: str) -> object:
         if inspect.IntType in self.kinds and _INTEGER.fullmatch(text):
             return int(text)
         if inspect.FloatType in self.kinds and _FLOAT.fullmatch(text):
@@ -97,7 +97,7 @@ class _Parameter(NamedTuple):
 
 
 @cache
-def _build_parameter(hint: Any) -> _Parameter:
+def _build_parameter(hint: object) -> _Parameter:
     members = list(_union_members(inspect.type_info(hint)))
     items = [member.item_type for member in members if isinstance(member, inspect.CollectionType)]
     members = list(_union_members(items[0])) if items else members
@@ -106,13 +106,15 @@ def _build_parameter(hint: Any) -> _Parameter:
 
 
 @cache
-def _parameters_by_name(kind: type[Any]) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
+def _parameters_by_name(
+    kind: type[msgspec.Struct],
+) -> dict[str, tuple[msgspec.structs.FieldInfo, _Parameter]]:
     fields = msgspec.structs.fields(kind)
     return {field.encode_name: (field, _build_parameter(field.type)) for field in fields}
 
 
 def _decode_struct(kind: type[T], pairs: Iterable[tuple[str, str]], noun: str) -> T:
-    fields, values = _parameters_by_name(kind), dict[str, Any]()
+    fields, values = _parameters_by_name(kind), dict[str, object]()
     texts_by_name: dict[str, list[str]] = {}
     for name, text in pairs:
         if name not in fields:
@@ -156,7 +158,7 @@ def decode_header(value: bytes) -> str:
         return value.decode("latin-1")
 
 
-def decode_segment(hint: Any, name: str, text: str) -> Any:
+def decode_segment(hint: object, name: str, text: str) -> object:
     """Decode a parameter in the path. Raises RequestError."""
     return _build_parameter(hint).convert([text], f"{name} in the path")
 
@@ -290,7 +292,7 @@ def _is_too_deep(body: bytes) -> bool:
     return deeper_than(b"".join(structure.replace(b'""', b"").split(b'"')[::2]), _DEPTH_MAX)
 
 
-def _without_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> Any:
+def _without_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> object:
     """Drop the optional fields that are null from validated JSON. Users' JSON is unchanged."""
     first_byte = bytes(memoryview(text)[:1])
     if shape is not None and first_byte == b"[" and shape.item is not None:

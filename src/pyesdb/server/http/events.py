@@ -11,6 +11,7 @@ from pyesdb.model import limits
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import NewEvent, RecordedEvent, exact_cloudevent, raw_metadata
 from pyesdb.model.formats import encoding
+from pyesdb.model.formats.encoding import Json
 from pyesdb.model.formats.json_text import escape_separators
 from pyesdb.server.http.fields import (
     JsonObject,
@@ -44,7 +45,7 @@ class Event(msgspec.Struct):
     tags: tuple[str, ...]
     metadata: JsonObject
     content_type: str
-    data: Any = UNSET
+    data: Json = UNSET
     data_base64: bytes | UnsetType = UNSET
     metadata_base64: Annotated[
         bytes | UnsetType, doc("Only if the stored metadata is not JSON.")
@@ -61,7 +62,7 @@ class CloudEvent(msgspec.Struct):
     subject: Annotated[str | None, doc("The stream.")] = None
     time: Time | None = None
     datacontenttype: str | None = None
-    data: Any = None
+    data: Json = None
     data_base64: bytes | None = None
 
 

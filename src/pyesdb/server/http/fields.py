@@ -18,7 +18,7 @@ def doc(text: str) -> Meta:
     return Meta(description=text)
 
 
-def rule(**keywords: Any) -> Meta:
+def rule(**keywords: object) -> Meta:
     """Return an annotation that documents a constraint in OpenAPI without enforcing it."""
     return Meta(extra_json_schema=keywords)
 

@@ -1,6 +1,6 @@
 """Builds the OpenAPI 3.1 document from the route table."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, cast
 
@@ -89,7 +89,7 @@ class _SchemaRegistry:
     def __init__(self) -> None:
         self.named: Json = {}
 
-    def of(self, hint: Any) -> Json:
+    def of(self, hint: object) -> Json:
         (schema,), components = msgspec.json.schema_components([hint], ref_template=_REF)
         _adapt_to_generators(schema)
         for name, component in components.items():
@@ -98,7 +98,7 @@ class _SchemaRegistry:
                 raise TypeError(f"Two structs of the API are named {name}. Rename one.")
         return schema
 
-    def content(self, bodies: Any) -> Json:
+    def content(self, bodies: Mapping[str, Any]) -> Json:
         content: Json = {}
         for media_type, hint in bodies.items():
             if hint is bytes:
@@ -113,7 +113,9 @@ class _SchemaRegistry:
                 content[media_type] = {"schema": self.of(hint)}
         return content
 
-    def parameter(self, name: str, place: str, hint: Any, default: Any, *, required: bool) -> Json:
+    def parameter(
+        self, name: str, place: str, hint: object, default: object, *, required: bool
+    ) -> Json:
         schema = self.of(hint)
         parameter: Json = {"name": name, "in": place, "required": required}
         if "description" in schema:

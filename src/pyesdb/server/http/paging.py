@@ -7,7 +7,7 @@ that forges one can read only what it could read with ordinary parameters.
 from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 from hashlib import blake2b
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 from msgspec import Meta
@@ -38,7 +38,7 @@ def _checksum(read: object, state: bytes) -> bytes:
     return blake2b(msgspec.msgpack.encode((read, state)), digest_size=_CHECKSUM_BYTES).digest()
 
 
-def encode_cursor(read: object, state: Any) -> str:
+def encode_cursor(read: object, state: object) -> str:
     """Return a cursor. `read` identifies the read: its route and its filter arguments."""
     encoded = msgspec.msgpack.encode(state)
     return urlsafe_b64encode(_checksum(read, encoded) + encoded).decode().rstrip("=")

@@ -172,7 +172,7 @@ def to_problem(error: Exception, key: str | None = None) -> Problem:
     if not isinstance(error, e.PyesdbError):
         logger.error("An HTTP request failed because of a defect.", exc_info=error)
         error = e.Internal("The request failed because of a defect. The server's log has details.")
-    attributes: dict[str, Any] = {**vars(error), "retry_after": error.retry_after}
+    attributes: dict[str, object] = {**vars(error), "retry_after": error.retry_after}
     attributes["key"] = key if isinstance(error, e.OutcomeUnknown) else None
     fields: dict[str, Any] = {
         name: value.value if isinstance(value, StreamState) else value

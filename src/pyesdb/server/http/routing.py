@@ -31,7 +31,7 @@ from pyesdb.server.http.fields import JSON, Keyed, Parameters, StoreId, Strict, 
 
 PREFIX = "/api/v1"
 STORE = "/stores/{store}"
-PATH_PARAMETERS: dict[str, Any] = {
+PATH_PARAMETERS: dict[str, object] = {
     "store": Annotated[StoreId, doc("The id of the store.")],
     "position": Annotated[int, Meta(ge=1, lt=POSITION_MAX), doc("The position of the event.")],
 }
@@ -41,7 +41,7 @@ Right = Literal["none", "any", "read", "write", "read and write", "manage", "adm
 """A route's right. "none" needs no token; "any" accepts every token, but filters the answer."""
 Failure = type[PyesdbError] | tuple[type[PyesdbError], int]
 """An error class, with its status if that is not the usual one (`problems.with_status`)."""
-Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any]])
+Handler = TypeVar("Handler", bound=Callable[..., Awaitable[object]])
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class Route:
     section: str
     method: Method
     path: str
-    handler: Callable[..., Awaitable[Any]]
+    handler: Callable[..., Awaitable[object]]
     right: Right
     """Used only by docs and tests. The server's guard enforces rights on the handler's calls."""
     query: type[Parameters]
@@ -59,7 +59,7 @@ class Route:
     takes: Mapping[str, Any]
     """The type of the body for each media type. `bytes` stands for any content."""
     is_body_optional: bool
-    answers: Mapping[str, Any]
+    answers: Mapping[str, object]
     """The type of the answer for each media type; for a stream, the type of its items."""
     statuses: Sequence[int]
     answer_headers: Mapping[str, str]
@@ -85,7 +85,7 @@ class Route:
         return (inspect.getdoc(self.handler) or "").partition("\n\n")[2]
 
     @property
-    def path_parameters(self) -> dict[str, Any]:
+    def path_parameters(self) -> dict[str, object]:
         """The types of the parameters in the path."""
         return {name: kind for name, kind in PATH_PARAMETERS.items() if f"{{{name}}}" in self.path}
 
@@ -105,8 +105,8 @@ class Routes(list[Route]):
         right: Right,
         errors: Sequence[Failure] = (),
         writes: bool | None = None,
-        takes: Mapping[str, Any] | None = None,
-        answers: Mapping[str, Any] | None = None,
+        takes: Mapping[str, object] | None = None,
+        answers: Mapping[str, object] | None = None,
         statuses: Sequence[int] = (),
         answer_headers: Mapping[str, str] | None = None,
     ) -> Callable[[Handler], Handler]:
@@ -148,7 +148,7 @@ class Routes(list[Route]):
         return decorate
 
 
-def _remove_from_union(hint: Any, *excluded: type) -> Any:
+def _remove_from_union(hint: Any, *excluded: type) -> object:
     """Remove classes from a union. Return None if nothing is left."""
     members = get_args(hint) if isinstance(hint, UnionType) else (hint,)
     remaining = [member for member in members if member not in excluded]

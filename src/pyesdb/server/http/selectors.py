@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from functools import reduce
-from typing import Annotated, Any, TypeVar, cast
+from typing import Annotated, TypeVar, cast
 
 from msgspec import Meta, defstruct, field
 
@@ -84,7 +84,7 @@ def selector_to_json(selector: Selector) -> list[Alternative]:
     ] or [Alternative(streams=())]
 
 
-_FILTER: dict[str, Any] = {
+_FILTER: dict[str, object] = {
     "stream": Annotated[tuple[StreamName, ...], doc("Any of these streams.")],
     "prefix": Annotated[tuple[_Prefix, ...], doc("Any of these prefixes of stream names.")],
     "type": Annotated[tuple[TypeName, ...], doc("Any of these types.")],

@@ -5,7 +5,7 @@ The subscription's custom metadata holds the group's start, filter and client se
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any, Literal, get_args
+from typing import TYPE_CHECKING, Annotated, Literal, get_args
 from uuid import uuid4
 
 import msgspec
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pyesdb.model import limits
 from pyesdb.model.errors import SubscriptionNotFound
+from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import Selector, select
 from pyesdb.server.kurrent.filters import Selection, selection_of_filter, selection_of_stream
@@ -97,7 +98,7 @@ class Group(msgspec.Struct, frozen=True):
             return self.selection.selector() or select.everything
         return select.stream(self.source)
 
-    def custom(self) -> dict[str, Any]:
+    def custom(self) -> JsonDict:
         """Return the custom metadata of the subscription."""
         return {_KEY: msgspec.to_builtins(self)}
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, cast
-
 from pyesdb.model import errors as e
 from pyesdb.model.durations import SECONDS_MAX, to_us
 from pyesdb.model.events import NewEvent, RecordedEvent
 from pyesdb.model.formats import encoding
+from pyesdb.model.formats.encoding import JsonDict, is_object
 from pyesdb.model.kurrent_events import DELETED
 from pyesdb.model.results import StreamInfo
 from pyesdb.model.states import ExpectedVersion, StreamState
@@ -37,7 +36,7 @@ async def read_metadata(request: Request, name: str) -> RecordedEvent | None:
     )
 
 
-def _to_document(info: StreamInfo) -> dict[str, Any]:
+def _to_document(info: StreamInfo) -> JsonDict:
     raw_custom = info._custom  # pyright: ignore[reportPrivateUsage]
     document = encoding.decode_exactly(raw_custom, "custom") if raw_custom else dict(info.custom)
     if info.max_count is not None:
@@ -95,18 +94,18 @@ async def write_metadata(
     return info.revision - 1
 
 
-def _parse_metadata(events: list[NewEvent]) -> dict[str, Any]:
+def _parse_metadata(events: list[NewEvent]) -> JsonDict:
     try:
         document = encoding.decode_exactly(events[0].data, "metadata") if len(events) == 1 else None
     except e.InvalidEvent:
         document = None
-    if not isinstance(document, dict):
+    if not is_object(document):
         text = "The metadata of a stream is one event, whose data is a JSON object."
         raise Failure(Code.INVALID_ARGUMENT, text)
-    return cast("dict[str, Any]", document)
+    return document
 
 
-def _pop_max_age(document: dict[str, Any]) -> int | None:
+def _pop_max_age(document: JsonDict) -> int | None:
     age_s = _pop_number(document, "$maxAge", 1, _AGE_MAX_S)
     if age_s is None or age_s <= _RETENTION_MAX_S:
         return age_s
@@ -114,9 +113,7 @@ def _pop_max_age(document: dict[str, Any]) -> int | None:
     return _RETENTION_MAX_S
 
 
-def _pop_number(
-    document: dict[str, Any], key: str, minimum: int, maximum: int = DELETED
-) -> int | None:
+def _pop_number(document: JsonDict, key: str, minimum: int, maximum: int = DELETED) -> int | None:
     value = document.pop(key, None)
     if value is not None and (type(value) is not int or not minimum <= value <= maximum):
         text = f"{key} must be a whole number of at least {minimum} and at most {maximum:,}."

@@ -6,7 +6,6 @@ import math
 from collections.abc import Awaitable, Callable
 from itertools import groupby
 from operator import itemgetter
-from typing import Any
 from uuid import UUID
 
 from google.protobuf.message import Message
@@ -16,6 +15,7 @@ from pyesdb.model import limits
 from pyesdb.model.appends import Append
 from pyesdb.model.events import NewEvent
 from pyesdb.model.formats import encoding
+from pyesdb.model.formats.encoding import Json
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.model.names import check_stream
@@ -83,7 +83,7 @@ def _decode_state(code: int) -> ExpectedVersion:
     return STATES.get(code, min(code, END))
 
 
-def _to_json(value: m.JsonValue) -> Any:
+def _to_json(value: m.JsonValue) -> Json:
     match value.WhichOneof("kind"):
         case "number":
             number = value.number

@@ -5,10 +5,15 @@ generated gRPC stub, because the client fails on an event without a position. A 
 returns such events before release 22.10, and in all releases for explicit transactions.
 """
 
+from __future__ import annotations
+
 from base64 import b64encode
 from importlib import import_module
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
+
+if TYPE_CHECKING:
+    from kurrentdbclient.persistent import SubscriptionInfo
 
 _official: Any = import_module("kurrentdbclient")
 _messages: Any = import_module("kurrentdbclient.protos.v1.streams_pb2")
@@ -51,12 +56,12 @@ class Connection:
         self._channel.close()
         self._client.close()
 
-    def read_all(self, *, timeout: float, **options: Any) -> Any:
+    def read_all(self, *, timeout: float, **options: object) -> Any:
         """Return a context manager that iterates over `$all`, including system events."""
         return self._client.streams.read(**options, timeout=timeout, metadata=self._headers)
 
-    def list_subscriptions(self, *, timeout: float) -> list[Any]:
-        """Return the client's `SubscriptionInfo` of each persistent subscription."""
+    def list_subscriptions(self, *, timeout: float) -> list[SubscriptionInfo]:
+        """Return the persistent subscriptions."""
         groups = self._client.persistent_subscriptions
         return list(groups.list(timeout=timeout, metadata=self._headers))
 
@@ -64,7 +69,7 @@ class Connection:
         self, stream: str, revision: int | None, *, timeout: float
     ) -> StreamEvent | None:
         """Return the first visible event at or after a revision; for None, the last event."""
-        start: dict[str, Any] = {"end": {}} if revision is None else {"revision": revision}
+        start: dict[str, object] = {"end": {}} if revision is None else {"revision": revision}
         request = _messages.ReadReq(
             options={
                 "stream": {"stream_identifier": {"stream_name": stream.encode()}, **start},

@@ -1,17 +1,22 @@
 """Recreates each of the source's persistent subscriptions, if its state is fully known."""
 
-from typing import Any
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
 
 import pyesdb
 from pyesdb.transfer.kurrent.positions import position_from_kurrentdb
 from pyesdb.transfer.results import ImportedGroup
 
+if TYPE_CHECKING:
+    from kurrentdbclient.persistent import SubscriptionInfo
+
 _GENERATION = "imported"
 """Marks a group that no client has updated."""
 
 
-def import_group(store: pyesdb.Store, source: str, info: Any) -> ImportedGroup:
-    """Create or update one group, or say why not. `info` is the client's `SubscriptionInfo`."""
+def import_group(store: pyesdb.Store, source: str, info: SubscriptionInfo) -> ImportedGroup:
+    """Create or update one group, or say why not."""
     stream, checkpoint = info.event_source, info.last_checkpointed_event_position
     start = (
         _parse_position(info.start_from)
@@ -44,7 +49,7 @@ def _parse_position(text: str) -> int | None:
     return int(digits) if digits.isascii() and digits.isdigit() and int(digits) < 2**62 else None
 
 
-def _create_group(store: pyesdb.Store, original: Any, start: int) -> str:
+def _create_group(store: pyesdb.Store, original: SubscriptionInfo, start: int) -> str:
     """Create the group. Return "" on success, or else the reason for the failure."""
     try:
         from pyesdb.server.kurrent.filters import Selection

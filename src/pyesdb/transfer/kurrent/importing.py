@@ -6,13 +6,16 @@ Invariants:
   that position. One more batch may already be stored; the next run skips its events.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable
 from contextlib import closing
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING
 
 import pyesdb
+from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import new_event
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer import engine
@@ -24,6 +27,9 @@ from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
 from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, target_changed_error
 from pyesdb.transfer.results import ImportedGroup, ImportResult
 from pyesdb.transfer.sources import SourceEvent
+
+if TYPE_CHECKING:
+    from kurrentdbclient import RecordedEvent as KurrentEvent
 
 _CACHED_STREAMS_MAX = 262_144
 """The cache of stream states is cleared above this size."""
@@ -173,7 +179,9 @@ class _Import:
                 position=self._recorded or 0,
             )
 
-    def _may_be_absent(self, event: pyesdb.RecordedEvent, old: int, at_old: Any) -> bool:
+    def _may_be_absent(
+        self, event: pyesdb.RecordedEvent, old: int, at_old: KurrentEvent | None
+    ) -> bool:
         """True if the event was scavenged, or is part of a transaction with one position."""
         state = self._source.stream(event.stream)
         if state.hides(event.version):
@@ -186,7 +194,7 @@ class _Import:
         is_in_gap = in_stream.stream_position > event.version
         return is_in_gap or (in_stream.id == event.id and (in_stream.prepare_position or 0) < old)
 
-    def _import_event(self, event: Any) -> None:
+    def _import_event(self, event: KurrentEvent) -> None:
         stream = event.stream_name
         may_be_tombstone = event.stream_position >= _TOMBSTONE_REVISION_MIN
         if stream.startswith("$$") or (may_be_tombstone and event.type == "$streamDeleted"):
@@ -206,7 +214,7 @@ class _Import:
         if not (stream.startswith("$") or stream in self._skipped_streams):
             self._changed_streams.setdefault(stream, None)
 
-    def _add(self, event: Any, state: SourceStream) -> None:
+    def _add(self, event: KurrentEvent, state: SourceStream) -> None:
         stream, revision = event.stream_name, event.stream_position
         arrival = self._convert_event(event)
         if self._next_revisions.get(stream) != revision and not self._prepare_stream(event, state):
@@ -218,7 +226,7 @@ class _Import:
         if self._changed_streams.get(stream) is not None:
             self._changed_streams[stream] = None
 
-    def _convert_event(self, event: Any) -> SourceEvent:
+    def _convert_event(self, event: KurrentEvent) -> SourceEvent:
         """Convert an event. If the store would refuse it, store the earlier events and raise."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         tag, limit = positions.tag_of(self._name, old), self._limits.max_event_bytes
@@ -247,7 +255,7 @@ class _Import:
             raise
         return SourceEvent(old, stream, converted, size, revision)
 
-    def _prepare_stream(self, event: Any, state: SourceStream) -> bool:
+    def _prepare_stream(self, event: KurrentEvent, state: SourceStream) -> bool:
         """Prepare the target stream for an event. Returns False if the event must be skipped."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         if stream in self._next_revisions:
@@ -277,7 +285,7 @@ class _Import:
         return True
 
     def _fill_gap(
-        self, event: Any, info: pyesdb.StreamInfo | None, next_revision: int
+        self, event: KurrentEvent, info: pyesdb.StreamInfo | None, next_revision: int
     ) -> SourceStream:
         """Account for the revisions that the target lacks before an event. Return the new state."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
@@ -351,7 +359,7 @@ class _Import:
             self._states.clear()
             self._next_revisions.clear()
 
-    def _read_metadata(self, stream: str) -> dict[str, Any]:
+    def _read_metadata(self, stream: str) -> JsonDict:
         """Return the metadata of a stream, and record a warning for what will not be copied."""
         metadata = self._source.metadata(stream)
         if metadata.document.get("$acl"):

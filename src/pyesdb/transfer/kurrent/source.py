@@ -3,20 +3,29 @@
 Invariant: no error contains the password, in its text or in its cause.
 """
 
+from __future__ import annotations
+
 import re
 import time
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 from urllib.parse import quote, unquote
 
 import pyesdb
-from pyesdb.model.formats.encoding import decode_exactly
+from pyesdb.model.formats.encoding import JsonDict, decode_exactly, is_array, is_object
 from pyesdb.transfer.errors import SourceUnavailable
 
+if TYPE_CHECKING:
+    from kurrentdbclient import RecordedEvent
+    from kurrentdbclient.persistent import SubscriptionInfo
+
+    from pyesdb.transfer.kurrent.connection import StreamEvent
+
 T = TypeVar("T")
+_State = Literal["active", "missing", "tombstoned"]
 SCHEMES = "kurrentdb", "kurrent", "kdb", "esdb"
 CONNECT_S, CALL_S = 5.0, 60.0
 PAGE_EVENTS, PAGE_BYTES, PAGE_S = 10_000, 16 << 20, 20.0
@@ -40,7 +49,7 @@ _RIGHTS = {"$r", "$w", "$d", "$mr", "$mw"}
 class SourceMetadata(NamedTuple):
     """A stream's metadata, without the settings that KurrentDB ignores."""
 
-    document: dict[str, Any]
+    document: JsonDict
     has_ignored_settings: bool = False
 
 
@@ -51,38 +60,36 @@ def parse_metadata(data: bytes, content_type: str) -> SourceMetadata:
     wrong type, or if the event is not marked as JSON.
     """
     try:
-        value = decode_exactly(data.removeprefix(BOM_UTF8), "metadata")
+        document = decode_exactly(data.removeprefix(BOM_UTF8), "metadata")
     except pyesdb.InvalidEvent:
-        value = None
-    if not isinstance(value, dict):
+        document = None
+    if not is_object(document):
         return SourceMetadata({}, has_ignored_settings=bool(data))
-    document = cast("dict[str, Any]", value)
     if content_type == "application/json" and all(_is_valid(*item) for item in document.items()):
         return SourceMetadata(document)
     custom = {key: value for key, value in document.items() if key not in _SETTINGS}
     return SourceMetadata(custom, has_ignored_settings=len(custom) < len(document))
 
 
-def _is_valid(key: str, value: Any) -> bool:
+def _is_valid(key: str, value: object) -> bool:
     if end := _INTEGER_ENDS.get(key):
         return type(value) is int and -end <= value < end
     if key == "$acl":
-        return isinstance(value, dict) and all(
-            right in _RIGHTS and _are_roles(roles)
-            for right, roles in cast("dict[str, Any]", value).items()
+        return is_object(value) and all(
+            right in _RIGHTS and _are_roles(roles) for right, roles in value.items()
         )
     return key != "$tmp" or type(value) is bool
 
 
-def _are_roles(value: Any) -> bool:
-    roles = cast("list[Any]", value) if isinstance(value, list) else [value]
+def _are_roles(value: object) -> bool:
+    roles = value if is_array(value) else [value]
     return all(isinstance(role, str) for role in roles)
 
 
 class SourceStream(NamedTuple):
     """The state of a stream. `first` is its first visible revision, or None if it has none."""
 
-    state: Literal["active", "missing", "tombstoned"]
+    state: _State
     first: int | None = None
 
     def hides(self, revision: int) -> bool:
@@ -149,7 +156,7 @@ class KurrentSource:
             f"tlsCaFile. {_REPEAT}"
         )
 
-    def _read_one_of_all(self, timeout: float, **options: Any) -> Any:
+    def _read_one_of_all(self, timeout: float, **options: object) -> RecordedEvent | None:
         with self._client.read_all(timeout=timeout, limit=1, **options) as events:
             return next(iter(events), None)
 
@@ -163,26 +170,26 @@ class KurrentSource:
         first = self._call(lambda: self._read_one_of_all(CALL_S))
         return first is None or (first.stream_name, first.type) != ("$store", "$StoreCreated")
 
-    def event_at(self, position: int) -> Any:
+    def event_at(self, position: int) -> RecordedEvent | None:
         """Return the first event at or after a position; None for a position inside an event."""
         errors = self._errors
         invalid = errors.InvalidCommitPositionError, errors.ExceptionThrownByHandlerError
 
-        def read() -> Any:
+        def read() -> RecordedEvent | None:
             with suppress(*invalid, errors.UnknownError):
                 return self._read_one_of_all(CALL_S, commit_position=position)
 
         return self._call(read)
 
-    def events(self, after: int | None, head: int) -> Iterator[Any]:
+    def events(self, after: int | None, head: int) -> Iterator[RecordedEvent]:
         """Return the events of `$all` after a position, up to and including `head`."""
         while page := self._call(partial(self._read_page, after, head)):
             yield from page
             after = page[-1].commit_position
 
-    def _read_page(self, after: int | None, head: int) -> list[Any]:
+    def _read_page(self, after: int | None, head: int) -> list[RecordedEvent]:
         """Read a page of whole commits. The events of an explicit transaction share a position."""
-        page: list[Any] = []
+        page: list[RecordedEvent] = []
         size, end = 0, time.monotonic() + PAGE_S
         with self._client.read_all(timeout=CALL_S, commit_position=after) as events:
             for event in events:
@@ -195,11 +202,13 @@ class KurrentSource:
                     size += len(event.data) + len(event.metadata)
         return page
 
-    def _read_one_of_stream(self, stream: str, revision: int | None) -> tuple[Any, Any]:
+    def _read_one_of_stream(
+        self, stream: str, revision: int | None
+    ) -> tuple[_State, StreamEvent | None]:
         """Return the state of a stream, and its first event from a revision on (None: its last)."""
         errors = self._errors
 
-        def read() -> tuple[str, Any]:
+        def read() -> tuple[_State, StreamEvent | None]:
             try:
                 return "active", self._client.read_event(stream, revision, timeout=CALL_S)
             except errors.NotFoundError:
@@ -214,7 +223,7 @@ class KurrentSource:
         state, first = self._read_one_of_stream(stream, 0)
         return SourceStream(state, None if first is None else first.stream_position)
 
-    def event_of(self, stream: str, revision: int) -> Any:
+    def event_of(self, stream: str, revision: int) -> StreamEvent | None:
         """Return a stream's first visible event at or after a revision, or None."""
         return self._read_one_of_stream(stream, revision)[1]
 
@@ -228,6 +237,6 @@ class KurrentSource:
         _, last = self._read_one_of_stream(f"$${stream}", None)
         return SourceMetadata({}) if last is None else parse_metadata(last.data, last.content_type)
 
-    def groups(self) -> list[Any]:
-        """Return the client's `SubscriptionInfo` of each persistent subscription."""
+    def groups(self) -> list[SubscriptionInfo]:
+        """Return the persistent subscriptions."""
         return self._call(lambda: self._client.list_subscriptions(timeout=CALL_S))

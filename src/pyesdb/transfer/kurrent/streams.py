@@ -3,11 +3,10 @@
 Invariant: a stream whose last event was not imported is never changed.
 """
 
-from typing import Any
-
 import msgspec
 
 import pyesdb
+from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.kurrent_events import DELETED
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer.engine import BATCH
@@ -61,14 +60,14 @@ class TargetStreams:
             events = [pyesdb.NewEvent(PLACEHOLDER, tags=tags) for _ in range(count)]
             self._store.append_many([pyesdb.Append(stream, events, first_version=first)])
 
-    def update_metadata(self, info: pyesdb.StreamInfo, metadata: dict[str, Any]) -> None:
+    def update_metadata(self, info: pyesdb.StreamInfo, metadata: JsonDict) -> None:
         """Apply the source's metadata, but not its truncation or deletion."""
         settings = _source_settings(metadata)
         if _target_settings(info) != _normalize_settings(settings):
             self.check(info)
             self._store.set_stream_metadata(info.stream, **settings, missing_ok=True)
 
-    def apply_state(self, stream: str, source: SourceStream, metadata: dict[str, Any]) -> None:
+    def apply_state(self, stream: str, source: SourceStream, metadata: JsonDict) -> None:
         """Apply the state of the source's stream, unless the target already has that state."""
         store, info = self._store, self.info(stream)
         last = -1 if info is None else info.version
@@ -100,7 +99,7 @@ def target_changed_error(stream: str) -> TargetChanged:
     )
 
 
-def _source_settings(metadata: dict[str, Any]) -> dict[str, Any]:
+def _source_settings(metadata: JsonDict) -> JsonDict:
     """Return the arguments of `set_stream_metadata`. `$acl` is left out: it is not enforced."""
     custom = {key: value for key, value in metadata.items() if key != "$acl"}
     if custom.get("$tb") == DELETED:
@@ -114,13 +113,13 @@ def _source_settings(metadata: dict[str, Any]) -> dict[str, Any]:
     return {"max_count": count, "max_age": age, "custom": custom}
 
 
-def _target_settings(info: pyesdb.StreamInfo | None) -> dict[str, Any]:
+def _target_settings(info: pyesdb.StreamInfo | None) -> JsonDict:
     if info is None:
         return _source_settings({})
     age = info.max_age and info.max_age.total_seconds()
     return {"max_count": info.max_count, "max_age": age, "custom": dict(info.custom)}
 
 
-def _normalize_settings(settings: dict[str, Any]) -> dict[str, Any]:
+def _normalize_settings(settings: JsonDict) -> JsonDict:
     """Convert the settings' exact numbers to the form in `StreamInfo.custom`, for comparison."""
     return msgspec.json.decode(msgspec.json.encode(settings))

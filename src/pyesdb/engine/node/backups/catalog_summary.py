@@ -5,7 +5,6 @@ So a restore never undoes the removal or rotation of a token.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 from pyesdb.config import settings as table
 from pyesdb.engine.node.catalog import catalog as c
@@ -63,7 +62,7 @@ def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
 
 
-def _supported_settings(node: Node, settings: Mapping[str, Any]) -> dict[str, Any]:
+def _supported_settings(node: Node, settings: Mapping[str, object]) -> dict[str, object]:
     """The settings of a template that this kind of database supports."""
     usable = table.check_settings(settings)
     for name in unsupported_settings(node):

@@ -5,7 +5,6 @@ Invariants: the source is not changed; the new store appears only when it is com
 
 from contextlib import closing
 from datetime import datetime
-from typing import Any
 
 from pyesdb.engine.node import reconcile, staging
 from pyesdb.engine.node.backups.backup import (
@@ -70,12 +69,16 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
         create_from_draft(context, target, data)
 
 
-def _creation_data(node: Node, source: str, draft: Draft) -> dict[str, Any]:
+def _creation_data(node: Node, source: str, draft: Draft) -> dict[str, object]:
     """The source's own settings and template; a copy of a frozen store is not frozen."""
     record = node.catalog.get(source)
     if record is None:
         raise not_found_error(source, record)
-    data = {"settings": record.settings, "server": record.server, "draft": draft.name}
+    data: dict[str, object] = {
+        "settings": record.settings,
+        "server": record.server,
+        "draft": draft.name,
+    }
     return data if record.template is None else data | {"template": record.template}
 
 

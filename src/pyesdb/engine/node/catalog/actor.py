@@ -2,23 +2,23 @@
 
 import os
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from pyesdb.platform.processes import host_name, user_name
 
 T = TypeVar("T")
 _reason: ContextVar[str] = ContextVar("pyesdb_reason", default="")
-_client: ContextVar[dict[str, Any] | None] = ContextVar("pyesdb_client", default=None)
+_client: ContextVar[dict[str, object] | None] = ContextVar("pyesdb_client", default=None)
 
 _request: ContextVar[str] = ContextVar("pyesdb_request", default="")
 
 
 @lru_cache(maxsize=1)
-def _process_identity(pid: int) -> dict[str, Any]:
+def _process_identity(pid: int) -> dict[str, object]:
     return {
         "user": user_name(),
         "host": host_name(),
@@ -27,7 +27,7 @@ def _process_identity(pid: int) -> dict[str, Any]:
     }
 
 
-def actor() -> dict[str, Any]:
+def actor() -> Mapping[str, object]:
     """Metadata of a catalog event: user, host, process, program, and the reason if one is set.
 
     For a client of a server, the actor is its token, address and program, and "server" describes
@@ -59,7 +59,7 @@ def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Gener
 
     `request` is the id of the client's request, which the client repeats if the response is lost.
     """
-    client = {"user": user, "host": host, "pid": None, "program": program}
+    client: dict[str, object] = {"user": user, "host": host, "pid": None, "program": program}
     with using_value(_client, client), using_value(_request, request):
         yield
 

@@ -9,7 +9,7 @@ from pyesdb.engine.node.lifecycle.repeated import RequestEvent
 from pyesdb.engine.node.node import Node
 from pyesdb.model.calls.administration import Request
 
-R = TypeVar("R", bound=Request[Any])
+R = TypeVar("R", bound=Request[object])
 
 
 class RequestContext(NamedTuple):

@@ -42,7 +42,7 @@ def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig
     check_template(node, template_update.get("template"))
     check_cluster_settings(node, settings, template_update.get("template"))
 
-    def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
+    def change(record: c.Record) -> tuple[str, c.NewData] | None:
         changed = {k: v for k, v in settings.items() if record.settings.get(k) != v}
         template = {k: v for k, v in template_update.items() if record.template != v}
         return (c.UPDATED, {"settings": changed, **template}) if changed or template else None
@@ -53,7 +53,7 @@ def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig
 def set_frozen(context: RequestContext, request: a.SetFrozen) -> None:
     """Freeze or thaw a store. Idempotent. Raises StoreNotFound."""
 
-    def change(record: c.Record) -> tuple[str, dict[str, Any]] | None:
+    def change(record: c.Record) -> tuple[str, c.NewData] | None:
         if record.frozen == request.frozen:
             return None
         return (c.FROZEN if request.frozen else c.THAWED), {"incarnation": record.incarnation}
@@ -76,7 +76,7 @@ def _resume_update(node: Node, request: a.UpdateStore, event: RequestEvent) -> S
 
 
 def _change_store(
-    node: Node, store_id: str, change: Callable[[c.Record], tuple[str, dict[str, Any]] | None]
+    node: Node, store_id: str, change: Callable[[c.Record], tuple[str, c.NewData] | None]
 ) -> c.Record:
     """Append the event that `change` returns for the record, and apply it to the store."""
     if store_id == SYSTEM:
@@ -113,7 +113,7 @@ def save_template(context: RequestContext, request: a.SaveTemplate) -> None:
     node, name, settings = context.node, request.name, request.settings
     check_cluster_settings(node, settings)
 
-    def change(template: c.Template | None) -> tuple[str, dict[str, Any]] | None:
+    def change(template: c.Template | None) -> tuple[str, c.NewData] | None:
         if template is not None and not template.removed and template.settings == settings:
             return None
         return c.TEMPLATE_SAVED, {"settings": settings}
@@ -126,7 +126,7 @@ def remove_template(context: RequestContext, request: a.RemoveTemplate) -> None:
     """Remove a template; its stores keep their settings. Raises InvalidConfig for unknown names."""
     node, name = context.node, request.name
 
-    def change(template: c.Template | None) -> tuple[str, dict[str, Any]]:
+    def change(template: c.Template | None) -> tuple[str, c.NewData]:
         if template is None or template.removed:
             names = ", ".join(sorted(t.name for t in node.catalog.templates())) or "none"
             raise InvalidConfig(f"There is no template {name!r}: the templates are {names}")
@@ -197,7 +197,7 @@ def check_template(node: Node, name: str | None) -> None:
 
 
 def _change_template(
-    node: Node, name: str, change: Callable[[c.Template | None], tuple[str, dict[str, Any]] | None]
+    node: Node, name: str, change: Callable[[c.Template | None], tuple[str, c.NewData] | None]
 ) -> None:
     """Append the event that `change` returns for the template."""
     stream = c.template_stream(name)

@@ -82,7 +82,7 @@ def create_store(context: RequestContext, request: a.CreateStore) -> None:
     check_cluster_settings(node, settings, template)
     unsupported = unsupported_settings(node)
     server = {name: value for name, value in context.server.items() if name not in unsupported}
-    data: dict[str, Any] = {"settings": settings, "server": server}
+    data: dict[str, object] = {"settings": settings, "server": server}
     if template is not None:
         data["template"] = template
     if node.periods and node.periods.is_on:  # the store's first command will begin a period
@@ -413,11 +413,11 @@ def _recovery_events(
     trashed: c.Record, target: str, target_record: c.Record | None
 ) -> list[c.Change]:
     """The events that move a store out of the trash, under its own id or another one."""
-    data: dict[str, Any] = {"incarnation": trashed.incarnation}
+    data: dict[str, object] = {"incarnation": trashed.incarnation}
     source_change = c.store_stream(trashed.store_id), trashed.version, c.RECOVERED
     changes: list[c.Change] = [(*source_change, data)]
     if target != trashed.store_id:
-        fields: dict[str, Any] = {
+        fields: dict[str, object] = {
             "created": trashed.created,
             "settings": trashed.settings,
             "server": trashed.server,

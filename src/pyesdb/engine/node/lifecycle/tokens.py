@@ -2,10 +2,9 @@
 
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any
 
 from pyesdb.engine.node.catalog import tokens as t
-from pyesdb.engine.node.catalog.catalog import append_change
+from pyesdb.engine.node.catalog.catalog import NewData, append_change
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.node import Node
 from pyesdb.model.access import AccessToken, check_grant, check_token_name
@@ -23,7 +22,7 @@ def add_token(node: Node, request: a.AddToken, expires: datetime | float | None 
     """Add a token; raises ConflictError if the name is taken."""
     data = token_added_data(request)
 
-    def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
+    def change(token: t.TokenRecord | None) -> tuple[str, NewData] | None:
         if token is None or token.removed:
             return t.ADDED, data if expires is None else data | _new_expiry_data(node, expires)
         if token.digest == request.digest:
@@ -36,17 +35,17 @@ def add_token(node: Node, request: a.AddToken, expires: datetime | float | None 
     _change_token(node, request.name, change)
 
 
-def token_added_data(token: a.AddToken | TokenDigest) -> dict[str, Any]:
+def token_added_data(token: a.AddToken | TokenDigest) -> dict[str, object]:
     """The data of the event TokenAdded; raises RequestError for an invalid token."""
     check_token_name(token.name)
     stores, may = check_grant(token.stores, token.may, token.calls_per_second)
-    data: dict[str, Any] = {"sha256": _digest_to_hex(token.digest), "stores": stores, "may": may}
+    data: dict[str, object] = {"sha256": _digest_to_hex(token.digest), "stores": stores, "may": may}
     if token.calls_per_second is not None:
         data["calls_per_second"] = token.calls_per_second
     return data
 
 
-def expiry_data(node: Node, expires: datetime) -> dict[str, Any]:
+def expiry_data(node: Node, expires: datetime) -> dict[str, object]:
     """The part of an event's data that holds an expiry. Raises NewerFormat, RequestError."""
     if node.replication is not None and node.machine() < EXPIRY_SINCE:
         raise NewerFormat(
@@ -56,7 +55,7 @@ def expiry_data(node: Node, expires: datetime) -> dict[str, Any]:
     return {"expires": to_datetime(to_us(expires, "expires")).isoformat()}
 
 
-def _new_expiry_data(node: Node, expires: datetime | float) -> dict[str, Any]:
+def _new_expiry_data(node: Node, expires: datetime | float) -> dict[str, object]:
     return expiry_data(node, expiry_time(expires, to_datetime(now_us())))
 
 
@@ -64,11 +63,11 @@ def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
     """Replace the secret of a token. Raises NotFound, and ConflictError if it would be expired."""
     digest = _digest_to_hex(request.digest)
 
-    def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]] | None:
+    def change(token: t.TokenRecord | None) -> tuple[str, NewData] | None:
         token = _require_token(token, request.name)
         if token.digest == request.digest:
             return None
-        data: dict[str, Any] = {"sha256": digest}
+        data: dict[str, object] = {"sha256": digest}
         if isinstance(request, a.RenewToken):
             if request.expires is None:
                 return t.ROTATED, data | {"expires": None}
@@ -87,7 +86,7 @@ def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
 def remove_token(node: Node, name: str) -> None:
     """Remove a token; raises NotFound."""
 
-    def change(token: t.TokenRecord | None) -> tuple[str, dict[str, Any]]:
+    def change(token: t.TokenRecord | None) -> tuple[str, NewData]:
         _require_token(token, name)
         return t.REMOVED, {}
 
@@ -125,7 +124,7 @@ def _digest_to_hex(digest: bytes) -> str:
 def _change_token(
     node: Node,
     name: str,
-    change: Callable[[t.TokenRecord | None], tuple[str, dict[str, Any]] | None],
+    change: Callable[[t.TokenRecord | None], tuple[str, NewData] | None],
 ) -> None:
     """Append the event that `change` returns for the token."""
     check_token_name(name)

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -44,7 +43,7 @@ from pyesdb.engine.store.offline.identity import begin_after
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.commands import append_events, stream_append
+from pyesdb.model.commands import Command, append_events, stream_append
 from pyesdb.model.errors import Internal, RequestError
 from pyesdb.model.events import NewEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
@@ -229,7 +228,7 @@ def _backup_events(backup: BackupFolder, old: OldCatalog) -> Iterator[list[c.Cha
         yield [(shipping.STREAM, -1, shipping.STARTED if backup.url else shipping.STOPPED, data)]
 
 
-def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, dict[str, Any]]]:
+def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, c.NewData]]:
     record = old.records.get(store.incarnation)
     trashed_as = "" if record is None else record.trashed_as
     yield c.RECOVERED, {"from": trashed_as, "record": _merge_record(store, record, old)}
@@ -241,13 +240,13 @@ def _lifecycle_events(store: StoreFile, old: OldCatalog) -> Iterator[tuple[str, 
         yield c.ERASED, {}  # the next open deletes the store's files
 
 
-def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[str, Any]:
+def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) -> dict[str, object]:
     """Build a store's record for the new catalog, from its file and its old record.
 
     The newer source wins: the file may have a change whose event was lost, and the old catalog a
     change that had not reached the file.
     """
-    data: dict[str, Any] = {
+    data: dict[str, object] = {
         "created": store.created,
         "settings": store.settings,
         "server": {},
@@ -269,7 +268,7 @@ def _merge_record(store: StoreFile, record: c.Record | None, old: OldCatalog) ->
 
 def _merge_settings(
     store: StoreFile, record: c.Record, template: c.Template | None
-) -> dict[str, Any]:
+) -> dict[str, object]:
     """The store's own settings: its old record's settings, overridden by a newer file."""
     is_template_lost = record.template is not None and template is None
     settings = store.settings | record.settings if is_template_lost else dict(record.settings)
@@ -305,7 +304,7 @@ def _write_catalog(
         raise Internal(f"The catalog cannot be rebuilt ({refused[0]}): please report this.")
 
 
-def _to_append_command(changes: list[c.Change]) -> Any:
+def _to_append_command(changes: list[c.Change]) -> Command:
     events = [NewEvent(kind, data, metadata=actor()) for _, _, kind, data in changes]
     part = stream_append(changes[0][0], -1, new_events(events))
     return append_events(uuid7_bytes(), [part])

@@ -5,7 +5,6 @@ raises no error; the file is not changed; a catalog of another database is not t
 """
 
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -13,6 +12,7 @@ from pyesdb.engine.node.catalog.catalog import CatalogFold, Record, Template
 from pyesdb.engine.node.rebuild.survey import TEMPORARY, add_advice
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES
+from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import OneConnection, build
@@ -76,7 +76,7 @@ def _is_retained(record: Record) -> bool:
     return record.exists or record.in_trash
 
 
-def _read_catalog(path: Path, keys: Keys) -> tuple[dict[str, Any], list[RecordedEvent]]:
+def _read_catalog(path: Path, keys: Keys) -> tuple[Meta, list[RecordedEvent]]:
     try:
         try_repair(path)
         reader = Reader(path, read_only=False, keys=keys)
@@ -96,7 +96,7 @@ def _read_catalog(path: Path, keys: Keys) -> tuple[dict[str, Any], list[Recorded
         reader.connection.close()
 
 
-def _read_meta(path: Path, reader: Reader) -> dict[str, Any]:
+def _read_meta(path: Path, reader: Reader) -> Meta:
     try:
         return dict(reader.all("meta"))
     except _DAMAGE_ERRORS as error:

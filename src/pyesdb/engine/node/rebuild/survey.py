@@ -16,6 +16,7 @@ from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import (
@@ -79,7 +80,7 @@ class Survey:
                 raise RequestError(f"It has no {path.name}")
             try_repair(path)
             with closing(Reader(path, read_only=False, keys=keyring.of(store_id))) as reader:
-                meta: dict[str, Any] = dict(reader.all("meta"))
+                meta: Meta = dict(reader.all("meta"))
                 first = reader.all("all_forwards", 0, POSITION_MAX, 1)
         if meta.get("database") != self._database:
             self.foreign.add(str(meta.get("database")))

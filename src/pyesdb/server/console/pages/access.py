@@ -37,7 +37,7 @@ async def show_access(visit: Visit) -> View:
         visit.handle.administer(a.ListClients()),
         visit.db.templates(),
     )
-    lists: dict[str, list[tuple[str, Any]]] = {
+    lists: dict[str, list[tuple[str, object]]] = {
         "tokens": [(token.name, token) for token in tokens],
         "clients": [(f"{c.name} {c.address} {c.connected:%Y%m%d%H%M%S%f}", c) for c in clients],
         "templates": [(name, (name, settings)) for name, settings in templates.items()],

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from datetime import datetime
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from pyesdb.config.settings import BY_NAME
 from pyesdb.model.calls import administration as a
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.events import RecordedEvent
+from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.members import members_in
 from pyesdb.server.console import audit_log, formats, setting_fields
 from pyesdb.server.console.frame import store_view
@@ -30,7 +31,7 @@ class AuditRow(NamedTuple):
     what: str
     kind: str
     subject: str
-    actor: dict[str, Any]
+    actor: dict[str, object]
     details: list[tuple[str, str]]
 
 
@@ -91,8 +92,8 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
     return AuditRow(event.position, event.created, title, kind, subject, actor, details)
 
 
-def _format_value(value: Any) -> str:
-    return ", ".join(cast("list[str]", value)) if isinstance(value, list) else str(value)
+def _format_value(value: object) -> str:
+    return ", ".join(value) if is_array(value) else str(value)
 
 
 @page("/audit")

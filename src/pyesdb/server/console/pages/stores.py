@@ -21,14 +21,14 @@ _ASCENDING = ("id", "status")
 @page("/")
 async def list_stores(visit: Visit) -> View:
     """Show the totals, what needs attention, and one page of stores."""
-    period: Any = visit.choice("period", "1h", "15m", "24h")
+    period: m.Period = visit.choice("period", "1h", "15m", "24h")
     totals = await visit.handle.administer(m.SumUpStores(period))
     if not visit.text("period") and _count_steps(totals) <= charts.YOUNG_MINUTES:
         period, totals = "15m", await visit.handle.administer(m.SumUpStores("15m"))
     # Unless the user chose a period, omit the time before the server started.
     steps = 0 if visit.text("period") else _count_steps(totals)
-    show: Any = visit.choice("show", "all", "attention", "active", "idle")
-    sort: Any = visit.choice("sort", *dict.fromkeys(("events", *get_args(m.StoreOrder))))
+    show: m.StoreFilter = visit.choice("show", "all", "attention", "active", "idle")
+    sort: m.StoreOrder = visit.choice("sort", *dict.fromkeys(("events", *get_args(m.StoreOrder))))
     is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
     descending = (sort in _ASCENDING) == is_reversed
     query = m.ListStoreRows(

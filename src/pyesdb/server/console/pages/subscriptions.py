@@ -44,8 +44,8 @@ async def load_state(visit: Visit) -> b.SubscriptionState:
 @page("/subscriptions")
 async def list_all_subscriptions(visit: Visit) -> View:
     """Show the subscriptions of all stores, from the last sample."""
-    show: Any = visit.choice("show", "all", "attention")
-    sort: Any = visit.choice("sort", *get_args(m.SubscriptionOrder))
+    show: Literal["all", "attention"] = visit.choice("show", "all", "attention")
+    sort: m.SubscriptionOrder = visit.choice("sort", *get_args(m.SubscriptionOrder))
     is_reversed = visit.choice("order", "usual", "reversed") == "reversed"
     query = m.ListSubscriptionRows(
         search=visit.text("q"),

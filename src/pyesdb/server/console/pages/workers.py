@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, get_args
+from typing import Literal, get_args
 
 from pyesdb.model.calls import monitoring as m
 from pyesdb.server.console.routes import View, page
@@ -12,7 +12,9 @@ from pyesdb.server.console.visit import PAGE_ROWS, Visit
 @page("/workers")
 async def list_workers(visit: Visit) -> View:
     """Show the workers, the totals of each projection, and one page of its stores."""
-    show: Any = visit.choice("show", "all", "attention", *get_args(m.ProjectionState))
+    show: Literal["all", "attention", m.ProjectionState] = visit.choice(
+        "show", "all", "attention", *get_args(m.ProjectionState)
+    )
     query = m.DescribeWorkers(
         name=visit.text("name") or None,
         search=visit.text("q"),

@@ -3,7 +3,7 @@
 import re
 from hashlib import blake2b
 from itertools import count
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypedDict
 from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
@@ -15,6 +15,7 @@ from pyesdb.model.appends import Append
 from pyesdb.model.commands import EventKeys, event_key
 from pyesdb.model.events import NewEvent
 from pyesdb.model.formats import cloudevents
+from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.ids import derived_uuid
 from pyesdb.model.names import EVENTS
 from pyesdb.model.refusals import over_limit
@@ -86,15 +87,20 @@ class Tracking(Strict):
     position: Number
 
 
+class _Guards(TypedDict, total=False):
+    condition: AppendCondition
+    tracking: tuple[str, int]
+
+
 class Guarded(Strict, kw_only=True):
     """The fields that both kinds of append have."""
 
     condition: Condition | None = None
     tracking: Tracking | None = None
 
-    def guards(self) -> dict[str, Any]:
+    def guards(self) -> _Guards:
         """Return the arguments of `append` and `append_many` for these fields."""
-        arguments: dict[str, Any] = {}
+        arguments: _Guards = {}
         if self.condition is not None:
             selector = to_selector(self.condition.fail_if_events_match)
             arguments["condition"] = AppendCondition(selector, after=self.condition.after)
@@ -185,7 +191,7 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
     command_id = request.command_id()
 
     # The annotation is quoted, because each request would evaluate it.
-    def convert(body: bytes) -> "tuple[list[NewEvent], Expected | None, dict[str, Any]]":
+    def convert(body: bytes) -> "tuple[list[NewEvent], Expected | None, _Guards]":
         append = decode_body(StreamAppend, body)
         return _EventConverter(command_id, body)(append.events), append.expected, append.guards()
 
@@ -257,7 +263,7 @@ async def _append_cloudevents(
     return await store.append_many(appends, command_id=request.command_id(), timeout=timeout)
 
 
-def _decode_appends(command_id: UUID, body: bytes) -> tuple[list[Append], dict[str, Any]]:
+def _decode_appends(command_id: UUID, body: bytes) -> tuple[list[Append], _Guards]:
     store_append, convert = decode_body(StoreAppend, body), _EventConverter(command_id, body)
     appends = [
         Append(
@@ -325,7 +331,7 @@ def _decode_attribute(value: bytes) -> str:
 def _to_structured(request: Request, body: bytes) -> bytes:
     """Convert a CloudEvent in binary mode into its JSON."""
     _check_cloudevent_size(body)
-    attributes: dict[str, Any] = {}
+    attributes: JsonDict = {}
     for header, value in request.headers.raw:
         if header.startswith(b"ce-"):
             name = header[3:].decode("latin-1")

@@ -4,13 +4,14 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, Generic, TypeVar
+from typing import Annotated, Generic, TypeVar
 
 import msgspec
 from starlette.responses import Response
 
 from pyesdb.api.backend import OnProgress
 from pyesdb.model.errors import InvalidConfig, LimitExceeded, RequestError, SnapshotConflict
+from pyesdb.model.formats.encoding import Json
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.server.gateway.exchange import exchange_of
 from pyesdb.server.gateway.streamed import StreamedResponse
@@ -90,7 +91,7 @@ class _Job(Generic[T]):
         yield last
 
 
-def _encode_sse(name: bytes, data: Any) -> bytes:
+def _encode_sse(name: bytes, data: object) -> bytes:
     return b"event: %b\ndata: %b\n\n" % (name, to_one_line(msgspec.json.encode(data)))
 
 
@@ -205,7 +206,7 @@ class RedactedEvent(msgspec.Struct):
 
     position: int
     metadata: JsonObject
-    data: Any = msgspec.UNSET
+    data: Json = msgspec.UNSET
     data_base64: bytes | msgspec.UnsetType = msgspec.UNSET
 
 

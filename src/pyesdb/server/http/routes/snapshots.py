@@ -1,6 +1,6 @@
 """The routes of snapshots."""
 
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -9,6 +9,7 @@ from pyesdb.api import requests
 from pyesdb.model import errors as e
 from pyesdb.model import results
 from pyesdb.model.calls import browsing as b
+from pyesdb.model.formats.encoding import Json
 from pyesdb.model.names import check_label, check_stream
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time, data_fields, metadata_json
@@ -82,7 +83,7 @@ class Snapshot(msgspec.Struct):
     version: int
     created: Time
     metadata: JsonObject
-    data: Any = UNSET
+    data: Json = UNSET
     data_base64: bytes | UnsetType = UNSET
 
 
