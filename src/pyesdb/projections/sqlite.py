@@ -408,7 +408,15 @@ def _connect(path: str, *, reading: bool) -> sqlite3.Connection:
             path, timeout=BUSY_S, isolation_level=None, check_same_thread=False
         )
     except sqlite3.Error as error:
-        raise pyesdb.RequestError(f"The read model {path!r} cannot be opened: {error}") from error
+        folder = os.path.dirname(os.path.abspath(path))
+        remedy = (
+            "Check the permissions of the file and its directory, and the limit of open files."
+            if os.path.isdir(folder)
+            else f"Create the directory {folder!r} first."
+        )
+        raise pyesdb.RequestError(
+            f"The read model {path!r} cannot be opened ({error}). {remedy}"
+        ) from error
     try:
         connection.execute("SELECT count(*) FROM sqlite_master").fetchall()  # is it a database?
     except BaseException as error:

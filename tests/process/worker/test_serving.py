@@ -130,6 +130,7 @@ def test_a_failing_projection_is_retried(rig: Harness) -> None:
         rig.until(lambda: rig.count("t-good") and worker.status().failures[0].count > first.count)
         assert worker.status().failures[0].since == first.since
         assert "cannot be opened" in first.error
+        assert f"Create the directory {str(folder)!r}" in first.error
         folder.mkdir()
         rig.until(lambda: not worker.status().failures)
     assert (folder / "bad.db").exists()
