@@ -146,18 +146,18 @@ if not TYPE_CHECKING:  # hidden from type checkers, so that they report misspelt
         from importlib import import_module
 
         if name in _LAZY_IMPORTS:
-            found: _Any = getattr(import_module(_LAZY_IMPORTS[name]), name)
+            value: _Any = getattr(import_module(_LAZY_IMPORTS[name]), name)
         elif name == "__version__":
             from importlib import metadata
 
             try:
-                found = metadata.version("pyesdb")
+                value = metadata.version("pyesdb")
             except metadata.PackageNotFoundError:  # run from a source tree that is not installed
-                found = "unknown"
+                value = "unknown"
         else:
             raise AttributeError(f"module 'pyesdb' has no attribute {name!r}")
-        globals()[name] = found
-        return found
+        globals()[name] = value
+        return value
 
 
 del TYPE_CHECKING

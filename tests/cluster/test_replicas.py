@@ -147,7 +147,7 @@ def test_two_nodes_do_not_delete_their_replicas_because_of_each_other(
     assert having(nodes, "shop") == {home}
 
 
-def test_a_directory_refuses_the_setting(tmp_path: Path) -> None:
+def test_a_directory_refuses_the_replicas_setting(tmp_path: Path) -> None:
     said = "the replicas setting applies only to clusters"
     with pytest.raises(InvalidConfig, match=f"config=: {said}"):
         pyesdb.open(tmp_path / "data", config={"replicas": 3})

@@ -179,14 +179,10 @@ def test_many_tags_and_huge_metadata_are_stored_or_limited_by_name(own_store: An
     assert head(own_store) == 1
 
 
-def test_repeated_tags_are_one_tag_or_refused(own_store: Any) -> None:
-    try:
-        event = one(tags=["a", "a"])
-    except pyesdb.InvalidEvent:
-        return
-    own_store.append("s", event)
+def test_a_repeated_tag_is_stored_once(own_store: Any) -> None:
+    own_store.append("s", one(tags=["a", "a"]))
     assert len(own_store.read_all(select=pyesdb.select.tags("a")).to_list()) == 1
-    assert set(own_store.read("s").first().tags) == {"a"}
+    assert list(own_store.read("s").first().tags) == ["a"]
 
 
 def test_wrong_python_signatures_are_type_errors(own_store: Any) -> None:

@@ -231,9 +231,11 @@ def _to_result(
 
 
 def to_recorded_result(
-    found: Recorded, token: Token
+    recorded: Recorded, token: Token
 ) -> AppendResult | AppendManyResult | Literal["not applied"] | None:
     """Rebuild an append's result from the recorded outcome of its command."""
-    if found.outcome is None:
+    if recorded.outcome is None:
         return None
-    return _to_result(found.outcome, found.streams, token) if found.streams else "not applied"
+    return (
+        _to_result(recorded.outcome, recorded.streams, token) if recorded.streams else "not applied"
+    )

@@ -285,13 +285,13 @@ def check_consistency(consistency: object, at_least: object) -> None:
         check_int(at_least, "at_least")
 
 
-def has_reached(found: q.Reached, at_least: Token | int, store_id: str, incarnation: int) -> bool:
+def has_reached(reached: q.Reached, at_least: Token | int, store_id: str, incarnation: int) -> bool:
     """Return True if the store has reached a position or a token. Raises HistoryChanged."""
     if not isinstance(at_least, Token):
-        return found.position >= at_least
+        return reached.position >= at_least
     if at_least.incarnation != incarnation:
         raise HistoryChanged(f"Token {at_least} belongs to another history of store {store_id!r}.")
-    return found.applied >= at_least.applied
+    return reached.applied >= at_least.applied
 
 
 def not_reached_error(at_least: object) -> DeadlineExceeded:

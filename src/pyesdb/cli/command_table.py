@@ -87,10 +87,10 @@ class Commands(MutableMapping[str, click.Command]):
         self._commands: dict[str, Entry | click.Command] = dict(TABLE)
 
     def __getitem__(self, name: str) -> click.Command:
-        found = self._commands[name]
-        if isinstance(found, Entry):
-            return resolve_name(f"pyesdb.cli.{found.place}")
-        return found
+        entry = self._commands[name]
+        if isinstance(entry, Entry):
+            return resolve_name(f"pyesdb.cli.{entry.place}")
+        return entry
 
     def __setitem__(self, name: str, value: click.Command) -> None:
         self._commands[name] = value
@@ -107,6 +107,6 @@ class Commands(MutableMapping[str, click.Command]):
     def summaries(self) -> list[click.Command]:
         """Return the commands for a list in the help. Most have only a name and a summary."""
         return [
-            click.Command(name, help=found.summary) if isinstance(found, Entry) else found
-            for name, found in self._commands.items()
+            click.Command(name, help=entry.summary) if isinstance(entry, Entry) else entry
+            for name, entry in self._commands.items()
         ]

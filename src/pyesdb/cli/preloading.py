@@ -11,7 +11,7 @@ _LIBRARY = (
     "api", "client", "config", "deciders", "embedded", "engine", "model", "runtime", "types",
     "wire",
 )  # fmt: skip
-"""The packages behind `import pyesdb`."""
+"""The packages that `import pyesdb` loads."""
 
 
 def preload(*packages: str) -> None:

@@ -57,10 +57,10 @@ class CertificateCopy:
     operator's files directly, it could load a certificate that the node has refused.
     """
 
-    def __init__(self, given: Tls, host: str, folder: Path) -> None:
-        self._source, self._host = given, host
+    def __init__(self, source: Tls, host: str, folder: Path) -> None:
+        self._source, self._host = source, host
         pem = folder / "certificate.pem"  # one file, so certificate and key change atomically
-        self.tls = Tls(pem, pem, None if given.ca is None else folder / "authority.pem")
+        self.tls = Tls(pem, pem, None if source.ca is None else folder / "authority.pem")
         self._copied: dict[Path, str] = {}
         self._refused: dict[Path, str] | None = None
         self._retry_at = -inf

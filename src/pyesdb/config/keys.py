@@ -34,13 +34,13 @@ class KeySource:
         where: str,
         *,
         required: bool | None = None,
-        given: object = None,
+        configured: object = None,
         fault: Callable[[], str] = str,
     ) -> None:
         self._lookup = lookup
         self._location = where
         self._required = required
-        self._setting = lookup if given is None else given
+        self._setting = lookup if configured is None else configured
         self.fault = fault
         """Returns why the source is misconfigured (a typo, a missing directory), or ""."""
 
@@ -79,7 +79,7 @@ class KeySource:
             raise InvalidConfig("encryption.required must be true or false.")
         value = mapping[sources[0]]
         lookup, location, fault = _READERS[sources[0]](value)
-        return cls(lookup, location, required=required, given=value, fault=fault)
+        return cls(lookup, location, required=required, configured=value, fault=fault)
 
     def keys(self, store_id: str) -> tuple[Key, ...]:
         """Return a store's keys, current key first, or () if the source has none.

@@ -99,7 +99,7 @@ class Handled(msgspec.Struct, Generic[S], frozen=True):
     often the decision was repeated because of concurrent writes.
 
     `version` and `etag` belong to `state`, as in `CurrentState`. After a repeated `command_id`,
-    they are current, whereas `result` is that of the first call.
+    they are current, whereas `result` comes from the first call.
     """
 
     state: S

@@ -159,7 +159,7 @@ def _underlying_function(layer: object) -> object:
 def legacy_schema(kind: Any) -> dict[str, Any]:
     """Return a type's JSON schema as msgspec 0.22 generated it.
 
-    The snapshot names of PyESDB 0.1.0 contain a digest of that schema (see `legacy`). This module
+    The snapshot names of PyESDB 0.1.0 contain a digest of that schema. This function
     cannot reproduce the schema for a TypedDict with a generic base or with `NotRequired` inside
     `Annotated`, for an enum with its own metaclass, or for types that msgspec 0.21 wrote
     differently, such as an optional Struct.

@@ -10,21 +10,21 @@ Invalid = Callable[[str], Exception]
 """Builds an exception from a message that begins with the option's or parameter's name."""
 
 
-def filter_selector(given: Mapping[str, Sequence[str]], invalid: Invalid) -> Selector | None:
+def filter_selector(filters: Mapping[str, Sequence[str]], invalid: Invalid) -> Selector | None:
     """Return the selector for the events that match all parts of a filter; None if it has none.
 
     The parts are "stream", "prefix" and "type" (any of), and "tag" and "payload" (all of).
     """
     parts: list[Selector] = []
-    if names := given.get("stream"):
+    if names := filters.get("stream"):
         parts.append(any_stream(names))
-    if prefixes := given.get("prefix"):
+    if prefixes := filters.get("prefix"):
         parts.append(Query(_prefix_selector(prefix, invalid) for prefix in prefixes))
-    if types := given.get("type"):
+    if types := filters.get("type"):
         parts.append(select.event_type(*types))
-    if tags := given.get("tag"):
+    if tags := filters.get("tag"):
         parts.append(select.tags(*tags))
-    parts += [_payload_selector(pair, invalid) for pair in given.get("payload", ())]
+    parts += [_payload_selector(pair, invalid) for pair in filters.get("payload", ())]
     return reduce(Selector.__and__, parts) if parts else None
 
 

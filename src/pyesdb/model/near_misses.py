@@ -150,7 +150,7 @@ class _Comparison:
             if "" not in causes and (cause := next(filter(None, causes), None)):
                 positions[cause].add(event.position)
                 explained.update(path for path, _ in clauses[causes.index(cause)].payload)
-        warnings = [_describe(cause, sorted(found)) for cause, found in positions.items()]
+        warnings = [_describe(cause, sorted(missed)) for cause, missed in positions.items()]
         return warnings + [
             f"The filter's path {path:.200} matches no value in the events that it examined. "
             "Check its spelling. A path has dots between its keys, and no wildcards or arrays."
@@ -199,8 +199,8 @@ class _Comparison:
         ]
         if None in causes:
             return None
-        found = sorted(filter(None, causes), key=lambda cause: cause.endswith(_BY_POSITION))
-        return " ".join(found)
+        ordered = sorted(filter(None, causes), key=lambda cause: cause.endswith(_BY_POSITION))
+        return " ".join(ordered)
 
     def _explain_name(
         self, kind: str, wanted: tuple[str, ...] | None, names: Sequence[str]

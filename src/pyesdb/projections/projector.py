@@ -223,10 +223,10 @@ class ProjectorCall(ModelAccess):
                 if gap is None and row.position >= needed:
                     missing = await self._find_first_missing(row.position, position)
                     if missing is None:
-                        found = await self._find_skipped(row, position, end)
-                        if isinstance(found, ProjectionGap):
-                            gap, gap_release = found, row.release
-                        elif found:
+                        checked = await self._find_skipped(row, position, end)
+                        if isinstance(checked, ProjectionGap):
+                            gap, gap_release = checked, row.release
+                        elif checked:
                             return
                     needed = missing or 0
             remaining_s = end - time.monotonic()
@@ -244,10 +244,10 @@ class ProjectorCall(ModelAccess):
         if row.position > position:
             await self._checks.check_head(self._origin, self._history, row.position)
         upto, end = min(row.position, position), max(end, time.monotonic() + GAP_CHECK_S)
-        found = await self._checks.find_gap(
+        checked = await self._checks.find_gap(
             self._origin, row, 0, upto, lambda: time.monotonic() >= end
         )
-        return found if isinstance(found, ProjectionGap) else found >= upto
+        return checked if isinstance(checked, ProjectionGap) else checked >= upto
 
     def _deadline_error(
         self, row: CheckpointRow | None, gap: ProjectionGap | None, position: int, limit: float

@@ -99,7 +99,7 @@ class StoreProgress:
 
 
 class Step(Enum):
-    """What a store needs next. The steps from `DONE` on end its turn."""
+    """The next step of a store's projection. The steps from `DONE` on end its turn."""
 
     TAKE_OVER = auto()
     """Run `setup`, create the checkpoint, or check another release's checkpoint."""

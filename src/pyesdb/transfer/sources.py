@@ -62,7 +62,7 @@ class EventSource(Protocol):
 
 
 class ExportFile:
-    """An export with header and trailer. Positions are those of the exported store."""
+    """An export with header and trailer. Positions refer to the exported store."""
 
     def __init__(self, lines: LineReader, first: bytes, *, allow_partial: bool) -> None:
         self.lines = lines

@@ -91,13 +91,13 @@ class Codec:
         except Exception as error:  # upcasters and validators of the user may raise anything
             raise self._read_error(event, stored_version, error) from error
 
-    def check(self, event: NewEvent, given: object) -> object:
-        """Decode a new event. Raise InvalidEvent unless that reproduces the original, `given`.
+    def check(self, event: NewEvent, original: object) -> object:
+        """Decode a new event. Raise InvalidEvent unless that reproduces the `original`.
 
         Checking the class is not enough: only pydantic validates values, and not on assignment.
         Plain data must only decode to an object of the class.
         """
-        if given.__class__ is not self.cls:  # plain data, maybe of an older version
+        if original.__class__ is not self.cls:  # plain data, maybe of an older version
             try:
                 return self.body(to_recorded(event, _UNSTORED, "", 0, 0, 0))
             except InvalidEvent as error:
@@ -106,9 +106,9 @@ class Codec:
             decoded = self._decode(event.data)
         except Exception as error:  # validators of the user may raise anything
             raise self._mismatch_error(event, error) from error
-        mismatch = find_difference(decoded, given)
+        mismatch = find_difference(decoded, original)
         # the object of a NewEvent may have changed since; the event has its earlier content
-        if mismatch and encoding.encode_data(given, None)[0] == event.data:
+        if mismatch and encoding.encode_data(original, None)[0] == event.data:
             raise self._append_error(event, mismatch.reason, mismatch.advice)
         return decoded
 

@@ -336,7 +336,7 @@ class Declaration:
     def resolved(self, database: EitherDatabase) -> Self:
         """Return a copy for one run, whose plans have names instead of classes.
 
-        A worker without types uses those of the database. Raises RequestError.
+        A worker without types uses the database's types. Raises RequestError.
         """
         clone = copy.copy(self)
         clone.types = self.types or database_types(database)

@@ -82,7 +82,7 @@ def test_unauthenticated_connections_do_not_displace_a_client_with_a_token(shop:
         assert answer(known) == (b'"app"', False)
 
 
-def test_connections_count_in_the_share_of_their_token(shop: Shop) -> None:
+def test_http_connections_count_against_the_quota_of_their_token(shop: Shop) -> None:
     with ExitStack() as stack:
         for _ in range(19):  # with their handle, half of 40
             stack.enter_context(shop.request("GET /wait"))

@@ -244,7 +244,7 @@ def test_at_its_deadline_a_command_is_still_accepted(lab: Lab) -> None:
     assert not isinstance(lab.send(due, at=due.expires)[0], Refused)
 
 
-def test_an_expired_known_command_gets_its_outcome(lab: Lab) -> None:
+def test_a_repeated_command_gets_its_outcome_even_after_it_has_expired(lab: Lab) -> None:
     command = lab.appending(("s", ANY, events(1)))
     first = lab.send(command)[0]
     sent = lab.entries[-1].commands[0]

@@ -180,7 +180,7 @@ def test_hiding_paths_keeps_the_rest_of_a_message(
         assert paths.text(before, seven) == after
 
 
-def test_key_files_are_not_named(
+def test_errors_hide_the_paths_of_key_files(
     database: Any, tenant: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = tmp_path / "data" / "secrets"

@@ -128,7 +128,7 @@ class InFlight:
     def receive(self, events: Iterable[DeliveredEvent], claimed: float, number: int) -> None:
         """Add the events of a committed claim, which was created at `claimed` (monotonic).
 
-        `number` is that of the claim's batch. An event is returned if another thread has given up
+        `number` identifies the claim's batch. An event is returned if another thread has given up
         an earlier event of its stream since then.
         """
         deliveries = sorted(events, key=lambda event: event.position)

@@ -35,7 +35,7 @@ def _complete_command(context: click.Context, _: click.Parameter, word: str) -> 
 def schema(command: tuple[str, ...]) -> None:
     """Print the JSON Schema of what COMMAND prints with --json.
 
-    The schema is that of one document. Commands with many results print one document per line.
+    The schema describes one document. Commands with many results print one document per line.
 
     \b
     pyesdb schema store list

@@ -2,7 +2,7 @@
 
 JetStream deletes a new stream if one of its servers fails to create a replica, for example because
 a disk is full. JetStream may do so up to 5 s after the creation, when the stream is already in use.
-`lost_shared_streams` does the same for the many periods of a shared stream.
+`lost_shared_streams` handles the many periods of a shared stream.
 
 Invariants:
 - The end is recorded only after every node has abandoned the stream.

@@ -9,7 +9,7 @@ A *guest* is a running node that the others do not count as a member: it is join
 Invariants:
 - A guest gets no store replica and no log replica.
 - While `differences` is not empty, no erasure is confirmed and no unknown server is removed.
-- A node asks for other members only if its `--nodes` differs from that of its previous start.
+- A node asks for other members only if its `--nodes` has changed since its previous start.
 """
 
 from __future__ import annotations

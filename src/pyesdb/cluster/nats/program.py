@@ -22,13 +22,13 @@ _REMEDY = (
 )
 
 
-def find_program(given: str | os.PathLike[str] | None = None) -> tuple[Path, str]:
+def find_program(configured: str | os.PathLike[str] | None = None) -> tuple[Path, str]:
     """Return the path and the version of nats-server.
 
-    Uses `given`, or else PYESDB_NATS_SERVER, or else an installed nats-server. Raises InvalidConfig
+    Uses `configured`, else PYESDB_NATS_SERVER, else an installed nats-server. Raises InvalidConfig
     if the program is missing or too old.
     """
-    path = _find_executable(given)
+    path = _find_executable(configured)
     try:
         result = subprocess.run(
             [path, "--version"], capture_output=True, text=True, timeout=30, check=False

@@ -2,7 +2,7 @@
 
 SQLite leaves removed rows in free pages, between the rows of other pages, and in the write-ahead
 log. So the file is rewritten: `VACUUM INTO` writes a compact temporary copy, and SQLite's online
-backup writes the copy's pages over those of the store in one transaction. Readers keep their
+backup writes the copy's pages over the store's pages in one transaction. Readers keep their
 snapshot, and writers wait. A crash leaves the old or the new content. The file is not replaced, so
 other processes can keep it open, even if they run another version of PyESDB.
 

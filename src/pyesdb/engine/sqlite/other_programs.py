@@ -92,11 +92,11 @@ def has_checksums(path: Path) -> bool:
         return pages.has_checksums_enabled(_read_page(file, _SMALLEST_PAGE, 1))
 
 
-def write_checksums(path: Path, found: Mapping[int, Mismatch]) -> None:
+def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
     """Write correct checksums into pages that are unchanged since `find_mismatches`. Durable."""
     with typed_errors(path), _open_raw_file(path, "", _WRITE) as file:
         size, _ = pages.read_sizes(file)
-        for number, page in found.items():
+        for number, page in mismatches.items():
             with in_sqlite():
                 if _digest(_read_page(file, size, number)) == page.digest:
                     file.xWrite(_CHECKSUM.pack(*page.sums), number * size - CHECKSUM_BYTES)

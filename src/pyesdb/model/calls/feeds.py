@@ -62,7 +62,7 @@ class Credit(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FedSubscription(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Starts or stops the feed's claims in one subscription. `index` is that of its `Credit`."""
+    """Starts or stops the feed's claims in one subscription. `index` identifies its `Credit`."""
 
     store_id: str
     incarnation: int

@@ -12,7 +12,7 @@ from pyesdb.model.versions import expected_of, version_of
 class Appended(msgspec.Struct, frozen=True, array_like=True, tag="a", gc=False):
     """Per stream: (stream id, count, last version, last position); -1 if there is none.
 
-    `duplicate` is set if the result is that of an earlier call. The flag is never recorded.
+    `duplicate` is set if the result comes from an earlier call. The flag is never recorded.
     """
 
     results: tuple[tuple[int, int, int, int], ...]

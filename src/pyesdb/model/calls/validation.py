@@ -173,7 +173,7 @@ def _check_first_versions(parts: tuple[c.StreamAppend, ...], begins: tuple[str, 
     for name in begins:
         part = first_parts.pop(name, None)
         if part is None or not part.events:
-            raise RequestError("A stream that begins at a version must begin with events.")
+            raise RequestError("An append with `first_version` needs at least one event.")
         _check_int(part.expected + 1, "first_version", most=limits.FIRST_VERSION_MAX)
 
 

@@ -75,7 +75,7 @@ class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
 
 class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A worker's work in one store. The order of the plans is that of its `WorkerIdentity`."""
+    """A worker's work in one store. The plans are ordered as in its `WorkerIdentity`."""
 
     store_id: _Label
     incarnation: int

@@ -119,7 +119,7 @@ class Http2Connection(asyncio.Protocol):
         self.calls: dict[int, tuple[Call, asyncio.Task[None]]] = {}
         self._is_admitted = self._is_flush_due = False
         self._last_stream_id: int | None = None
-        """Set once the client was told to use another connection for further calls."""
+        """Set once the server has asked the client to use another connection for further calls."""
         self._frames = _FrameCounter()
         self._unparsed = b""
         self._unflushed = self._window_used = 0

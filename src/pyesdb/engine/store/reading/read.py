@@ -241,7 +241,7 @@ class Read(RetryableRead):
     is_done: bool
     """Whether there are no more pages."""
     _source: Source
-    _left: int | None
+    _remaining: int | None
     _backwards: bool
     _low: int
     _high: int
@@ -259,7 +259,7 @@ class Read(RetryableRead):
     @property
     def head(self) -> int:
         """The position up to which the read has examined the store."""
-        if self._left is None or self._backwards or (self.is_done and self._left > 0):
+        if self._remaining is None or self._backwards or (self.is_done and self._remaining > 0):
             return self._head
         return self._last
 
@@ -272,11 +272,11 @@ class Read(RetryableRead):
         if self.is_done:
             return None
         version = -1 if self._version is StreamState.NO_STREAM else self._version
-        fields = self._low, 0, self._head, self._left, self._last, self._page
+        fields = self._low, 0, self._head, self._remaining, self._last, self._page
         return q.ReadState(*fields, int(version))  # pyright: ignore[reportArgumentType]
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
-        self._low, self._head, self._left = state.low, state.head, state.left
+        self._low, self._head, self._remaining = state.low, state.head, state.left
         self._last, self._page = state.last, state.page
         self._version = version_of(state.version)
 
@@ -312,20 +312,24 @@ class Read(RetryableRead):
         page = self._fetch_rows(reader, self._row_limit(), _ROWS)
         events = self._filter_events(self._build_events(reader, page.rows))
         self._adapt_page_size(page.size)
-        if self._left is not None:
-            events = events[: self._left]
+        if self._remaining is not None:
+            events = events[: self._remaining]
         if events:
             self._count_returned(len(events), events[-1].position)
         return events
 
     def _row_limit(self) -> int:
-        return self._page if self._left is None or self._filtered else min(self._page, self._left)
+        return (
+            self._page
+            if self._remaining is None or self._filtered
+            else min(self._page, self._remaining)
+        )
 
     def _count_returned(self, count: int, last: int) -> None:
         self._last = last
-        if self._left is not None:
-            self._left -= count
-            self.is_done = self.is_done or self._left == 0
+        if self._remaining is not None:
+            self._remaining -= count
+            self.is_done = self.is_done or self._remaining == 0
 
     def suits_columns(self) -> bool:
         """Whether the next piece may have many events, none of which Python must examine."""
@@ -397,7 +401,7 @@ class StreamRead(Read):
         self._source = source
         self._query = query
         self._stream = query.stream
-        self._left = query.limit
+        self._remaining = query.limit
         self._backwards = query.backwards
         self._low = query.first or 0
         self._high = POSITION_MAX if query.last is None else query.last
@@ -417,9 +421,9 @@ class StreamRead(Read):
         simple = query.last is None and query.until is None and query.until_time is None
         if simple and self._page == _FIRST_PAGE_ROWS:
             if self._backwards:
-                if self._left is not None and 0 < self._left <= _FIRST_PAGE_ROWS:
-                    return self._open_backwards(reader, self._left)
-            elif self._left is None:
+                if self._remaining is not None and 0 < self._remaining <= _FIRST_PAGE_ROWS:
+                    return self._open_backwards(reader, self._remaining)
+            elif self._remaining is None:
                 return self._open_forwards(reader)
         return super()._open(reader)
 
@@ -520,7 +524,7 @@ class AllRead(Read):
         self._page = max(1, page)
         self._query = query
         self._selector = query.select
-        self._left = query.limit
+        self._remaining = query.limit
         self._backwards = query.backwards
         self._low = self._last = query.after
         self._high = 0

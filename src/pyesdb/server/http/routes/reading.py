@@ -380,7 +380,7 @@ async def read_store(request: Request, query: FilteredRead) -> Response:
     errors=[e.InvalidSelector],
 )
 async def read_selected(request: Request, query: StoreRead, body: ReadBody) -> Response:
-    """Read the events that a selector matches. The answer is that of `GET /events`."""
+    """Read the events that a selector matches. The answer is the same as for `GET /events`."""
     return await _read_store(request, query, await request.read(lambda _: to_selector(body.select)))
 
 
