@@ -14,7 +14,7 @@ from math import inf
 from typing import Any
 
 import pyesdb
-from pyesdb.projections import Projection, turn
+from pyesdb.projections import Projection, worker_turn
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
@@ -30,7 +30,7 @@ def change_of(store: pyesdb.Store, head: int) -> StoreChange:
 
 def main(target: str, action: str) -> None:
     warnings.simplefilter("ignore", DeprecationWarning)  # forking with threads
-    turn.BLOCKED_S = 600  # on a busy machine, waiting for a child must not look like a lock
+    worker_turn.BLOCKED_S = 600  # on a busy machine, waiting for a child must not look like a lock
     seen = Projection("seen")
     seen.setup(lambda tx: tx.execute("CREATE TABLE IF NOT EXISTS seen (store TEXT, position INT)"))
 
