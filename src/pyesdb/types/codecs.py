@@ -5,7 +5,7 @@ current one.
 """
 
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -16,9 +16,7 @@ from pyesdb.model.fingerprints import digest, of_shape, of_value
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.pydantic_models import build_decoder, supports_by_name
 from pyesdb.types.comparing import find_difference
-
-Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
-_SCALARS = (str, int, type(None), msgspec.Raw)
+from pyesdb.types.upcasting import Upcaster, upcast_data
 
 
 class NoCodec(Exception):
@@ -48,11 +46,6 @@ def read_schema_version(metadata: bytes) -> int | None:
     if version < 1:
         raise InvalidEvent(f"schema_version in the metadata must be at least 1, not {version}.")
     return version
-
-
-def function_name(function: object) -> str:
-    """Return the name of a function, for messages."""
-    return str(getattr(function, "__qualname__", repr(function)))
 
 
 class Codec:
@@ -86,7 +79,7 @@ class Codec:
         try:
             data = event.data
             if stored_version < self.version:
-                data = self._upcast(data, stored_version)
+                data = upcast_data(data, self._chain, stored_version)
             return self._decode(data)
         except Exception as error:  # upcasters and validators of the user may raise anything
             raise self._read_error(event, stored_version, error) from error
@@ -138,19 +131,6 @@ class Codec:
                 "code, or register the newer class. The event's data is in event.data",
             )
         return version
-
-    def _upcast(self, data: bytes, stored_version: int) -> bytes:
-        """Upcast the data and encode it again, so that old and current data are decoded alike."""
-        numbers = ExactNumberCodec()
-        document: Any = numbers.decode(data)
-        if not isinstance(document, dict):
-            raise TypeError(f"upcasters take a JSON object, not a {type(document).__name__}")
-        for upcaster in self._chain[stored_version - 1 :]:
-            document = upcaster(document)  # pyright: ignore[reportUnknownArgumentType]
-            if not isinstance(document, dict):
-                kind = type(document).__name__
-                raise TypeError(f"upcaster {function_name(upcaster)} returned a {kind}, not a dict")
-        return numbers.encode(document, "the result of the upcasters")
 
     def _read_error(
         self, event: RecordedEvent, stored_version: int | None, error: Exception
@@ -230,44 +210,3 @@ def _schema_hook(cls: type) -> dict[str, object]:
     if kind_of(cls) != "pydantic":
         raise TypeError(f"it has a field of type {name_of(cls)}, which has no JSON representation")
     return {"type": "object"}
-
-
-class ExactNumberCodec:
-    """Decodes one document, and encodes the upcasters' result.
-
-    Upcasters get plain floats, which every library accepts. A float that is still the same object
-    afterwards was not computed, so it is written as it was stored: 10.50, not 10.5.
-    """
-
-    def __init__(self) -> None:
-        self._originals: dict[int, tuple[float, str]] = {}
-        """Floats whose text would change, by `id()`. Holding each float prevents id reuse."""
-
-    def decode(self, data: bytes) -> Any:
-        """Decode the document, with plain floats. Raises msgspec.DecodeError."""
-        return msgspec.json.Decoder(float_hook=self._parse_float).decode(data)
-
-    def encode(self, document: Any, what: str) -> bytes:
-        """Encode a document, with the stored digits of its floats. Raises InvalidEvent."""
-        return encoding.encode(
-            self._restore_digits(document, what) if self._originals else document, what
-        )
-
-    def _parse_float(self, text: str) -> float:
-        number = float(text)
-        if repr(number) != text:
-            self._originals[id(number)] = number, text
-        return number
-
-    def _restore_digits(self, value: object, what: str) -> object:
-        if isinstance(value, float):
-            stored = self._originals.get(id(value))
-            return value if stored is None else msgspec.Raw(stored[1])
-        if isinstance(value, _SCALARS):
-            return value
-        if isinstance(value, dict):
-            pairs = cast("dict[object, object]", value).items()
-            return {key: self._restore_digits(part, what) for key, part in pairs}
-        if isinstance(value, (list, tuple)):
-            return [self._restore_digits(part, what) for part in cast("list[object]", value)]
-        return self._restore_digits(encoding.to_builtins(value, what), what)
