@@ -21,6 +21,7 @@ from typing import Any
 
 import pytest
 
+from pyesdb.cli.preloading import preload
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.signals import HANGUP
 from tests.support import targets
@@ -33,6 +34,8 @@ from tests.support.machine.plugin import (  # noqa: F401  (a hook, and a fixture
 from tests.support.options import absent
 from tests.support.replicated.nodes import replicate
 from tests.support.targets import CLUSTER, FACES, KINDS, REPLICATED, TARGETS
+
+preload()  # a module that is first imported under a monkeypatch would keep the patched name
 
 # `make test &` and `nohup make test` ignore these signals, in all child processes as well
 for ignored in (signal.SIGINT, *HANGUP):

@@ -5,8 +5,8 @@ The arguments are the usual command of the node: python -m pyesdb.cli serve ...
 
 import sys
 from collections.abc import Callable
-from importlib import import_module
 
+from pyesdb.cli.preloading import preload
 from pyesdb.engine.machine.state import MACHINE_VERSION as TODAY
 
 LATER = TODAY + 1
@@ -15,8 +15,7 @@ LATER = TODAY + 1
 def know_later(assign: Callable[[object, str, int], None]) -> None:
     """Change the version in all modules that have imported it."""
     # A test could not undo the change in a module that is imported later.
-    for name in "embedded.database", "engine.store.offline.unpacking":
-        import_module(f"pyesdb.{name}")
+    preload()
     for name, module in list(sys.modules.items()):
         if name.startswith("pyesdb.") and "MACHINE_VERSION" in vars(module):
             assign(module, "MACHINE_VERSION", LATER)

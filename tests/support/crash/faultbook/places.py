@@ -247,7 +247,7 @@ def no_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-@entry("The process has no file descriptor left", *[r"Unavailable: .*ulimit -n"] * 3)
+@entry("The process has no file descriptor left", *[r"Unavailable: .*ulimit -n"] * 4)
 def descriptors(scene: Scene) -> None:
     scene.reopen()
     scene.db.store(HURT)
