@@ -59,7 +59,7 @@ class Given(Generic[S]):
         self.state = state
 
     def when(self, decide: Callable[[S], object]) -> "When":
-        """Run a decision on the state. object error is kept for `When.then` or `When.raises`.
+        """Run a decision on the state. Any error is kept for `When.then` or `When.raises`.
 
         Args:
             decide: Called with the state. It may be a coroutine function.

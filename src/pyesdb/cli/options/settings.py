@@ -222,7 +222,7 @@ def setting_options(command: F) -> F:
         expose_value=False,
         callback=_on_set,
         metavar="KEY=VALUE",
-        help="object setting by its name; null or none resets it to its inherited value.",
+        help="Any setting by its name; null or none resets it to its inherited value.",
     )(command)
     for setting in reversed(TABLE):
         command = _setting_option(setting)(command)
