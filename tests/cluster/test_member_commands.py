@@ -14,6 +14,7 @@ from tests.support.cli.fixtures import run_here
 from tests.support.cluster.monitoring import monitor_of
 from tests.support.cluster.ports import free_ports
 from tests.support.cluster.serving import Node, wait_until_healthy
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.usefixtures("program"), pytest.mark.release, pytest.mark.timeout(300)]
 
@@ -65,5 +66,8 @@ def test_a_node_is_added_and_then_removed_through_its_own_address(
     group = (monitor_of(shop / "a" / "data").ask("/jsz") or {})["meta_cluster"]
     assert group["cluster_size"] == 3
     assert nodes["d"].process.wait() == 2
+    for change in "a, b, c to a, b, c, d", "a, b, c, d to a, b, c":
+        line = f"Changed the members of the cluster from {change} in "
+        until(lambda line=line: line in nodes["b"].said)
     assert f'nodes = "{three}"' in (shop / "b" / "pyesdb.toml").read_text()
     assert run_here("cluster", "remove", "d").code == 0

@@ -753,7 +753,7 @@ def test_a_snapshot_that_fails_does_not_fail_the_command(
         handled = own_store.handle(decider, "s", lambda state: sold(0), snapshot_every=1)
     assert handled.result.version == 0
     assert own_store.list_snapshots() == []
-    assert "No snapshot was stored for stream 's' at version 0" in caplog.text
+    assert "No snapshot was stored for the stream of the event at position 1" in caplog.text
 
 
 def test_an_existing_snapshot_does_not_fail_the_command(

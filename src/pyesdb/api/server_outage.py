@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pyesdb.api.backend import RunningStore
 from pyesdb.model.errors import DeadlineExceeded
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import client_logger as logger
 
 
 class OutageLogger:

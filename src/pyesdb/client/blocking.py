@@ -26,7 +26,7 @@ from pyesdb.client.link import GRACE_S, Link, OutgoingCall
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import HistoryChanged, PyesdbError, Unavailable
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error

@@ -37,7 +37,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.platform.forks import fork_mark
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.runtime.telemetry.tracing import trace_context
 from pyesdb.wire import messages as m
 from pyesdb.wire.errors import decode_error

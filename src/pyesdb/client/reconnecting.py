@@ -17,7 +17,7 @@ from pyesdb.client.handshake import Dialer, HostPort
 from pyesdb.model.errors import ConnectionLost, DatabaseClosed, PyesdbError
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.threads import start_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.wire import messages as m
 from pyesdb.wire import transports
 from pyesdb.wire.errors import decode_error

@@ -11,7 +11,7 @@ from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.results import CertificateState
 from pyesdb.platform.files import remove_file
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 from pyesdb.wire.certificates import ValidCertificate, check_for_nodes, expiry_warning, has_expired
 
 RETRY_S = 10.0

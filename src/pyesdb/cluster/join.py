@@ -70,7 +70,7 @@ from pyesdb.engine.node import directory
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.errors import typed_errors
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 FORMING_S = 600.0
 """How long a new node waits for the others."""

@@ -26,7 +26,7 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.concurrency.threads import start_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 T = TypeVar("T")
 _TIMEOUT_S = 15.0
@@ -114,7 +114,7 @@ class Peers:
                     store.catch_up(timeout_s)
                     return store.ask(Progress(), timeout_s).applied
             except PyesdbError as error:
-                logger.info("Store %s cannot catch up on %s: %s", store_id, member, error)
+                logger.debug("Store %s cannot catch up on %s: %s", store_id, member, error)
         return None
 
     def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:

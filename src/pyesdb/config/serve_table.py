@@ -13,8 +13,9 @@ from pyesdb.config.settings import SETTINGS, explain_unknown
 from pyesdb.model.errors import InvalidConfig
 
 SERVE = "serve"
+LOG_LEVELS = "debug", "info", "warning", "error"
 
-Kind = Literal["path", "text", "list of text", "port", "int", "bool", "log format"]
+Kind = Literal["path", "text", "list of text", "port", "int", "bool", "log format", "log level"]
 
 KINDS: dict[str, Kind] = {
     "data": "path",
@@ -27,6 +28,7 @@ KINDS: dict[str, Kind] = {
     "allow_origin": "list of text",
     "insecure": "bool",
     "log": "log format",
+    "log_level": "log level",
     "database": "text",
     "admin_token_file": "path",
     "cluster": "text",
@@ -46,6 +48,7 @@ _EXPECTED: dict[Kind, str] = {
     "int": "a whole number",
     "bool": "true or false",
     "log format": '"text" or "json"',
+    "log level": '"debug", "info", "warning" or "error"',
 }
 
 
@@ -81,3 +84,5 @@ def _is_valid(kind: Kind, value: object) -> bool:
             return isinstance(value, bool)
         case "log format":
             return value in ("text", "json")
+        case "log level":
+            return value in LOG_LEVELS

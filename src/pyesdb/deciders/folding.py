@@ -47,7 +47,7 @@ class Fold(Generic[S]):
         try:
             self.state = codec.state(snapshot)
         except RequestError as error:
-            logger.warning("Snapshot of %r is ignored: %s", snapshot.stream, error)
+            logger.warning("A snapshot of %r is ignored: %s", snapshot.source, error)
             return False
         self.base = snapshot.version
         self.source = snapshot.source
@@ -70,21 +70,20 @@ class Fold(Generic[S]):
         if usable is not None:
             if usable.source in codec.legacy_sources:
                 logger.warning(
-                    "The state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
+                    "A state of %r starts from a snapshot of pyesdb 0.1.0 at version %d, because "
                     "the events before version %d are gone: this snapshot does not record its "
                     "event types and its initial state.",
-                    usable.stream,
+                    usable.source,
                     usable.version,
                     first,
                 )
             return usable.source
         if outdated := next((s for s in candidates if codec.is_namesake(s)), None):
             logger.warning(
-                "The state of %r is computed from its events from version %d on: those before are "
+                "A state is computed from its events from version %d on: those before are "
                 "gone, and the snapshot %r at version %d was computed with another evolve, "
                 "initial state or other event types than the current ones (Decider(version=...) "
                 "keeps snapshots in use while code changes).",
-                outdated.stream,
                 first,
                 outdated.source,
                 outdated.version,

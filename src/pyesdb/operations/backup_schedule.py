@@ -16,10 +16,17 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.sqlite.backup_format import read_manifest
 from pyesdb.operations import stale_backups
 from pyesdb.operations.backup_files import backups_in, parse_start_time
-from pyesdb.operations.backups import back_up_one, record_catalog, rotate_erased
+from pyesdb.operations.backups import (
+    BACKED_UP,
+    back_up_one,
+    count_backup,
+    record_catalog,
+    rotate_erased,
+)
 from pyesdb.runtime.concurrency.background import in_background
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import Summary
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 CHECK_S = 60.0
 """How often to check for stores that are due."""
@@ -63,23 +70,23 @@ class BackupSchedule:
         for store_id in set(self.newest).difference(stores):
             self.newest.pop(store_id, None)
         attempted: list[str] = []
-        for store_id, info in stores.items():
-            if self._stop.is_set() or self._due[info.incarnation] > now_us() / 1e6:
-                continue
-            with node_of(self._db).open_stores.visit(store_id, keep_if_used=False):
-                row, _ = back_up_one(
-                    self._db, self._directory, store_id, self._keep, self._check_running
-                )
-            attempted.append(store_id)
-            if row.error:
-                logger.error("The backup of store %s failed: %s", store_id, row.error)
-            if row.info is None or row.info.stale:
-                self._due[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
-            else:
-                self.newest[store_id] = parse_start_time(Path(row.info.path))
-                self._due[info.incarnation] = self.newest[store_id] + self._every_s
-        if attempted:
-            logger.info("%d stores were due for a backup.", len(attempted))
+        with Summary(logger, BACKED_UP, self._directory) as summary:
+            for store_id, info in stores.items():
+                if self._stop.is_set() or self._due[info.incarnation] > now_us() / 1e6:
+                    continue
+                with node_of(self._db).open_stores.visit(store_id, keep_if_used=False):
+                    row, _ = back_up_one(
+                        self._db, self._directory, store_id, self._keep, self._check_running
+                    )
+                attempted.append(store_id)
+                count_backup(summary, row)
+                if row.error:
+                    logger.error("The backup of store %s failed: %s", store_id, row.error)
+                if row.info is None or row.info.stale:
+                    self._due[info.incarnation] = now_us() / 1e6 + min(RETRY_S, self._every_s)
+                else:
+                    self.newest[store_id] = parse_start_time(Path(row.info.path))
+                    self._due[info.incarnation] = self.newest[store_id] + self._every_s
         self._record_catalog(always=bool(attempted))
         try:
             rotate_erased(self._directory, self._keep, set(stores), self._every_s)

@@ -5,6 +5,7 @@ the bucket was read and has nothing to restore.
 """
 
 import os
+import time
 from collections.abc import Callable
 from itertools import count
 
@@ -26,7 +27,8 @@ from pyesdb.model.catalog_summary import TokenDigest
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.operations import restore_records
 from pyesdb.operations.bucket_restore import RestoreReport, restore_database
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import backup_logger as logger
+from pyesdb.runtime.telemetry.log import log_done
 
 
 def restore_if_empty(
@@ -54,7 +56,7 @@ def restore_if_empty(
     Raises:
         RequestError: Several databases could be meant, so `database` must name one.
     """
-    node = node_of(db)
+    began, node = time.monotonic(), node_of(db)
     node.check_writable()
     restore = read_state(node).restore
     if restore is not None and restore.is_resumable:
@@ -74,9 +76,8 @@ def restore_if_empty(
     if failures:
         raise next(iter(failures.values()))
     written = report.written.isoformat(timespec="seconds")
-    logger.info(
-        "Database %s is restored. Its backup was last written %s.", folder.database, written
-    )
+    text = "Restored database %s, whose backup was last written %s,"
+    log_done(logger, began, text, folder.database, written, stores=len(report.stores))
     return report
 
 

@@ -17,7 +17,7 @@ from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in,
 from pyesdb.operations.stale_backups import delete_unused_marks
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 MARK = ".erased"
 

@@ -15,7 +15,8 @@ from pyesdb.engine.node.scavenging import is_worthwhile, scavenge
 from pyesdb.runtime.concurrency.background import run_periodic
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import Summary
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 CHECK_S = 10.0
 """How often to check whether a round is due."""
@@ -58,27 +59,28 @@ class ScavengeSchedule:
             self._backoff.reset()
         failed, self._failed = self._failed, set()
         scavenged_ids: list[str] = []
-        for info in stores:
-            has_failed = info.incarnation in failed
-            is_due = has_failed or (is_round and self._is_own(info.incarnation))
-            if info.status == pyesdb.StoreStatus.FROZEN or not is_due:
-                continue
-            try:
-                with node_of(self._db).open_stores.visit(info.store_id, keep_if_used=False):
-                    if self._scavenge(info.store_id, has_failed=has_failed):
-                        scavenged_ids.append(info.store_id)
-            except pyesdb.DatabaseClosed:
-                raise
-            except pyesdb.PyesdbError as error:
-                logger.error("The scavenge of store %s failed: %s", info.store_id, error)
-                self._failed.add(info.incarnation)
+        with Summary(logger, "Scavenged %s") as summary:
+            for info in stores:
+                has_failed = info.incarnation in failed
+                is_due = has_failed or (is_round and self._is_own(info.incarnation))
+                if info.status == pyesdb.StoreStatus.FROZEN or not is_due:
+                    continue
+                try:
+                    with node_of(self._db).open_stores.visit(info.store_id, keep_if_used=False):
+                        if self._scavenge(info.store_id, summary, has_failed=has_failed):
+                            scavenged_ids.append(info.store_id)
+                except pyesdb.DatabaseClosed:
+                    raise
+                except pyesdb.PyesdbError as error:
+                    logger.error("The scavenge of store %s failed: %s", info.store_id, error)
+                    self._failed.add(info.incarnation)
         self._retry_at = now_us() / 1e6 + self._backoff.take()
         return scavenged_ids
 
     def _current_round(self) -> int:
         return int(now_us() / 1e6 // self._every_s)
 
-    def _scavenge(self, store_id: str, *, has_failed: bool) -> bool:
+    def _scavenge(self, store_id: str, summary: Summary, *, has_failed: bool) -> bool:
         """Scavenge a store. After a failure, a cluster's log may keep events the file lacks."""
         self._check_running()
         node = node_of(self._db)
@@ -89,7 +91,7 @@ class ScavengeSchedule:
         result = scavenge(
             node, runtime, limit_s, None, self._check_running, rewrite=None, is_scheduled=True
         )
-        logger.info("Scavenged store %s: %d events removed", store_id, result.events)
+        summary.add(store_id, events=result.events, unfinished=not result.erased)
         periods = node.periods if result.kept_by_cluster else None
         # Age retires a shared stream, so repeating the scavenge would gain nothing there.
         if periods and periods.is_on and not periods.records.traced_streams(runtime.incarnation):

@@ -10,7 +10,7 @@ from queue import Empty, SimpleQueue
 import pyesdb
 from pyesdb.operations.webhooks import Endpoint, EndpointBusy, EndpointGone
 from pyesdb.platform.signals import wait_interruptibly
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 
 _RECONNECT_S = 1.0
 

@@ -33,7 +33,7 @@ def handler_error(
     projection: str, event: pyesdb.RecordedEvent, error: BaseException, hint: str
 ) -> HandlerFailed:
     """Build the error for an event whose handler raised `error`."""
-    where = f"event {event.position} ({event.type}, {event.stream!r} version {event.version})"
+    where = f"event {event.position} ({event.type})"
     cause = f"{type(error).__name__}: {error}".rstrip(".")
     return HandlerFailed(
         f"Projection {projection!r} failed at {where} of store {event.store!r}: {cause}"

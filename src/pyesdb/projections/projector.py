@@ -25,6 +25,7 @@ from pyesdb.projections.setups import SetupAttempts
 from pyesdb.projections.status import ProjectionStatus
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.blocking import result_of, run_inline
+from pyesdb.runtime.telemetry.log import log_done
 from pyesdb.runtime.telemetry.spans import bookkeeping, process_span
 
 log = logging.getLogger(__name__)
@@ -145,6 +146,7 @@ class ProjectorCall(ModelAccess):
         A running projector continues after the rebuild: see `_reclaim`.
         """
         self._declared.reset_hook()  # raises RequestError if there is none
+        began = time.monotonic()
         self._checkpoint.owner = REBUILD_PREFIX + self._checkpoint.owner
         async with self._as_owner(rebuilding=True):
             stats = await self._origin.stats()
@@ -160,7 +162,8 @@ class ProjectorCall(ModelAccess):
             if not committed:
                 raise self._rebuild_stopped_error()
             self._position = head
-            log.info("Projection %r of %r was rebuilt to %d.", self._name, self._origin.id, head)
+            text, store_id = "Rebuilt the rows of store %s in projection %r", self._origin.id
+            log_done(log, began, text, store_id, self._name, store=store_id, position=head)
             if stats.events < head:
                 log.warning(
                     "Projection %r of store %r was rebuilt without %d of its %d events, which a "
@@ -489,7 +492,7 @@ class ProjectorCall(ModelAccess):
                     if isinstance(error, HandlerFailed):
                         await self._record_failure("events", error, self._position)
                     raise
-                log.info("Projection %r of %r is retrying: %s", self._name, self._origin.id, error)
+                log.debug("Projection %r of %r is retrying: %s", self._name, self._origin.id, error)
             else:
                 return
 

@@ -351,7 +351,7 @@ class ProjectionTurn:
                 else:
                     store.fail(error)
                 return
-        log.info("Projection %r continues store by store: %s", self._name, error)
+        log.debug("Projection %r continues store by store: %s", self._name, error)
         for store in stores:
             store.is_alone = True
 
@@ -594,7 +594,7 @@ class ProjectionTurn:
                 if not retries_left or self._stopped or not is_retryable_conflict(error):
                     raise
                 store_id = stores[0].change.store_id
-                log.info("Projection %r of %r is retrying: %s", self._name, store_id, error)
+                log.debug("Projection %r of %r is retrying: %s", self._name, store_id, error)
             else:
                 return
 

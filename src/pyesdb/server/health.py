@@ -17,7 +17,7 @@ from pyesdb.engine.store.reading import answers
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError
 from pyesdb.model.health import NodeHealth
 from pyesdb.model.names import SYSTEM
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 
 FRESH_S = 1.0
 """How long the result of a check is cached."""

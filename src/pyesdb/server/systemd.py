@@ -3,7 +3,7 @@
 import os
 
 from pyesdb.platform.sockets import send_datagram
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 
 
 def notify(state: str) -> None:

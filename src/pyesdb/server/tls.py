@@ -6,7 +6,7 @@ from typing import Any
 
 from pyesdb.model.errors import RequestError
 from pyesdb.model.results import CertificateState
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.wire.certificates import ValidCertificate, expiry_warning
 
 

@@ -19,7 +19,7 @@ from queue import SimpleQueue
 from pyesdb.api.handler_outage import stray_cancellation_error
 from pyesdb.model.errors import DeadlineExceeded
 from pyesdb.runtime.concurrency.threads import spawn_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.jobs import Job
 from pyesdb.worker.status import Turn
 

@@ -19,7 +19,7 @@ from pyesdb.model.errors import DeadlineExceeded, PyesdbError, RequestError
 from pyesdb.model.subscriptions import DeliveredEvent
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.runtime.telemetry.spans import fail_current_span, process_span
 from pyesdb.worker import schedule
 from pyesdb.worker.batching import BatchHistory, choose_events
@@ -313,7 +313,9 @@ class ConsumerTurns:
         self, job: ConsumerJob, source: Source, event: DeliveredEvent, error: Exception
     ) -> None:
         reason = self._fail(job, [event], error).error
-        logger.warning("Consumer %r failed to handle %r: %s", job.plan.name, event, error)
+        text = "Consumer %r failed to handle event %d of store %r: %s"
+        extra = {"store": event.store, "position": event.position}
+        logger.warning(text, job.plan.name, event.position, event.store, error, extra=extra)
         source.nack(event, "retry", reason, retry_after_s(event.attempt))
 
     def _postpone(self, source: Source, event: DeliveredEvent, blocker: ActiveTurn) -> None:

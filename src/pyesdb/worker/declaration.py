@@ -25,6 +25,7 @@ from pyesdb.model.selectors import ClassSelector
 from pyesdb.model.subscriptions import Rules, check_int_setting, check_replaces
 from pyesdb.model.typed_event import TypedEvent
 from pyesdb.projections.declaration import B1, B2, B3, B4, BaseProjection
+from pyesdb.projections.status import ProjectionStatus
 from pyesdb.projections.target import Target, read_model
 from pyesdb.runtime.concurrency.blocking import result_of
 
@@ -112,10 +113,10 @@ class ProjectionPlan:
         """Return a store's progress. The store must belong to the same API as the projection."""
         return await result_of(self.projection.status(store, self.into(store.id)))
 
-    async def rebuild(self, store: Any, target: Target, *, is_set_up: bool) -> None:
+    async def rebuild(self, store: Any, target: Target, *, is_set_up: bool) -> ProjectionStatus:
         """Rebuild a store, which must belong to the same API as the projection."""
         projection = self.projection.resuming() if is_set_up else self.projection
-        await result_of(projection.rebuild(store, target))
+        return await result_of(projection.rebuild(store, target))
 
 
 Plan = ConsumerPlan | ProjectionPlan

@@ -14,7 +14,7 @@ from math import inf
 
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker import detaching
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.jobs import ActiveTurn, ConsumerJob, Source

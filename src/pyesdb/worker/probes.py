@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from pyesdb.model.errors import RequestError
 from pyesdb.runtime.concurrency.threads import spawn_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker import calls
 from pyesdb.worker.base import BaseWorker
 

@@ -7,7 +7,8 @@ from pyesdb.model.names import check_store_id
 from pyesdb.projections import ProjectionSuperseded
 from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import Summary
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores import OnProgress, StoreWalk, to_summary
 from pyesdb.worker.declaration import Declaration, ProjectionPlan
 from pyesdb.worker.lag import list_frozen, needs_rebuild, to_store_lag
@@ -47,14 +48,16 @@ async def rebuild_stores(
         nonlocal set_up
         target, previous, set_up = plan.into(store.id), set_up, None
         is_set_up = previous is not None and target == previous
-        await plan.rebuild(store, target, is_set_up=is_set_up)
+        status = await plan.rebuild(store, target, is_set_up=is_set_up)
+        summary.add(store.id, status.position)
         set_up = target
         if only is None and store.id not in checkpoints:  # list a shared read model once
             checkpoints.update(await result_of(plan.projection.stores(target)))
 
-    errors = await walk.run(
-        selected, rebuild, keep_going=keep_going, what="The rebuild", on_progress=on_progress
-    )
+    with Summary(logger, "Rebuilt the rows of %s in projection %r", name) as summary:
+        errors = await walk.run(
+            selected, rebuild, keep_going=keep_going, what="The rebuild", on_progress=on_progress
+        )
     if errors := dict(sorted((unchecked | errors).items())):
         total = len(selected) + len(unchecked)
         raise to_summary(f"The rebuild of projection {name!r}", errors, total)

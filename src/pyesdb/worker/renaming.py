@@ -10,7 +10,7 @@ from pyesdb.model.errors import SubscriptionAlreadyExists
 from pyesdb.model.selectors import ClassSelector, Selector, added_types, select
 from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.declaration import ConsumerPlan
 
 

@@ -14,7 +14,7 @@ from pyesdb.model.subscriptions import SubscriptionInfo
 from pyesdb.model.wording import plural
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.all_stores import OnProgress, StoreWalk, to_summary
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.deploys import find_subscription

@@ -18,7 +18,7 @@ from pyesdb.model.context_metadata import ContextMetadata, to_context
 from pyesdb.model.events import cause_metadata
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.concurrency.blocking import result_of
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.declaration import Declaration
 from pyesdb.worker.jobs import Job, Tenant
 

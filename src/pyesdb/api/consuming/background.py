@@ -23,7 +23,7 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.timer import timer
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 
 RETRY_S, RETRY_MAX_S = 1.0, 10.0
 """The first and the maximum pause after an error. The pause doubles with each error."""

@@ -26,7 +26,7 @@ from pyesdb.model.subscriptions import DeliveredEvent, Kept, check_share
 from pyesdb.platform.signals import wait_interruptibly
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.signals import SyncWaiter
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.runtime.telemetry.spans import NO_SPAN, process_span
 
 Handler = Callable[[DeliveredEvent], object]
@@ -219,11 +219,13 @@ def settle_after_handler(
     is_known = isinstance(error, KnownOutage)
     attempt = max(event.attempt, error.failures) if is_known else event.attempt
     logger.warning(
-        "Handling %r of subscription %r failed in attempt %d.",
-        event,
+        "Handling event %d of store %r for subscription %r failed in attempt %d.",
+        event.position,
+        event.store,
         steps.name,
         attempt,
         exc_info=error,
+        extra={"store": event.store, "position": event.position},
     )
     delay, reason = retry_after_s(attempt), f"{type(error).__name__}: {error}"
     no_recent_success = time.monotonic() - steps.handled_at > _NO_SUCCESS_S

@@ -67,15 +67,15 @@ def serve_console(
     read_only: bool = False,
 ) -> None:
     """Serve a database on loopback until a signal arrives. `on_ready` gets the login link."""
+    from pyesdb.runtime.telemetry.log_output import server_logging
     from pyesdb.server.access.login_link import LoginLink
     from pyesdb.server.calls.shared import ServiceOptions
     from pyesdb.server.listening import listen
-    from pyesdb.server.monitoring.logs import logging_to_stderr
     from pyesdb.server.running import Server
     from pyesdb.wire.local import local_token
 
     with ExitStack() as stack:
-        stack.enter_context(logging_to_stderr("text"))
+        stack.enter_context(server_logging("text"))
         listener = stack.enter_context(listen(_HOST, port))
         port = listener.getsockname()[1]
         try:

@@ -8,7 +8,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Generator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from typing import TYPE_CHECKING
 
 import click
@@ -20,9 +20,11 @@ from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Document
 from pyesdb.cli.output.progress import progress
 from pyesdb.cli.preloading import preload
+from pyesdb.config.serve_table import LOG_LEVELS
 from pyesdb.model.access import mask_secrets
 
 if TYPE_CHECKING:
+    from pyesdb.runtime.telemetry.log_output import Form
     from pyesdb.worker import AsyncWorker, Worker
 
 _TASKS = "--listen", "--status", "--rebuild", "--remove-consumer"
@@ -71,6 +73,17 @@ class StoreLag(Document):
     metavar="[HOST:]PORT",
     help="Serve /health/live, /health/ready and /metrics. The default host is 127.0.0.1.",
 )
+@click.option(
+    "--log",
+    "form",
+    type=click.Choice(["text", "json"]),
+    help="The form of the log, on stderr. Default: text, unless the application sets up logging.",
+)
+@click.option(
+    "--log-level",
+    type=click.Choice(LOG_LEVELS),
+    help="The lowest level that PyESDB logs. Default: info, unless the application sets one.",
+)
 @data_option
 @url_option
 @json_option
@@ -85,6 +98,8 @@ def work(
     discard_pending: bool,
     yes: bool,
     listen: str | None,
+    form: "Form | None",
+    log_level: str | None,
 ) -> int:
     """Run consumers and projections for all stores.
 
@@ -116,10 +131,8 @@ def work(
     worker, settings = _import_worker(name), current()
     worker.name = worker.name or name
     target = settings.url or settings.data
-    # basicConfig has no effect if the application has configured logging
-    logging.basicConfig(
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s", datefmt="%Y-%m-%d %H:%M:%S%z"
-    )
+    is_task = rebuild is not None or remove_consumer is not None
+    click.get_current_context().with_resource(_logging(form, log_level, is_task=is_task))
     if status:
         return _print_status(worker, target)
     if rebuild is not None:
@@ -212,12 +225,13 @@ def _rebuild(
         nonlocal count
         count = total
         bar.at(done, total)
+        if done == total:  # the log's summary needs the terminal's line
+            bar.end()
 
     advice = (
         "Correct that, then rebuild them with --store ID, or with --outdated for a new version."
     )
     with (
-        _printing_warnings(),
         _reporting_stores(advice),
         _reporting_outages(),
         progress(f"rebuilding {name}") as bar,
@@ -260,7 +274,7 @@ def _remove_consumer(
         yes=yes,
     )
     advice = "Correct that, then repeat the command."
-    with _printing_warnings(), _reporting_stores(advice), progress(f"removing {name}") as bar:
+    with _reporting_stores(advice), progress(f"removing {name}") as bar:
         call = worker.remove_consumer(
             name, target, on_progress=bar.at, discard_pending=discard_pending
         )
@@ -269,15 +283,29 @@ def _remove_consumer(
 
 
 @contextmanager
-def _printing_warnings() -> Generator[None]:
-    """Print the library's warnings once, wherever the application sends its log."""
+def _logging(form: "Form | None", level: str | None, *, is_task: bool) -> Generator[None]:
+    """Log to stderr, unless the application has configured logging and no option overrides that.
+
+    A task prints its warnings once in any case, because an operator is waiting for it.
+    """
+    from pyesdb.runtime.telemetry.log_output import logging_at, logging_to_stderr
+
     logger = logging.getLogger("pyesdb")
-    propagates, logger.propagate = logger.propagate, False
-    try:
-        with failures.print_log_warnings():
-            yield
-    finally:
-        logger.propagate = propagates
+    own = [handler for handler in logger.handlers if not isinstance(handler, logging.NullHandler)]
+    is_configured = bool(own or logging.getLogger().handlers)
+    with ExitStack() as stack:
+        stack.callback(setattr, logger, "propagate", logger.propagate)
+        if level or ((form or not is_configured) and not logger.level):
+            stack.enter_context(logging_at(level or "info"))
+        if not is_configured:
+            stack.enter_context(logging_to_stderr(form or "text", ""))
+        elif form or (is_task and level):
+            logger.propagate = False
+            stack.enter_context(logging_to_stderr(form or "text", "pyesdb"))
+        elif is_task:
+            logger.propagate = False
+            stack.enter_context(failures.print_log_warnings())
+        yield
 
 
 def _count_stores(count: int) -> str:

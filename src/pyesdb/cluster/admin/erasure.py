@@ -38,7 +38,8 @@ from pyesdb.model.calls.administration import DescribeServer, EraseTraces
 from pyesdb.model.errors import AccessDenied, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
+from pyesdb.runtime.telemetry.log import log_done
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -108,6 +109,7 @@ class Erasure:
         """See `node.cluster.replication.Erasure`."""
 
         def finish() -> None:
+            began = time.monotonic()
             self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
             purged = self._delete_purged(store_id)
             self._drain_streams(
@@ -116,6 +118,8 @@ class Erasure:
             if any(purged.values()):
                 _wait(self._catalog.drop_erased_texts, "The catalog's log has its description")
             self._erase_everywhere(EraseTraces(store_id))
+            if purged:
+                log_done(logger, began, "Erased store %s from all nodes", store_id, store=store_id)
 
         return self._try_finish(store_id, finish)
 

@@ -28,7 +28,7 @@ from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.members import MemberList
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 RUNNING_S = 15.0
 """A joining node counts as running for this long after it has asked for the list."""

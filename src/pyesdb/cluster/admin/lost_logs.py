@@ -59,7 +59,7 @@ from pyesdb.model.calls.administration import (
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState, LogRecovery, NewLog
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 PATIENCE_S = 20.0
 """How long logs must lack a majority before they count as lost. An election takes up to 8 s, and a

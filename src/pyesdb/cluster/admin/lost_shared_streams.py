@@ -35,7 +35,7 @@ from pyesdb.model.calls.administration import AbandonSharedStream, ListCopies, R
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 T = TypeVar("T")
 STORES_MAX = 200

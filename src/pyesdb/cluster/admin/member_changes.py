@@ -46,7 +46,8 @@ from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.members import MEMBERS_SINCE, MemberList
 from pyesdb.model.results import ClusterState, ReplicatedStore
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
+from pyesdb.runtime.telemetry.log import log_done
 
 EVERY_S = 1.0
 _TIMEOUT_S = 15.0
@@ -74,6 +75,8 @@ class MemberAdmin:
         self._has_recorded_address = False
         self._check_at = 0.0
         self._logged: set[str] = set()
+        self._settled: tuple[str, float] | None = None
+        """The last members without a change in progress, and when this node last saw them."""
         overview.add_members = self._add_to_status
 
     def handlers(self) -> tuple[Handler[Any], ...]:
@@ -213,6 +216,7 @@ class MemberAdmin:
         self.record_first_list()
         if (members := self._membership.saved.members) is None:
             return
+        self._log_finished_change(members)
         recorded = self._node.catalog.members().members
         if recorded is None or recorded.number < members.number:  # new logs began at an older list
             self._change(lambda members: members)
@@ -324,6 +328,18 @@ class MemberAdmin:
                     self._membership.learn(after)
                     logger.info("The members of the cluster are now %s.", _describe(after))
                     return after
+
+    def _log_finished_change(self, members: MemberList) -> None:
+        """Log a change on every node, from its first step to its last."""
+        if members.names("joining", "leaving"):
+            return
+        names = _describe(members)
+        if self._settled is not None and self._settled[0] != names:
+            text = "Changed the members of the cluster from %s to %s"
+            log_done(
+                logger, self._settled[1], text, self._settled[0], names, nodes=len(members.nodes)
+            )
+        self._settled = names, time.monotonic()
 
     def _log_guest(self) -> None:
         with self._membership.locked_view() as view:

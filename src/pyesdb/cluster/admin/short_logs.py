@@ -24,7 +24,7 @@ from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.engine.log.periods import Period, Progress
 from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _CATALOG_S = 5.0
 

@@ -51,7 +51,7 @@ from pyesdb.model.commands import Command
 from pyesdb.model.errors import DatabaseLocked, InvalidConfig, InvalidTarget, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import remove_file, remove_tree
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 PLAN = ".pyesdb.take-over.json"
 """The file that lists the logs still to be created.

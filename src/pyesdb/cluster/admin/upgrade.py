@@ -20,7 +20,7 @@ from pyesdb.model.calls.administration import DescribeServer
 from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import ConflictError, PyesdbError, Unavailable
 from pyesdb.model.results import ClusterUpgrade, ServerState
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _ASK_S = 5.0
 _TIMEOUT_S = 15.0

@@ -27,7 +27,7 @@ from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.replicas.abandoned_streams import ANSWER_US, abandon_stream
 from pyesdb.model.calls.administration import AbandonStream
 from pyesdb.model.errors import DatabaseClosed, PyesdbError, Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 1.0
 _ASK_S = 5.0

@@ -22,7 +22,7 @@ from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 DATABASE = "database"
 """The key of the database identity in the log's metadata."""

@@ -16,7 +16,7 @@ from concurrent.futures import Executor
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.errors import PyesdbError
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 ReadProgress = Callable[[str, int], Progress]
 """Reads a replica's progress from disk, by store id and incarnation. Raises PyesdbError."""

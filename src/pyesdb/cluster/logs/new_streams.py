@@ -26,7 +26,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import shared_key
 from pyesdb.engine.node.cluster.replication import NewStream
 from pyesdb.model.errors import Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 LIFE_US = 120_000_000
 """How long the catalog may take to record a new stream."""

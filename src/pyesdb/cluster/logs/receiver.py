@@ -22,7 +22,7 @@ from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _CHECK_S = 2.0
 """How often to compare the last entry of each log with the entries that this node has received."""

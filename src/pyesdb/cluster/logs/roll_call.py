@@ -28,7 +28,7 @@ from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 T = TypeVar("T")
 _TOPIC = "progress"

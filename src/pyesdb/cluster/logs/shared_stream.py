@@ -31,7 +31,7 @@ from pyesdb.engine.log.parts import Location, PartIndex, PeriodKey, decode_prefi
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _RETRY_S, _RETRY_MAX_S = 0.05, 0.5
 _READ_S = 1.0

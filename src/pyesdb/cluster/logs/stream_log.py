@@ -45,7 +45,7 @@ from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Una
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.relay import Relay
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _ACK_TIMEOUT_S = 1.0
 """How long to wait for an acknowledgement before a batch is sent again."""

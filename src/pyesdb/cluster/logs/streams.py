@@ -38,7 +38,7 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.cluster.log_records import ONLY_FIRST, LogRecords
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _READS_MAX = 12
 """After this many empty reads from random replicas, assume that there are no further messages."""

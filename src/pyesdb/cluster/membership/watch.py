@@ -36,7 +36,7 @@ from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.model.members import MemberList
 from pyesdb.platform.signals import terminate
 from pyesdb.runtime.concurrency.background import run_periodic
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _SUBJECT = "pyesdb.members"
 BEAT_S = 1.0

@@ -10,7 +10,7 @@ from nats.errors import Error
 from pyesdb.cluster.nats.configuration import SYSTEM_USER, NatsSettings
 from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 TIMEOUT_S = 5.0
 

@@ -23,7 +23,7 @@ from nats.aio.msg import Msg
 from pyesdb.cluster.nats.replies import ApiError, StoredMessage, to_reply
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, Unavailable
 from pyesdb.runtime.concurrency.threads import spawn_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 T = TypeVar("T")
 P = ParamSpec("P")

@@ -30,7 +30,7 @@ from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
 from pyesdb.platform.files import remove_tree, rename
 from pyesdb.platform.processes import command_of
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 MAX_FILE_MIN = 16 << 30
 """The minimum size limit for all logs together. A smaller disk fills up first."""

@@ -12,7 +12,7 @@ from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup, Routes
 from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
 from pyesdb.model.results import RemoteLogServer
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _REFUSED = re.compile(
     r"(\S+) - rid:\d+ - (?:Route Error 'Authorization Violation'|.*Cluster Name Conflict)"

@@ -12,7 +12,7 @@ from pathlib import Path
 from pyesdb.model.errors import Fault
 from pyesdb.platform.processes import read_command_line
 from pyesdb.platform.signals import kill, terminate
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 CONFIGURATION = "nats.conf"
 PID = "nats-server.pid"

@@ -21,7 +21,7 @@ from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.replies import Health, Routes
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 CHECK_S = 2.0
 """How often to poll a healthy server."""

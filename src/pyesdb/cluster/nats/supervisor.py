@@ -40,7 +40,7 @@ from pyesdb.model.errors import Fault, InvalidConfig, LeaderUnavailable, PyesdbE
 from pyesdb.platform.processes import DETACHED
 from pyesdb.platform.signals import request_reload
 from pyesdb.runtime.concurrency.threads import spawn_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 START_S = 60.0
 """Timeout for the monitoring port to answer at startup. The server opens its streams afterwards."""

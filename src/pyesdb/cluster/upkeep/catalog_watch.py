@@ -31,7 +31,7 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
 from pyesdb.platform.signals import terminate
 from pyesdb.runtime.concurrency.background import run_periodic
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 2.0
 ASK_S = 2.0

@@ -17,7 +17,7 @@ from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.duplicates import duplicate_node_error
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 CLOCK_S = 5.0
 """The maximum difference between clocks. The leader of a log sets the time of its events."""

@@ -17,7 +17,7 @@ from pyesdb.cluster.remedies import Remedy
 from pyesdb.model.calls.administration import ListLogServers
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.model.results import RemoteLogServer
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 GONE_S = 15.0
 """How long to wait for other nodes to drop a dead machine's log server. That takes 6 to 8 s."""

@@ -17,7 +17,7 @@ from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
 from pyesdb.runtime.concurrency.background import run_periodic
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 0.25
 """Poll often: heartbeats take three seconds to reveal a failed link, and an election can begin

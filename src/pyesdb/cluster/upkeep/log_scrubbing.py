@@ -22,7 +22,7 @@ from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.context import Context
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 24 * 3600.0
 CHECK_S = 30.0

@@ -39,7 +39,7 @@ from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.catalog.nodes import PlacementRules
 from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 3.0
 SETTLED_S = 60.0
@@ -138,14 +138,14 @@ class LogMover:
         try:
             if change := next_change(stream, placement, running):
                 self._call_api(f"STREAM.UPDATE.{config.name}", stream.whole_config | change)
-                logger.info("The log %s changes: %s", config.name, change)
+                logger.debug("The log %s changes: %s", config.name, change)
             elif not placement.has_zones and (
                 leaving := leaving_server(stream, placement.rules.drained)
             ):
                 self._call_api(f"STREAM.PEER.REMOVE.{config.name}", {"peer": leaving})
-                logger.info("The log %s leaves the server %s.", config.name, leaving)
+                logger.debug("The log %s leaves the server %s.", config.name, leaving)
         except StreamError as error:  # no other server can host the log yet
-            logger.info("The log %s stays where it is: %s", config.name, error)
+            logger.debug("The log %s stays where it is: %s", config.name, error)
 
     def _call_api(self, endpoint: str, body: dict[str, object]) -> None:
         self._connection.call(self._connection.ask(endpoint, body), 2 * API_S)

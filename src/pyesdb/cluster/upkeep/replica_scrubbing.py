@@ -19,7 +19,7 @@ from pyesdb.engine.sqlite import cipher, pages
 from pyesdb.engine.store.checking.verify import verify, verify_file
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 24 * 3600.0
 RETRY_S = 600.0

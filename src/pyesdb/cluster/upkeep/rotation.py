@@ -13,7 +13,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.node.context import Context
 from pyesdb.model.errors import PyesdbError
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 BYTES_MAX = 64 << 20
 MESSAGES_MAX = 50_000

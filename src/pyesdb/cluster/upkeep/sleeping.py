@@ -37,7 +37,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.calls.administration import ListCopies, SavePeriod
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.model.results import CopyState
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 0.1
 CALM_S = 1.0

@@ -32,7 +32,7 @@ from pyesdb.engine.node.replicas import stuck
 from pyesdb.model.calls.administration import SavePeriod
 from pyesdb.model.errors import DatabaseClosed, PyesdbError
 from pyesdb.model.results import CopyState
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 GRACE_S = 2.0
 """How long a stuck replica waits for the intact ones, and for each node that precedes its own."""

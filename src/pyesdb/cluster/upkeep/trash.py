@@ -32,7 +32,7 @@ from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailabl
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file, rename
 from pyesdb.runtime.concurrency.backoff import Backoff
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 2.0
 """How often to check for replicas that are due. This is also the first pause after a failure."""

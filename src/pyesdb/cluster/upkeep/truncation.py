@@ -29,7 +29,7 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 30.0
 TURN_US = 60_000_000
@@ -114,7 +114,7 @@ class LogTruncator:
 
     def _truncate_before(self, log: LogSize, first: int) -> None:
         self._replication.streams.truncate(log.incarnation, first)
-        logger.info("The log of store %s begins with entry %d now.", log.store_id, first)
+        logger.debug("The log of store %s begins with entry %d now.", log.store_id, first)
 
     def _is_my_turn(self, log: LogSize) -> bool:
         """Whether it is this node's turn for the log. Turns rotate, in case a node is down."""

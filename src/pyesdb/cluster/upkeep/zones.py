@@ -11,7 +11,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.lifecycle.nodes import set_zone
 from pyesdb.model.errors import PyesdbError
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 10.0
 

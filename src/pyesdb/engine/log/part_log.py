@@ -28,7 +28,7 @@ from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry
 from pyesdb.model.errors import PyesdbError, StoreFailed
 from pyesdb.runtime.concurrency.weak import live_values
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _DELIVERED_MAX = 64
 """A store applies at most this many entries before the other stores get their turn."""

@@ -26,7 +26,7 @@ from pyesdb.model.commands import Close, Command, Entry, Seal, catalog_command
 from pyesdb.model.errors import PyesdbError, StoreFailed
 from pyesdb.model.limits import EXPIRES_US
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _RETRY_S = 0.2
 """The pause after a failed attempt to begin a period."""

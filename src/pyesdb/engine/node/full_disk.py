@@ -32,7 +32,7 @@ from pyesdb.model import commands as c
 from pyesdb.model.errors import DiskFull, PyesdbError
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import OPEN_OR_CREATE, allocate, free_bytes, remove_file
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 T = TypeVar("T")
 RESERVE_BYTES = 1 << 20

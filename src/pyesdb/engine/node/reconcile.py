@@ -55,7 +55,7 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.keys import Key
 from pyesdb.platform.files import remove_tree, rename
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 ASIDE = re.compile(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
 """The names of set-aside directories in the trash. Each begins with the store id."""

@@ -34,7 +34,7 @@ from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.platform.files import remove_tree
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _TRIES = 10
 _LOCK = ".lock"

@@ -23,7 +23,7 @@ from pyesdb.model.names import check_retention_target
 from pyesdb.model.results import RecoveryResult, stored_metadata
 from pyesdb.model.versions import ANY
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 RECOVERED = "StreamRecovered"
 _TRUNCATE_BEFORE = "$tb"

@@ -28,7 +28,8 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import Summary
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _TIMEOUT_S = 15.0
 _PERIODIC_TIMEOUT_S = 1.0
@@ -93,10 +94,12 @@ def _delete_set_aside(node: Context, store_id: str) -> None:
 def erase_expired(node: Context) -> None:
     """Erase the expired stores in the trash, unless they are recovered first."""
     now = now_us()
-    with full_disk.using_reserve(node.layout), first_event.outside_request():
+    summary = Summary(logger, "Erased the expired files of %s from the trash")
+    with summary, full_disk.using_reserve(node.layout), first_event.outside_request():
         for record in node.catalog.trash():
             try:
-                _erase(node, record, now, _PERIODIC_TIMEOUT_S)
+                if _erase(node, record, now, _PERIODIC_TIMEOUT_S):
+                    summary.add(record.store_id)
             except PyesdbError as error:  # only this store; the next run tries again
                 logger.warning("Store %s stays in the trash: %s", record.store_id, error)
         erase_texts(node)

@@ -4,6 +4,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryFile
+from time import monotonic
 from typing import NamedTuple
 
 from pyesdb.engine.node import staging
@@ -41,6 +42,15 @@ class BaseOrder(NamedTuple):
     """The time of the previous base. The new base is later, even if the clock was set back."""
 
 
+class WrittenBase(NamedTuple):
+    """An uploaded base, with the store's position in it and the time that it took."""
+
+    base: Base
+    change: Change
+    position: int
+    work_s: float
+
+
 def is_due(span: Span, now: int, window_us: int) -> bool:
     """Whether a span's entries have outgrown its newest base, or that base is too old."""
     base = span.bases[-1]
@@ -58,9 +68,9 @@ def is_delayed(history: History, now: int) -> bool:
 
 def write_base(
     node: Node, bucket: Bucket, order: BaseOrder, session: str, check_running: Callable[[], None]
-) -> tuple[Base, Change]:
+) -> WrittenBase:
     """Upload a base backup. It takes effect once a pack records the returned change."""
-    record, key = order.store.record, order.store.read_key()
+    began, record, key = monotonic(), order.store.record, order.store.read_key()
     with staging.new_draft(node) as draft, typed_errors(draft.folder):
         now, store_time = _back_up(node, order, draft.file, check_running)
         time = max(now, store_time, order.after + 1)
@@ -75,9 +85,11 @@ def write_base(
     written = now if is_future(time) else 0
     base = Base(name, Point(manifest.seq, chain, time), size, written, manifest.key)
     if order.span:
-        return base, Change(record.incarnation, span=span, base=base)
-    new_span = Span(span, key, [base], Point(manifest.seq, chain, base.time))
-    return base, Change(record.incarnation, erasure=order.erasure, new_span=new_span)
+        change = Change(record.incarnation, span=span, base=base)
+    else:
+        new_span = Span(span, key, [base], Point(manifest.seq, chain, base.time))
+        change = Change(record.incarnation, erasure=order.erasure, new_span=new_span)
+    return WrittenBase(base, change, manifest.position, monotonic() - began)
 
 
 def _back_up(

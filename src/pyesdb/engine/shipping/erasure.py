@@ -27,11 +27,13 @@ from pyesdb.engine.shipping.windows import FOREVER_US
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.model.errors import PyesdbError, StoreNotFound, Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import backup_logger as logger
+from pyesdb.runtime.telemetry.log import log_done
 
 ERASURE_WAIT_S = 45.0
 """How long a request waits for an erasure, which takes up to three rounds in a cluster."""
 _POLL_S = 0.5
+_ERASED = "Erased the past of store %s from %s"
 _ERASER = "_eraser"
 """The name under which `erase_in_folder` writes its packs, and erasures their probes."""
 
@@ -71,15 +73,18 @@ def _record_erasure(node: Node, store_id: str, incarnations: list[int]) -> None:
 
 def finish_erasure(context: RequestContext, store_id: str) -> bool:
     """Wait briefly for the erasures of an id. Returns whether no bucket has the erased data."""
-    node = context.node
-    if control.bucket_url(node) and (erasures := requested_erasures(node, store_id)):
+    began, node = time.monotonic(), context.node
+    if erasures := control.bucket_url(node) and requested_erasures(node, store_id):
         try:
             if control.may_be_copy(node) or not _wait_for_erasures(context, erasures):
                 return False
         except PyesdbError as error:
             logger.warning("The bucket may still have erased data of store %s: %s", store_id, error)
             return False
-    return not list_obstacles(node, store_id)
+    is_erased = not list_obstacles(node, store_id)
+    if is_erased and erasures:
+        log_done(logger, began, _ERASED, store_id, "the bucket", store=store_id)
+    return is_erased
 
 
 def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> bool:
@@ -208,7 +213,7 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
     It raises the erasure number by one instead of purging, so that a database that still backs up
     there can upload a new base.
     """
-    bucket = open_bucket(folder.url, folder.database)
+    began, bucket = time.monotonic(), open_bucket(folder.url, folder.database)
     view = BucketView(bucket).refresh()
     keys = [window.incarnation for window in view.windows(store_id)]
     erasures = {key: min(PURGED, view.erasure_of(key) + 1) for key in keys}
@@ -231,6 +236,8 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
             f"The backup {_path_of(folder)} has disappeared, so the erasure is not confirmed. If "
             "its disk is not mounted, mount it and repeat the command."
         )
+    if is_erased and erasures:
+        log_done(logger, began, _ERASED, store_id, _path_of(folder), store=store_id)
     return is_erased
 
 

@@ -19,7 +19,7 @@ from pyesdb.engine.shipping.objects import Index, StoreObject
 from pyesdb.engine.shipping.parallel import map_ahead
 from pyesdb.engine.shipping.view import BucketView, EntrySpool
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 ORPHAN_US = 2 * 86_400_000_000
 """Unindexed objects are deleted only at this age, because a pack may yet refer to them."""

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from time import monotonic
 
 import msgspec
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from pyesdb.engine.store.writing.journal import Record
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.platform.files import OVERWRITE, replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 PACK_BYTES = 16 << 20
 """A pack is written once its compressed entries reach this size, to bound memory use."""
@@ -133,7 +135,7 @@ class PackWriter:
         """Store the pack, unless it has nothing new, and apply it to the view."""
         if not (self.changes or self._parts or self._is_newer(self._read_catalog())):
             return
-        index = self._view.index
+        index, began = self._view.index, monotonic()
         number = index.packs.get(self._name, 0) + 1
         origin = self.session, now_us(), dict(index.packs), index.number
         catalog = self._read_catalog()
@@ -154,6 +156,9 @@ class PackWriter:
             self.check_only_shipper()
             raise Unavailable(f"An earlier attempt has stored {name}. The next round continues.")
         self._view.apply(self._name, objects.decode(name, header, Pack))
+        stores, duration_s = len({part.incarnation for part in self._parts}), monotonic() - began
+        extra = {"stores": stores, "bytes": len(content), "duration_s": round(duration_s, 3)}
+        logger.debug("Shipped %s.", name, extra=extra)
         self.discard()
 
     def _is_stored(self, name: str, header: bytes) -> bool:

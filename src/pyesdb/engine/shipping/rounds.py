@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from pyesdb.engine.node.backups.backup import settings_of
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.shipping import bases, folding
-from pyesdb.engine.shipping.bases import BaseOrder
-from pyesdb.engine.shipping.history import PURGED, Base, Change, Description, Point, Span
+from pyesdb.engine.shipping.bases import BaseOrder, WrittenBase
+from pyesdb.engine.shipping.history import PURGED, Change, Description, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore, LocalStores
 from pyesdb.engine.shipping.packing import PackWriter
 from pyesdb.engine.shipping.report import Report
@@ -25,6 +25,8 @@ from pyesdb.engine.store.reading.poll import events_at
 from pyesdb.model.durations import to_us
 from pyesdb.model.errors import PyesdbError, StoreNotFound, StoreRemoved, Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import Summary
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 PART_BYTES = 4 << 20
 """The entries of a store are read and compressed in parts of this size."""
@@ -61,7 +63,7 @@ class RoundRunner:
         self.packer.confirmation = previous.confirmation
         self._orders: dict[int, BaseOrder] = {}
         """The bases that are being written, by incarnation."""
-        self._written: dict[int, tuple[Base, Change]] = {}
+        self._written: dict[int, WrittenBase] = {}
         """The results of `_orders`, until a pack has recorded them."""
         self._must_refresh = True
         """Whether the next round reads the bucket even if no store has changed."""
@@ -74,6 +76,7 @@ class RoundRunner:
         self.position = 0
         """The position of the catalog that the last successful round has shipped."""
         self._generation = -1
+        self._new_bases = Summary(logger, "Backed up %s to the bucket as a new base")
 
     def run(self, window_us: int, urgent: Collection[int] | None = ()) -> None:
         """Run a round. Ship `urgent` incarnations (None: all) even if this is not their home."""
@@ -108,6 +111,12 @@ class RoundRunner:
         self.checked = began
         if not any(store.behind for store in self.stores.active):
             self.packer.confirm(began)
+        self._new_bases.flush_if_due(expects_more=self.has_orders)
+
+    def close(self) -> None:
+        """Close the stores' files, and log the last bases."""
+        self.stores.close()
+        self._new_bases.flush()
 
     def request_refresh(self) -> None:
         """Make the next round read the bucket, even if no store has changed."""
@@ -133,7 +142,7 @@ class RoundRunner:
         order = self._orders.get(incarnation)
         return order is not None and not order.span
 
-    def finish_order(self, order: BaseOrder, result: tuple[Base, Change]) -> None:
+    def finish_order(self, order: BaseOrder, result: WrittenBase) -> None:
         """Accept an uploaded base. The next round records it."""
         self._written[order.store.record.incarnation] = result
 
@@ -290,7 +299,7 @@ class RoundRunner:
     def _record_bases(self) -> set[LocalStore]:
         """Record the uploaded bases in a pack, so that entries can follow. Returns their stores."""
         finished: list[int] = []
-        for key, (base, change) in list(self._written.items()):
+        for key, (base, change, _, _) in list(self._written.items()):
             order, span = self._orders[key], self._view.newest_span(key)
             if order.erasure < self._view.erasure_of(key):
                 self._view.bucket.delete([base.name])
@@ -304,9 +313,14 @@ class RoundRunner:
                 elif not span.has_gap and key in self.stores.all:
                     continue  # the entries up to the base come first
             finished.append(key)
+        changes = {id(change) for change in self.packer.changes}
         if finished:
             self.packer.write()
         for key in finished:
+            base, change, position, work_s = self._written[key]
+            if id(change) in changes:
+                store_id = self._orders[key].store.record.store_id
+                self._new_bases.add(store_id, position, work_s, bytes=base.size)
             del self._written[key], self._orders[key]
         stores = filter(None, map(self.stores.all.get, finished))
         return {store for store in stores if self._detect_change(store)}

@@ -19,7 +19,7 @@ from pyesdb.engine.shipping.history import History, Part, Span
 from pyesdb.engine.shipping.objects import Index, Pack
 from pyesdb.model.continuous_backup import BackupWindow
 from pyesdb.model.errors import Corrupt
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 HEADER_BYTES = 64 << 10
 """The first frame of most packs fits into this size."""

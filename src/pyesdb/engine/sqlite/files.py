@@ -36,7 +36,7 @@ from pyesdb.model.keys import Key
 from pyesdb.platform.files import OVERWRITE, remove_file, temporary_directory
 from pyesdb.platform.files import sync as sync  # noqa: PLC0414  (callers use `files.sync`)
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 MACHINE = 2
 """The machine version of a new file if the catalog records none. Older files upgrade at once.

@@ -23,7 +23,7 @@ from pyesdb.engine.store.checking.state import last_state
 from pyesdb.engine.store.checking.verify import verify
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import Corrupt, PyesdbError
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _COPIED = b"copied"
 """Recorded instead of the inodes while a copy is not verified, or if it is inconsistent."""
@@ -93,7 +93,7 @@ class CopyCheck:
 
     def _find_problem(self) -> str:
         """Verify the copy, and return its first problem; "" if it is consistent."""
-        logger.info("%s was copied while it was in use: it is verified once.", self._path)
+        logger.debug("%s was copied while it was in use: it is verified once.", self._path)
         try:
             if self._last_entry_without_wal() > self._last_entry(files.open_without_checkpoint):
                 return "its log is older than its file"

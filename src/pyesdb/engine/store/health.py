@@ -15,7 +15,7 @@ from pyesdb.model.errors import (
     StoreFailed,
 )
 from pyesdb.runtime.concurrency.changes import StoreSignals
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 FILE_ERRORS = Corrupt, NewerFormat, StoreFailed
 

@@ -23,7 +23,7 @@ from pyesdb.model.versions import ANY
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.access.rights import Identity
 
 REFUSED = "AccessRefused"

@@ -24,7 +24,7 @@ from pyesdb.model.error_text import RECORDED, Message, Part, message_of
 from pyesdb.model.errors import PyesdbError, error_for
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import StoreInfo, VerifyResult
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.access.rights import Identity
 
 _PATH_SUFFIX = r"(?:/[^\s'\",:;()`]*)?(?![\w/])"

@@ -21,7 +21,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
 

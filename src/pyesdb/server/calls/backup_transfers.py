@@ -38,6 +38,7 @@ from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavail
 from pyesdb.model.results import BackupInfo
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.concurrency.timer import timer
+from pyesdb.runtime.telemetry.log import Summary, backup_logger
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template
 from pyesdb.server.calls.disk_space import SpaceClaim, TransferSpace
@@ -152,6 +153,7 @@ class Transfers:
         """Why recent transfers failed. Parts that are still in flight get the same error."""
         self._is_timer_set = False
         """Whether the timer will call `_on_timer`."""
+        self._summary = Summary(backup_logger, "Backed up %s for download")
 
     def answer(
         self,
@@ -220,11 +222,15 @@ class Transfers:
                         refuse_outdated_backup(node, request.store_id)
                     source = node.layout.file(request.store_id)
                     write = partial(write_backup, node, request.store_id)
-                size = size_with_wal(source)
+                size, began = size_with_wal(source), time.monotonic()
                 self.space.claim(transfer.claim, size, COPIES * size)
                 transfer.written = replace(write(transfer.path, step), stale=is_stale)
                 size = transfer.written.bytes
                 transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
+                if not client.identity.is_peer:  # a node copies a replica this way, too
+                    work_s, position = time.monotonic() - began, transfer.written.position
+                    self._summary.add(request.store_id, position, work_s, bytes=size)
+                    self._summary.flush_if_due()
             return replace(transfer.written, path=request.name)
 
     def _receive_part(self, client: TransferClient, request: files.SendPart) -> int:
@@ -332,14 +338,16 @@ class Transfers:
     def _on_timer(self) -> float | None:
         """On the timer's thread: end abandoned transfers. Returns the time of the next check."""
         self._end_unused()
+        self._summary.flush_if_due()
         with self._mutex:
-            self._is_timer_set = bool(self._transfers)
+            self._is_timer_set = bool(self._transfers) or self._summary.is_pending
             return time.monotonic() + CHECK_S if self._is_timer_set else None
 
     def close(self) -> None:
         """Delete all files."""
         timer().drop(self._on_timer)
         self._end_all(list(self._transfers))
+        self._summary.flush()
 
 
 def _copy_error(error: PyesdbError) -> PyesdbError:

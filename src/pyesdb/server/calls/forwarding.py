@@ -42,7 +42,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.loops import BoundLoop
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.calls.call import (
     ClientCall,
     ClientState,

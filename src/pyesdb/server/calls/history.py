@@ -17,7 +17,7 @@ from functools import partial
 from pyesdb.embedded.store import EmbeddedStore
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import HistoryChanged, PyesdbError
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.calls.call import ClientCall
 from pyesdb.wire import messages as m
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextvars import Context
 
 from pyesdb.runtime.concurrency.threads import spawn_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 
 AWAY_S = 0.01
 """How long the loop may stay stopped; also the standby thread's poll interval during work."""

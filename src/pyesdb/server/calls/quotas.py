@@ -20,7 +20,7 @@ from concurrent.futures import Executor
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
 from pyesdb.runtime.concurrency.threads import spawn_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.access.rights import Identity
 
 THREADS = 8

@@ -20,7 +20,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.health import NodeHealth
 from pyesdb.runtime.concurrency.signals import AsyncWaiter
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.tokens import Authenticator, check_browser
 from pyesdb.server.asgi import Scope

@@ -14,7 +14,7 @@ from pyesdb.model.errors import PyesdbError, RateLimited
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.selectors import select
 from pyesdb.runtime.telemetry import clock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.console.routes import ActionResult
 from pyesdb.server.console.visit import Visit
 

@@ -9,7 +9,7 @@ from pyesdb.model import errors as e
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.error_text import message_of
 from pyesdb.model.states import StreamState
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.gateway import bodies
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import doc

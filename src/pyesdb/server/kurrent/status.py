@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError, Message
 from pyesdb.model import errors as e
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.error_text import message_of
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.kurrent import messages as m
 
 SIZE_SETTINGS = "max_event_bytes", "max_append_bytes", "max_append_events", "command_bytes"

@@ -22,7 +22,7 @@ from pyesdb.model.errors import DatabaseClosed, Ended, Forked
 from pyesdb.model.results import StoreFigures
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.monitoring.history import SeriesHistory, SeriesWindow
 from pyesdb.server.monitoring.metrics import CallMeter
 from pyesdb.server.monitoring.sampled import SampledStore

@@ -20,7 +20,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing import journal
 from pyesdb.model.errors import Unavailable
 from pyesdb.platform.files import remove_file
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import backup_logger as logger
 
 SHIPPER_LOCK = "$shipper"
 """The lock file that the shipper of a directory holds."""

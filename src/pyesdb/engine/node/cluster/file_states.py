@@ -18,7 +18,7 @@ import msgspec
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 FILE = ".pyesdb.copies"
 SAVE_EVERY_S = 60.0

@@ -15,7 +15,7 @@ from pyesdb.engine.sqlite.cipher import KeyCheck
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 
 def is_key_error(error: BaseException | None) -> bool:

@@ -31,7 +31,7 @@ from pyesdb.model.errors import Corrupt
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.platform.files import OVERWRITE, remove_file, replace_file, write_synced
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 FOLDER = "saved"
 _NAME = re.compile(r"([0-9]+)\.([0-9]+)\.([0-9]+)")

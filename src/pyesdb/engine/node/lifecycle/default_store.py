@@ -35,7 +35,7 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.results import StoreStats
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _UNUSED = StoreStats(events=0, streams=0, bytes=0, position=0, snapshots=0, subscriptions=0)
 

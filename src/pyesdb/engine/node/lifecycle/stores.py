@@ -48,8 +48,10 @@ from pyesdb.model.errors import (
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.selectors import Clause
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import log_done
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
+_ERASED = "Erased the files of store %s from %s"
 _TIMEOUT_S = 15.0
 _RECENT_US = 100_000
 """If the catalog's last entry is younger than this, assume that its log still has a majority."""
@@ -262,10 +264,13 @@ def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
             f"Store {store_id!r} cannot be removed: it is "
             + ("the catalog" if store_id == SYSTEM else "the default store (PYESDB_STORE_ID)")
         )
+    began = time.monotonic()
     with full_disk.using_reserve(node.layout):
         existed, position = _remove(node, store_id, purge=purge)
         if purge:  # another node may have answered meanwhile, and the id may be in use again
             existed = trash.purge(node, store_id, position) or existed
+    if existed and purge:
+        log_done(logger, began, _ERASED, store_id, "this directory", store=store_id)
     if not existed and not request.missing_ok:
         raise c.not_found_error(store_id, node.catalog.get(store_id))
 
@@ -334,6 +339,7 @@ def _create_replica_from_log(node: Node, record: c.Record) -> None:
 def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None:
     """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
     node, store_id, incarnation = context.node, request.store_id, request.incarnation
+    began = time.monotonic()
     with full_disk.using_reserve(node.layout):
         if not trash.erase_from_trash(node, store_id, incarnation):
             which = "" if incarnation is None else f" with the incarnation {incarnation}"
@@ -341,6 +347,7 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
                 f"The trash has no store {store_id!r}{which}, so nothing was erased. It may have "
                 "been recovered or erased already."
             )
+    log_done(logger, began, _ERASED, store_id, "the trash", store=store_id)
 
 
 def _resume_erasure(node: Node, request: a.EraseFromTrash, event: RequestEvent) -> None:

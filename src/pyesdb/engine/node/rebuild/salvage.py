@@ -20,7 +20,7 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _PAGE = 50
 _DAMAGE_ERRORS = (PyesdbError, *FAILURES, KeyError, ValueError, TypeError, AttributeError)

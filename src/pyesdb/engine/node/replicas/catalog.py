@@ -27,7 +27,7 @@ from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.files import is_system_entry, remove_file, remove_tree
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _RETRY_S = 0.5
 _OUTDATED = "outdated"

@@ -53,7 +53,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.model.results import CopyState
 from pyesdb.platform.files import remove_file
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 STEP_S = 15.0
 """The timeout of one step on one store."""
@@ -216,7 +216,7 @@ def _release(node: Context, replication: Replication, record: c.Record, deadline
     run_locked(node, record.store_id, deadline, delete)
     node.close_removed(record, error)  # a call may have opened the replica meanwhile
     node.file_states.forget(record.incarnation)
-    logger.info("Store %s has moved to other nodes.", record.store_id)
+    logger.debug("Store %s has moved to other nodes.", record.store_id)
     return True
 
 

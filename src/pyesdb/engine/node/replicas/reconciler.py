@@ -30,7 +30,7 @@ from pyesdb.model.errors import (
 from pyesdb.runtime.concurrency.signals import SyncWaiter
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.clock import now_us
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _RETRY_S = 5.0
 """The pause before a failed step is retried."""

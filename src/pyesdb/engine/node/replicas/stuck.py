@@ -14,7 +14,7 @@ from pyesdb.engine.sqlite.errors import MovedError
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.calls.administration import ListCopies, SavePeriod
 from pyesdb.model.errors import Corrupt, StoreStarting, Unavailable
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 
 def save_period(node: Context, request: SavePeriod) -> None:

@@ -9,7 +9,7 @@ from pyesdb.engine.node import reconcile, staging, trash
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.sqlite import replace_directory
 from pyesdb.model.errors import PyesdbError
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 
 def reconcile_stores(node: Context) -> None:

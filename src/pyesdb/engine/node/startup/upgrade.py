@@ -37,7 +37,7 @@ from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import DatabaseLocked
 from pyesdb.model.names import SYSTEM
 from pyesdb.platform.processes import command_of
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 
 def lock_and_upgrade(node: Context, shared: LockFile | None, *, exclusive: bool) -> LockFile | None:

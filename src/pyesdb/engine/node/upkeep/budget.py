@@ -4,7 +4,7 @@ import time
 from typing import Literal, NamedTuple
 
 from pyesdb.platform.resources import descriptor_limit, memory_limit
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 STORES_MAX = 20_000
 """The default of `max_open_stores`. Each store maps memory, and Linux allows 65,530 mappings."""

@@ -23,7 +23,7 @@ from pyesdb.engine.node.upkeep.commit_detector import (
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 BUSY_POLL_S = 0.02
 POLL_ALL_S = 60.0

@@ -37,7 +37,7 @@ from pyesdb.model.commands import RecordSnapshot, with_digest
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.platform.forks import on_fork
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 T = TypeVar("T")
 Stamp = tuple[int, ...]

@@ -31,7 +31,7 @@ from pyesdb.engine.store.checking.tables import TableCheck
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import Corrupt, DiskFull, StoreFailed
 from pyesdb.model.results import VerifyResult
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 OnProgress = Callable[[int, int], None]
 

@@ -43,7 +43,7 @@ from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, snapshot_of
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.model.versions import version_of
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 T = TypeVar("T")
 
@@ -181,9 +181,8 @@ def snapshot_to_load(
     if first <= snapshot.version + 1:
         return snapshot
     logger.warning(
-        "Snapshot of %r by %r at version %d is not used: the events from there to version %d are "
+        "A snapshot of %r at version %d is not used: the events from there to version %d are "
         "hidden.",
-        stream,
         source,
         snapshot.version,
         first - 1,

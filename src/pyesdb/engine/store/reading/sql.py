@@ -25,7 +25,7 @@ from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unava
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import SqlResult, check_statement
 from pyesdb.platform.processes import DETACHED, OUT_OF_TIME, installed_pythons
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _POLL_S = 0.05
 """How often the waiting thread checks whether the call was cancelled."""

@@ -1,0 +1,69 @@
+"""The log of `pyesdb work`, with and without an application that configures logging."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+import pyesdb
+from tests.support.server.serve_command import COMMAND
+
+pytestmark = pytest.mark.slow
+
+APPLICATION = """
+import logging
+import pyesdb
+from pyesdb.worker import Worker
+from tests.support.worker.harness import counting
+
+worker = Worker(prefix="t-")
+worker.projection(counting(), into="model.db")
+
+@worker.consumer("notes", pyesdb.select.everything)
+def note(store, event):
+    logging.getLogger("shop").warning("noted\\nforged")
+    worker.stop()
+"""
+CONFIGURED = "logging.basicConfig(format='own %(message)s')"
+
+
+def work(folder: Path, setup: str, *options: str) -> tuple[str, list[str]]:
+    """Run the worker until its first event. Returns its output, and the lines of its log."""
+    (folder / "shop.py").write_text(APPLICATION + setup)
+    with pyesdb.open(folder / "data", durability="os") as db:
+        db.create_store("t-a").append("s", pyesdb.NewEvent("E"))
+    done = subprocess.run(
+        [*COMMAND, "work", "shop:worker", "--data", "data", *options],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    return done.stdout, done.stderr.splitlines()
+
+
+def test_a_worker_logs_its_start_and_stop_by_default(tmp_path: Path) -> None:
+    out, (start, own, stop) = work(tmp_path, "")
+    assert "info: The worker shop:worker has started" in start
+    assert own.endswith(r"warning: shop: noted\nforged")
+    assert "info: The worker shop:worker has stopped after" in stop
+    assert out == ""
+
+
+def test_a_rebuild_is_logged_beside_its_output(tmp_path: Path) -> None:
+    out, (line,) = work(tmp_path, CONFIGURED, "--rebuild", "counts", "--log", "json")
+    record = json.loads(line)
+    assert (record["logger"], record["store"], record["position"]) == ("pyesdb.worker", "t-a", 1)
+    assert out == "rebuilt counts\n"
+
+
+@pytest.mark.parametrize(("options", "count"), [((), 0), (("--log-level", "info"), 2)])
+def test_an_application_keeps_its_own_logging(
+    tmp_path: Path, options: tuple[str, ...], count: int
+) -> None:
+    _, lines = work(tmp_path, CONFIGURED, *options)
+    assert [line[:14] for line in lines if "worker" in line] == ["own The worker"] * count
+    assert "own noted" in lines
