@@ -6,16 +6,19 @@ So the queue needs no lock, and a call may stop waiting at any time.
 
 from collections.abc import Callable, Hashable
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from pyesdb.platform.forks import on_fork
 
-if TYPE_CHECKING:
-    import asyncio
-    import threading
+
+class _Event(Protocol):
+    """The part of `threading.Event` and `asyncio.Event` that a queue needs."""
+
+    def set(self) -> None: ...
+    def is_set(self) -> bool: ...
 
 
-E = TypeVar("E", bound="threading.Event | asyncio.Event")
+E = TypeVar("E", bound=_Event)
 
 _tails: dict[Hashable, "QueueTicket[Any]"] = {}
 """The last ticket of each queue. A target without conflicts has no queue."""
