@@ -204,3 +204,17 @@ def test_lightly_used_stores_take_turns_and_a_busy_store_does_not_wait(
     for _ in light:
         node.open_stores.resize()
     assert set(examined) == {runtime_of(store) for store in (*light, busy)}
+
+
+def test_a_postponed_store_is_not_mistaken_for_a_busy_store(
+    database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, node = written_stores(database, 8)[-1], node_of(database)
+    node.periodic_tasks.stop()
+    for _ in range(5):
+        node.open_stores.resize()
+    monkeypatch.setattr(open_stores, "LIGHT_CHECKS_MAX", 0)
+    for _ in range(30):
+        write(store, int(open_stores.BUSY * 0.6))
+        node.open_stores.resize()
+        assert runtime_of(store).files.sizes is SMALL

@@ -52,6 +52,8 @@ class _Account(Struct):
     usage: Usage = _NOTHING
     has_changed: bool = True
     """Whether the next `resize` must examine the store, even if it was not used."""
+    intervals: int = 1
+    """How many calls of `resize` the new operations span: several if the store was postponed."""
 
 
 class _Visit(Struct):
@@ -79,8 +81,9 @@ class OpenStores:
         """Eviction candidates, least recently used last, with `last_active` at sort time."""
         self._due: set[StoreRuntime] = set()
         """The stores that the next `resize` examines. Stores add themselves without the mutex."""
-        self._lightly_used: dict[StoreRuntime, None] = {}
-        """The due stores that wait for one of the `LIGHT_CHECKS_MAX` checks, the oldest first."""
+        self._lightly_used: dict[StoreRuntime, int] = {}
+        """The postponed stores, the oldest first, with `_resizes` when they were postponed."""
+        self._resizes = 0
         self._unmeasured: set[StoreRuntime] = set()
         """The stores whose caches may have grown since `close_idle` measured them."""
         self._unchecked: set[StoreRuntime] = set()
@@ -247,7 +250,9 @@ class OpenStores:
             if operations := runtime.operations - account.operations:
                 account.operations += operations
                 account.has_changed = True
-            account.rate += _WEIGHT * (operations - account.rate)
+            intervals, account.intervals = account.intervals, 1
+            weight = 1 - (1 - _WEIGHT) ** intervals
+            account.rate += weight * (operations / intervals - account.rate)
         large = self._choose_large(accounts)
         for runtime, account in accounts:
             sizes = LARGE if runtime in large else SMALL
@@ -275,6 +280,7 @@ class OpenStores:
         with self._mutex:
             if self.budget.used.stores > self.budget.large_stores:
                 self._crowded_until = time.monotonic() + CROWDED_S
+            self._resizes += 1
             due = _pop_stores(self._due, len(self._due))
             return [
                 (runtime, self._open[runtime])
@@ -288,12 +294,15 @@ class OpenStores:
         for runtime in due:
             if (account := self._open.get(runtime)) is None:
                 continue
-            is_large = runtime.files.sizes is LARGE
-            is_busy = is_large or runtime.operations >= account.operations + BUSY
-            (urgent if is_busy or account.has_changed else self._lightly_used)[runtime] = None
+            is_busy = runtime.operations >= account.operations + BUSY
+            if is_busy or account.has_changed or runtime.files.sizes is LARGE:
+                urgent[runtime] = None
+            else:
+                self._lightly_used.setdefault(runtime, self._resizes)
         urgent.update(dict.fromkeys(islice(self._lightly_used, LIGHT_CHECKS_MAX)))
         for runtime in urgent:
-            self._lightly_used.pop(runtime, None)
+            postponed_at = self._lightly_used.pop(runtime, self._resizes)
+            self._open[runtime].intervals += self._resizes - postponed_at
         return urgent
 
     def _choose_large(self, accounts: list[tuple[StoreRuntime, _Account]]) -> set[StoreRuntime]:
