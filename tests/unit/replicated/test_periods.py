@@ -167,8 +167,9 @@ def test_a_read_waits_for_a_period_that_its_node_has_not_heard_of(
     cluster: SimulatedCluster,
 ) -> None:
     first, late, _ = cluster.nodes
-    log: Any = late.system.queue
-    deliver, log.log.deliver = log.log.deliver, None  # its catalog gets no entries
+    queue: Any = late.system.queue
+    log = queue.follower.log
+    deliver, log.deliver = log.deliver, None  # its catalog gets no entries
     first.post(append(1))
     while not cluster.entries:
         cluster.step()
@@ -177,7 +178,7 @@ def test_a_read_waits_for_a_period_that_its_node_has_not_heard_of(
     for _ in range(200):
         cluster.step()
     assert reading.answer is None
-    log.log.deliver = deliver
+    log.deliver = deliver
     cluster.settle()
     assert (reading.answer, stale) == (Done(), [])
 
@@ -187,14 +188,15 @@ def test_a_period_does_not_end_before_the_call_that_began_it(
 ) -> None:
     monkeypatch.setattr(sleeping, "EMPTY_S", 600.0)
     first, second, _ = cluster.nodes
-    log: Any = first.system.queue
-    deliver, log.log.deliver = log.log.deliver, None  # it learns of its own period late
+    queue: Any = first.system.queue
+    log = queue.follower.log
+    deliver, log.deliver = log.deliver, None  # it learns of its own period late
     writing = first.post(append(1))
     while not second.periods.records.of(STORE).current:
         cluster.step()
     second.sleeping.run()
     assert log_of(second.store)._closing is None
-    log.log.deliver = deliver
+    log.deliver = deliver
     cluster.settle()
     assert isinstance(writing.answer, Appended)
     cluster.fall_asleep()
