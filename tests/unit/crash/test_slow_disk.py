@@ -73,7 +73,7 @@ def test_the_leaders_continue_if_no_thread_starts(
     assert lead_closed_stores(leaders, 6) == {"pyesdb-write"}
 
 
-@pytest.mark.parametrize(("limit", "threads"), [(32, 2), (256, 4), (1024, 16), (1 << 20, 16)])
+@pytest.mark.parametrize(("limit", "threads"), [(32, 2), (256, 4), (1024, 6), (1 << 20, 6)])
 def test_a_low_descriptor_limit_allows_fewer_threads(
     monkeypatch: pytest.MonkeyPatch, limit: int, threads: int
 ) -> None:

@@ -9,7 +9,9 @@ from collections.abc import Callable
 from pyesdb.platform.resources import descriptor_limit
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 
-THREADS_MAX = 16
+THREADS_MAX = 6
+"""A volume with 3,000 I/Os a second and 2 ms a sync serves six I/Os at a time. Sixteen threads cost
+a tenth more CPU time there, because they compete for the interpreter lock."""
 THREAD_DESCRIPTORS = 8
 """What a thread may need for its store, which the budget of open stores cannot close meanwhile."""
 SLOW_SYNC_S, SLOW_FOR_S = 0.001, 0.05
