@@ -54,6 +54,23 @@ def test_closed_stores_sync_together_on_a_slow_disk(leaders: pool.WritePool) -> 
     assert "pyesdb-slow-disk" in lead_closed_stores(leaders, 4, together=4)
 
 
+def test_a_whole_sweep_syncs_together_on_a_slow_disk(
+    leaders: pool.WritePool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pool, "PATIENCE_S", WAIT_S)
+    sync(leaders, [SLOW] * 30)
+    busy = threading.Barrier(pool.LEADERS + 1, timeout=WAIT_S)
+    meeting = threading.Barrier(pool.SWEEP_MAX + 1, timeout=WAIT_S)
+    commit = pool.PreparedCommit(Mock(side_effect=meeting.wait), Mock())
+    for _ in range(pool.LEADERS):
+        leaders.run(lambda: (busy.wait(), busy.wait()))
+    busy.wait()
+    for _ in range(pool.SWEEP_MAX):
+        leaders.submit(pool.StoreTurn(Mock(), lambda: True, lambda _: commit))
+    busy.wait()
+    meeting.wait()
+
+
 @pytest.mark.parametrize(
     ("durations", "was_open"),
     [([], True), ([SLOW] * 10, True), ([SLOW] * 30 + [FAST], True), ([SLOW] * 99, False)],

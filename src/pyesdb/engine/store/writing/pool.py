@@ -16,7 +16,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
@@ -25,13 +25,14 @@ from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.pending import AsyncCall, PendingCall, RemoteCall, Wake, wake_all
 from pyesdb.engine.store.writing.slow_disk import SlowDiskThreads
 from pyesdb.platform.mutexes import new_lock
+from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import logger
 
 LEADERS = 2
 """Threads that prepare transactions. More would only compete for the interpreter lock."""
 COMMITTERS = 8
-"""Threads that run the COMMITs of a sweep. They mostly wait for the disk."""
+"""Threads that run the COMMITs of a sweep. While syncs are slow, each COMMIT gets a thread."""
 SWEEP_MIN, SWEEP_MAX = 4, 32
 """The minimum and maximum number of stores in a sweep. With fewer, the additional thread switches
 cost more than they save. With more, the first store would hold its lock for too long."""
@@ -67,12 +68,12 @@ class StoreTurn(NamedTuple):
 class _CommitSweep:
     """Stores that are committed together."""
 
-    def __init__(self, committers: ThreadPoolExecutor) -> None:
+    def __init__(self, committers: Executor, threads_max: int) -> None:
         self.ended = threading.Event()
         self.is_preparing = True
         self.steps = 0
         """Changes whenever a store has been prepared, committed or finished."""
-        self._committers = committers
+        self._committers, self._threads_max = committers, threads_max
         self._mutex = new_lock()
         self._prepared: deque[PreparedCommit] = deque()
         self._committed: deque[Work] = deque()
@@ -120,7 +121,7 @@ class _CommitSweep:
     def _start_threads(self, count: int) -> bool:
         """Let up to `count` threads help. Returns False if the interpreter allows no more."""
         with suppress(RuntimeError):
-            for _ in range(min(count, COMMITTERS)):
+            for _ in range(min(count, self._threads_max)):
                 self._committers.submit(self._commit_prepared)
             return True
         return False
@@ -172,6 +173,7 @@ class WritePool:
     def __init__(self) -> None:
         self._leaders = ThreadPoolExecutor(LEADERS, thread_name_prefix="pyesdb-write")
         self._committers = ThreadPoolExecutor(COMMITTERS, thread_name_prefix="pyesdb-commit")
+        self._slow_committers = ShrinkingPool(SWEEP_MAX, "pyesdb-slow-commit")
         self.slow_disk = SlowDiskThreads()
         self._mutex = new_lock()
         self._waiting: deque[StoreTurn] = deque()
@@ -221,7 +223,10 @@ class WritePool:
                 return None
             if len(self._waiting) < SWEEP_MIN or not self._waiting[0].is_small():
                 return self._waiting.popleft().lead
-            self._sweep = _CommitSweep(self._committers)
+            if self.slow_disk.is_slow:
+                self._sweep = _CommitSweep(self._slow_committers, SWEEP_MAX)
+            else:
+                self._sweep = _CommitSweep(self._committers, COMMITTERS)
             return partial(self._run_sweep, self._sweep)
 
     def _pass_on_others(self, keep: int) -> None:
@@ -266,6 +271,7 @@ class WritePool:
         self._leaders.shutdown(wait=True)
         self.slow_disk.shutdown()
         self._committers.shutdown(wait=True)
+        self._slow_committers.shutdown()
 
 
 def _run_logged(work: Work) -> None:

@@ -39,9 +39,14 @@ class SlowDiskThreads:
         sync_s = commit_s if was_open else commit_s / FIRST_COMMIT_SYNCS
         self._slow_s = self._slow_s + sync_s if sync_s >= SLOW_SYNC_S else 0.0
 
+    @property
+    def is_slow(self) -> bool:
+        """Whether the latest syncs were slow."""
+        return self._slow_s >= SLOW_FOR_S
+
     def try_run(self, work: Callable[[], None]) -> bool:
         """Run `work` on a thread. Returns False if the disk is fast, or no thread can start."""
-        if self._slow_s < SLOW_FOR_S:
+        if not self.is_slow:
             return False
         try:
             self._threads.submit(work)
