@@ -14,7 +14,7 @@ import msgspec
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.replies import to_reply
 from pyesdb.model.access import Secret
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 R = TypeVar("R")
 TIMEOUT_S = 5.0

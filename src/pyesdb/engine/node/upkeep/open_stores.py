@@ -22,7 +22,7 @@ from pyesdb.engine.store.open_files import OpenFiles
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.platform.resources import return_free_memory
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 BUSY = 20.0
 """A store is busy if it averages this many commits and reads between two calls of `resize`."""
