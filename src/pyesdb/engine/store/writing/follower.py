@@ -27,8 +27,9 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.platform.mutexes import new_lock
+from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.concurrency.threads import run_despite_signals
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _RETRY_S = 0.05
 _RETRY_MAX_S = 1.0
@@ -96,7 +97,7 @@ class LogFollower:
         self._on_moved, self._on_applied = on_moved, on_applied
         self._on_resume, self._on_error = on_resume, on_error
         self.state = ReplicaState("starting")
-        self._retry_s = 0.0
+        self._reopenings = 0
         self._mutex = new_lock()
         self._file_released = threading.Condition(self._mutex)
         self.file_user: Pause | None = None
@@ -133,7 +134,7 @@ class LogFollower:
             except Exception as error:  # noqa: BLE001  (no entry may be skipped)
                 self._on_apply_error(entry, error)
                 return
-            self._retry_s = 0.0
+            self._reopenings = 0
             if phase == "retrying":
                 self.change("written")
             if outcomes is not None:
@@ -214,13 +215,13 @@ class LogFollower:
         self.change("write failed", error, entry.seq)
         self._on_error(error)
         self._applier.close()
-        if self._retry_s:
-            raise NotYetError(self._retry_s)
+        if self._reopenings:
+            raise NotYetError(Backoff(_RETRY_S, _RETRY_MAX_S).after(self._reopenings))
         self._reopen()
 
     def _reopen(self) -> None:
         """Open the file after a failed write, and follow the log again. Raises NotYetError."""
-        self._retry_s = min(_RETRY_MAX_S, max(_RETRY_S, self._retry_s * 2))
+        self._reopenings += 1
         try:
             self._follow()
         except MovedError:
@@ -233,7 +234,7 @@ class LogFollower:
             logger.warning("A store's file cannot be opened yet: %s", error)
         if self.state.phase == "paused":
             self._applier.close()
-            raise NotYetError(self._retry_s)
+            raise NotYetError(Backoff(_RETRY_S, _RETRY_MAX_S).after(self._reopenings))
 
     def _halt(self, entry: Entry, error: Exception) -> None:
         """Stop at an entry that cannot be applied."""

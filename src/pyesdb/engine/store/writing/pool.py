@@ -27,7 +27,7 @@ from pyesdb.engine.store.writing.slow_disk import SlowDiskThreads
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.concurrency.threads import start_thread
-from pyesdb.runtime.telemetry.log import logger
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 LEADERS = 2
 """Threads that prepare transactions. More would only compete for the interpreter lock."""
