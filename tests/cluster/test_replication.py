@@ -116,9 +116,9 @@ def test_the_next_comparison_waits_only_if_all_logs_have_answered(
 
 
 def test_an_empty_replica_does_not_decide_where_a_log_begins() -> None:
-    empty = {"config": {"num_replicas": 3}, "state": {"first_seq": 0}, "cluster": {"leader": "a"}}
+    empty = {"config": {"num_replicas": 3}, "state": {"last_seq": 0}, "cluster": {"leader": "a"}}
     answers: Any = Answers(empty, empty)
-    answers.ask_all = AsyncMock(side_effect=[[], [b'{"state": {"first_seq": 2}}']])
+    answers.ask_all = AsyncMock(side_effect=[[], [b'{"state": {"first_seq": 2, "last_seq": 2}}']])
     logs = Replication(answers, PLACED, answers)
     with pytest.raises(LeaderUnavailable):
         logs.first_entry(0)

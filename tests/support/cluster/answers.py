@@ -32,4 +32,4 @@ class Answers:
 
 def to_info(fields: dict[str, Any]) -> StreamInfo:
     """A stream's info with these fields. By default, the stream is empty."""
-    return to_reply({"state": {}} | fields, StreamInfo)
+    return to_reply({"state": {"last_seq": 0}} | fields, StreamInfo)

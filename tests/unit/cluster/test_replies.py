@@ -1,9 +1,9 @@
 """The replies of nats-server may omit fields, contain nulls, and gain fields in later releases."""
 
-import msgspec
 import pytest
 
-from pyesdb.cluster.nats.replies import JetStreamState, StreamInfo, StreamList, to_reply
+from pyesdb.cluster.nats.replies import JetStreamState, StreamInfo, StreamList, to_ack, to_reply
+from pyesdb.model.errors import Unavailable
 from tests.support.cluster.moving import moving
 from tests.support.cluster.zones import log, placed
 
@@ -19,8 +19,20 @@ def test_null_means_absent_and_unknown_fields_are_ignored() -> None:
 
 @pytest.mark.parametrize("kind", [StreamInfo, StreamList])
 def test_an_empty_reply_is_not_mistaken_for_an_empty_log_or_list(kind: type) -> None:
-    with pytest.raises(msgspec.ValidationError, match="missing required field"):
+    with pytest.raises(Unavailable, match="missing required field"):
         to_reply({}, kind)
+
+
+@pytest.mark.parametrize("state", [{}, {"last_seq": None}, {"last_seq": "7"}])
+def test_a_log_without_a_valid_last_number_is_unavailable(state: dict[str, object]) -> None:
+    with pytest.raises(Unavailable, match="last_seq"):
+        to_reply({"state": state}, StreamInfo)
+
+
+@pytest.mark.parametrize("answer", [b"{}", b'{"seq": null}', b'{"seq": "7"}'])
+def test_a_reply_without_a_number_does_not_acknowledge_an_entry(answer: bytes) -> None:
+    with pytest.raises(Unavailable):
+        to_ack(answer)
 
 
 def test_an_update_repeats_the_settings_that_a_node_does_not_read() -> None:

@@ -136,9 +136,9 @@ class StreamCreator:
         try:
             name = f"{self._streams.prefix}-{key}"
             answer = await self._connection.ask(f"STREAM.INFO.{name}", None, _LEADER_S / 2)
+            info = to_reply(answer, StreamInfo)
         except Unavailable:
             return False
-        info = to_reply(answer, StreamInfo)
         return has_majority(info) and not info.state.last_seq
 
     def config(self, key: str, replicas: int, placed_as: int) -> NewStreamConfig:

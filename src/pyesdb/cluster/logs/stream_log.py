@@ -23,8 +23,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Generic, Protocol, TypeVar
 
-import msgspec
-
 from pyesdb.cluster.logs.confirmation import Verdict
 from pyesdb.cluster.logs.roll_call import Question
 from pyesdb.cluster.logs.stream_check import StreamCheck
@@ -36,7 +34,7 @@ from pyesdb.cluster.logs.stream_info import (
     leadership_of,
 )
 from pyesdb.cluster.nats import connection as c
-from pyesdb.cluster.nats.replies import ApiError, PublishAck, StreamInfo
+from pyesdb.cluster.nats.replies import ApiError, StreamInfo, to_ack
 from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import Progress
@@ -369,7 +367,7 @@ class StreamLink(ABC, Generic[_Sent]):
                     await self._check_replicas()
                 body = self._encode(batch)
                 answer = await self._connection.request(self._subject, body, _ACK_TIMEOUT_S)
-                ack = msgspec.json.decode(answer, type=PublishAck)
+                ack = to_ack(answer)
             except LeaderUnavailable:
                 self._set_refused()
                 self.expect_election()

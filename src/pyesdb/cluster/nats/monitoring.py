@@ -14,7 +14,7 @@ import msgspec
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.replies import to_reply
 from pyesdb.model.access import Secret
-from pyesdb.runtime.telemetry.log import cluster_logger as logger
+from pyesdb.model.errors import Unavailable
 
 R = TypeVar("R")
 TIMEOUT_S = 5.0
@@ -48,6 +48,5 @@ class Monitor(NamedTuple):
         answer = self.ask(path)
         try:
             return None if answer is None else to_reply(answer, kind)
-        except msgspec.ValidationError as error:
-            logger.warning("The log server's reply to %s is not understood: %s", path, error)
+        except Unavailable:
             return None

@@ -4,23 +4,29 @@ nats-server omits a field that has its zero value, and may write an empty list a
 is required here only if its default would be mistaken for a fact, such as "the log is empty".
 """
 
+from contextlib import suppress
 from functools import cached_property
 from typing import TypeVar
 
 import msgspec
 from msgspec import Struct, field
 
+from pyesdb.model.errors import Unavailable
 from pyesdb.model.formats.encoding import is_array, is_object
+from pyesdb.runtime.telemetry.log import logger
 
 R = TypeVar("R")
 
 
 def to_reply(answer: object, kind: type[R]) -> R:
-    """Convert decoded JSON, where null means absent. Raises msgspec.ValidationError."""
-    try:
+    """Convert decoded JSON, where null means absent. Raises Unavailable."""
+    with suppress(msgspec.ValidationError):  # nulls are rare, and a list of streams is long
         return msgspec.convert(answer, kind)
-    except msgspec.ValidationError:  # nulls are rare, and a list of streams is long
+    try:
         return msgspec.convert(_without_nulls(answer), kind)
+    except msgspec.ValidationError as error:
+        logger.warning("The log server's reply is not understood as %s: %s", kind.__name__, error)
+        raise Unavailable(f"The log server's reply is not understood: {error}.") from None
 
 
 def _without_nulls(value: object) -> object:
@@ -44,6 +50,14 @@ class PublishAck(Struct):
 
     seq: int = 0
     error: ApiError | None = None
+
+
+def to_ack(answer: bytes) -> PublishAck:
+    """Decode the reply to a published message. Raises Unavailable."""
+    ack = to_reply(msgspec.json.decode(answer), PublishAck)
+    if ack.error is None and not ack.seq:
+        raise Unavailable("The log server has neither acknowledged nor refused the entry.")
+    return ack
 
 
 class StoredMessage(Struct):
@@ -97,11 +111,11 @@ class StreamConfig(Struct):
 class StreamState(Struct):
     """The contents of a stream."""
 
+    last_seq: int
     messages: int = 0
     bytes: int = 0
     first_seq: int = 0
     first_ts: str = ""
-    last_seq: int = 0
 
 
 class StreamInfo(Struct, dict=True):
