@@ -73,7 +73,7 @@ SettingChanges = Annotated[Mapping[str, Any], "setting changes"]
 
 
 class Request(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
-    """A request whose answer is a T_co."""
+    """A request. The type parameter is the type of its answer."""
 
     LONG: ClassVar[bool] = False
     """Whether the request may take minutes, and so must not run in a small thread pool."""
@@ -726,7 +726,7 @@ class VerifyCatalog(Request[VerifyResult], frozen=True):
 
 
 class Job(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
-    """Long work on one store, whose answer is a T_co. It reports progress and can be cancelled."""
+    """Long work on one store, which reports progress and can be cancelled. See `Request`."""
 
     CHANGES: ClassVar[bool] = False
     """Whether the job changes the store."""

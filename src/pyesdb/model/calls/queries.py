@@ -41,7 +41,7 @@ def from_any_replica() -> Generator[None]:
 
 
 class Query(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
-    """A query whose answer is a T_co."""
+    """A query. The type parameter is the type of its answer."""
 
 
 class Head(Query[int], frozen=True):
