@@ -126,7 +126,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
             time.sleep(_POLL_S)
         super().run_forever()
 
-    def run_in_executor(  # pyright: ignore[reportIncompatibleMethodOverride]
+    def run_in_executor(
         self, executor: object, func: Callable[..., T], *args: object
     ) -> asyncio.Future[T]:
         """Call a function in a new greenlet. An executor would block until its thread starts."""

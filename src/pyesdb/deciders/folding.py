@@ -7,6 +7,7 @@ from pyesdb.deciders.decider import Decider
 from pyesdb.deciders.snapshots import SnapshotCodec
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import RecordedEvent, body_or_event
+from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
 from pyesdb.model.states import StreamVersion
 
@@ -52,7 +53,7 @@ class Fold(Generic[S]):
         self.base = snapshot.version
         self.source = snapshot.source
         types = snapshot.metadata.get("types")
-        self.types = set(types) if isinstance(types, list) else None  # pyright: ignore[reportUnknownArgumentType]
+        self.types = set(types) if is_array(types) else None
         return True
 
     def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:

@@ -18,6 +18,7 @@ from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
 from pyesdb.model.fingerprints import digest, of_shape, of_value
 from pyesdb.model.formats import encoding
+from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
 
 S = TypeVar("S")
@@ -94,10 +95,10 @@ class SnapshotCodec(Generic[S]):
         """Return True if the snapshot's events would produce the same state today."""
         if snapshot.source == self.source or snapshot.source in self.legacy_sources:
             return True
-        types: object = snapshot.metadata.get("types")
-        if not isinstance(types, list) or not snapshot.source.startswith(f"{self._name}/"):
+        types = snapshot.metadata.get("types")
+        if not is_array(types) or not snapshot.source.startswith(f"{self._name}/"):
             return False
-        return snapshot.metadata.get("made_by") == self._digest_for(map(str, types))  # pyright: ignore[reportUnknownArgumentType]
+        return snapshot.metadata.get("made_by") == self._digest_for(map(str, types))
 
     def is_namesake(self, snapshot: Snapshot) -> bool:
         """Return True if any version of a decider with this name created the snapshot."""

@@ -44,7 +44,7 @@ class Message(str):
     def __reduce__(self) -> tuple[object, ...]:
         return Message, (self.parts,)
 
-    def __add__(self, other: str) -> Message:  # pyright: ignore[reportIncompatibleMethodOverride]
+    def __add__(self, other: str) -> Message:
         return Message(self.parts + _to_parts(other))
 
     def __radd__(self, other: str) -> Message:

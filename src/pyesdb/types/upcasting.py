@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, cast
 import msgspec
 
 from pyesdb.model.formats import encoding
+from pyesdb.model.formats.encoding import is_object
 
 Upcaster = Callable[[dict[str, Any]], dict[str, Any]]
 _SCALARS = (str, int, type(None), msgspec.Raw)
@@ -17,12 +18,12 @@ logger = logging.getLogger("pyesdb")
 def upcast_data(data: bytes, chain: tuple[Upcaster, ...], stored_version: int) -> bytes:
     """Upcast the data and encode it again, so that old and current data are decoded alike."""
     numbers = ExactNumberCodec()
-    document: Any = numbers.decode(data)
-    if not isinstance(document, dict):
+    document: object = numbers.decode(data)
+    if not is_object(document):
         raise TypeError(f"upcasters take a JSON object, not a {type(document).__name__}")
     for upcaster in chain[stored_version - 1 :]:
-        document = upcaster(document)  # pyright: ignore[reportUnknownArgumentType]
-        if not isinstance(document, dict):
+        document = upcaster(document)
+        if not is_object(document):
             kind = type(document).__name__
             raise TypeError(f"upcaster {function_name(upcaster)} returned a {kind}, not a dict")
     return numbers.encode(document, "the result of the upcasters")

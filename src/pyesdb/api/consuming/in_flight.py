@@ -206,7 +206,7 @@ class InFlight:
         """Acknowledge one or more events."""
         if isinstance(events, DeliveredEvent) or not isinstance(events, Iterable):
             events = [events]
-        deliveries = [self.check_delivered(event) for event in events]  # pyright: ignore[reportUnknownVariableType]
+        deliveries = [self.check_delivered(event) for event in events]
         with self._mutex:
             for event in deliveries:
                 if self._is_current(event) and not self._delay_ack(event) and self._settle(event):

@@ -60,7 +60,7 @@ class Events(Iterator[RecordedEvent]):
         """End the read."""
         self._events = iter(())
 
-    def __iter__(self) -> Iterator[RecordedEvent]:  # type: ignore[override]  # noqa: PYI034 (the pages' own iterator is twice as fast)
+    def __iter__(self) -> Iterator[RecordedEvent]:  # noqa: PYI034 (the pages' own iterator is twice as fast)
         return self._events
 
     def __next__(self) -> RecordedEvent:

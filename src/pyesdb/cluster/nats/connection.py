@@ -130,7 +130,7 @@ class NatsConnection:
             password=self._password,
             connect_timeout=max(1, round(timeout_s)),
             max_reconnect_attempts=-1,
-            reconnect_time_wait=0.25,  # pyright: ignore[reportArgumentType]
+            reconnect_time_wait=0.25,
             ping_interval=5,
             max_outstanding_pings=2,
             pending_size=0,  # otherwise buffered requests are sent long after their timeout

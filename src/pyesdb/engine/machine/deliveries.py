@@ -287,7 +287,7 @@ class ClaimHandler(Deliveries):
         positions = [
             p for p in command.positions if self.subscription.cursor < p <= command.scanned_to
         ]
-        streams: dict[int, int] = dict(self.tx.find("event_streams", positions))  # type: ignore[arg-type]
+        streams: dict[int, int] = dict(self.tx.find("event_streams", positions))
         blocked = self.find_blocked_streams(set(streams.values()))
         lease = self.tx.now + self.rules.ack_timeout
         rows: list[SqlValue] = []

@@ -29,7 +29,7 @@ from pyesdb.engine.sqlite.errors import (
 )
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.formats import FIRST_FORMAT, FORMAT
-from pyesdb.engine.sqlite.statements import statement
+from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.model.error_text import UPGRADE
 from pyesdb.model.errors import AccessDenied, Corrupt, NewerFormat, Unavailable
 from pyesdb.model.keys import Key
@@ -431,7 +431,8 @@ def _make_encrypted(path: Path, key: Key) -> None:
 
 def identity_of(connection: Connection) -> dict[str, int | str]:
     """The identity that `create` has written into the file."""
-    return {str(k): v for k, v in connection.execute(statement("meta")).fetchall()}  # type: ignore[misc]
+    rows: list[Row] = connection.execute(statement("meta")).fetchall()
+    return dict(rows)
 
 
 def size_of(path: Path | str) -> int:

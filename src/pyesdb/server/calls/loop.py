@@ -102,7 +102,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         self._is_recalled = True
         super().stop()
 
-    def call_soon_threadsafe(  # pyright: ignore[reportIncompatibleMethodOverride]
+    def call_soon_threadsafe(
         self, callback: Callable[..., object], *args: object, context: Context | None = None
     ) -> asyncio.Handle:
         """Schedule a callback from any thread. A call from the work skips waking a stopped loop."""

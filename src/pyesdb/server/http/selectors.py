@@ -37,7 +37,7 @@ class Alternative(Strict, kw_only=True, omit_defaults=True):
     payload: Annotated[
         dict[Annotated[str, Meta(min_length=1)], str | int | float | bool | None],
         doc('All of these values in the data, by path: `{"customer.id": 42}`.'),
-    ] = field(default_factory=dict)  # pyright: ignore[reportUnknownVariableType]
+    ] = field(default_factory=dict)
 
     def selector(self) -> Selector:
         """Convert this alternative to a selector. Raises InvalidSelector."""

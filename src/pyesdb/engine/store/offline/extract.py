@@ -62,7 +62,7 @@ def copy_selected(
         page = read.open()
         while page:
             new_streams = list({event.stream for event in page} - first_versions.keys())
-            first_versions.update(source.reader.find("first_visible", new_streams))  # type: ignore[arg-type]
+            first_versions.update(source.reader.find("first_visible", new_streams))
             builder.add([event for event in page if event.version >= first_versions[event.stream]])
             page = read.next_page()
         builder.copy_stream_metadata(source.reader)

@@ -108,7 +108,7 @@ def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
 
     An append counts its events and the header of their array. A scavenge subtracts only the events.
     """
-    original_counts: dict[int, int] = dict(tx.all("cut_partial_sizes", after))  # pyright: ignore[reportAssignmentType, reportArgumentType]
+    original_counts: dict[int, int] = dict(tx.all("cut_partial_sizes", after))
     size = sum(
         array_header_bytes(length) * count for length, count in tx.all("cut_gone_sizes", after)
     )

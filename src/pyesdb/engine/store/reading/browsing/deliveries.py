@@ -103,7 +103,7 @@ def _to_delivery(reader: Reader, row: Row) -> b.Delivery:
     if state == PARKED and decode_rules(settings).parks_streams:
         blocked = reader.all("count_blocked", number, stream, position, b.BLOCKED_MAX)[0][0]
     parked = to_datetime(due) if state == PARKED else None
-    return b.Delivery(position, name, _STATES[state], attempts, reason, parked, blocked)  # type: ignore[arg-type]
+    return b.Delivery(position, name, _STATES[int(state)], attempts, reason, parked, blocked)
 
 
 # -- parked events
