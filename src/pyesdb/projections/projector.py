@@ -259,9 +259,14 @@ class ProjectorCall(ModelAccess):
         if gap is not None:
             return pyesdb.DeadlineExceeded(f"{label} is incomplete after {limit:g} s. {gap}")
         advice = "Check that it runs, or wait again."
-        if row is not None and row.failure is not None:
+        if row is None:
+            advice = (
+                "Check that a worker serves this store and writes to this read model. If it cannot "
+                "open or set up the read model, the error is in its log and in Worker.status()."
+            )
+        elif row.failure is not None:
             advice = f"Its last attempt has failed with {row.failure.error}"
-        elif row is not None and row.position >= position:
+        elif row.position >= position:
             advice = "Another release has run, and may have skipped events. Wait longer."
         return pyesdb.DeadlineExceeded(
             f"{label} {'has not started' if row is None else f'is at {row.position}'}, and did not "

@@ -42,6 +42,8 @@ WAIT_MAX_S = 3600.0
 """The longest wait for an event that is due later. The clock may be corrected in the meantime."""
 POSTPONE_S = 5.0
 """The longest pause for an event that waits for a detached call."""
+PAST_DEFERS_MAX = 10
+"""How often in a row an event may be deferred to a past time before the worker adds a pause."""
 
 Events = list[DeliveredEvent]
 
@@ -80,6 +82,8 @@ class ConsumerTurns:
         self.calls = HandlerCaller(is_async=is_async)
         self._warned: set[str] = set()
         """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""
+        self._warned_of_past: set[str] = set()
+        """The consumers whose handler keeps deferring an event to a past time."""
         self._stopped = False
         self.worked = False
         """Set when a handler has run, because the handler may have written to any store."""
@@ -249,7 +253,7 @@ class ConsumerTurns:
             result = defer or await self._call(turn, source, events)
             if isinstance(result, Defer):
                 for deferred in events:
-                    self._defer(turn, source, deferred, result)
+                    self._defer(turn, source, deferred, self._slow_down(job, deferred, result))
             elif result is not None:
                 self._check_result(job, result)
         except Exception as error:  # noqa: BLE001  (the events are retried)
@@ -267,6 +271,25 @@ class ConsumerTurns:
             job.batches.on_success(events)
         if not isinstance(result, Defer):
             source.ack(events)
+            job.forget_past_defers(events)
+
+    def _slow_down(self, job: ConsumerJob, event: DeliveredEvent, defer: Defer) -> Defer:
+        """Replace a past time with a growing pause, if the handler keeps returning past times."""
+        now, count = now_us(), job.past_defers.pop(event.position, 0) + 1
+        if time_us(defer.until, "until", now) > now:
+            return defer
+        job.past_defers[event.position] = count
+        if count <= PAST_DEFERS_MAX:
+            return defer
+        if job.plan.name not in self._warned_of_past:
+            self._warned_of_past.add(job.plan.name)
+            logger.warning(
+                "The handler of consumer %r keeps deferring event %d of store %r to a time that "
+                "has passed, so the worker now pauses between the deliveries. Return a later time, "
+                "or handle the event when its last_reason is 'deferred'.",
+                *(job.plan.name, event.position, event.store),
+            )
+        return Defer(timedelta(seconds=retry_after_s(count - PAST_DEFERS_MAX)))
 
     def _hold_back(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> bool:
         """Settle an event that must not reach the handler yet, or return False.

@@ -101,9 +101,17 @@ class ConsumerJob(_BaseJob):
     """When an event was last handled successfully."""
     late_defers: dict[int, Defer] = field(default_factory=dict[int, Defer])
     """The results of calls that had lost their lease, by position, until the next delivery."""
+    past_defers: dict[int, int] = field(default_factory=dict[int, int])
+    """By position: how often in a row the handler has deferred the event to a past time."""
     lanes: "tuple[ActiveTurn, ...]" = ()
     batches: BatchHistory | None = None
     """Exists from the first call of a consumer with `batch`."""
+
+    def forget_past_defers(self, events: Sequence[DeliveredEvent]) -> None:
+        """Drop the counts of events that are handled."""
+        if self.past_defers:
+            for event in events:
+                self.past_defers.pop(event.position, None)
 
     def has_lane_in(self, source: Source) -> bool:
         """Whether a lane takes its events from this source."""

@@ -6,6 +6,7 @@ import sqlite3
 import threading
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -145,6 +146,18 @@ def test_the_events_of_a_lost_consumer_are_delivered_when_its_lease_ends(local: 
         assert stuck.get(0)
         with local.running(worker):
             local.until(lambda: local.handled)
+
+
+def test_wait_for_says_where_to_find_the_error_of_a_read_model(
+    local: Harness, caplog: pytest.LogCaptureFixture, tmp_path: Path
+) -> None:
+    worker, counts, store = local.worker(), counting(), local.db.create_store("t-1")
+    worker.projection(counts, into=tmp_path / "missing" / "read.db")
+    write(store)
+    with local.running(worker):
+        local.until(lambda: worker.status().failures and "missing/read.db" in caplog.text)
+        with pytest.raises(pyesdb.DeadlineExceeded, match=r"in its log and in Worker\.status"):
+            counts.wait_for(store, tmp_path / "read.db", 1, timeout=0)
 
 
 def test_a_deferred_event_wakes_its_idle_tenant(rig: Harness) -> None:
@@ -308,6 +321,28 @@ def test_run_until_idle_leaves_a_deferred_event_until_the_clock_is_moved(local: 
             clock.move(hours=hours)
             worker.run_until_idle()
             assert local.handled == handled
+
+
+@pytest.mark.parametrize("until", [datetime(2000, 1, 1, tzinfo=UTC), timedelta(0)], ids=str)
+def test_a_handler_that_keeps_deferring_to_the_past_is_slowed_down(
+    local: Harness, caplog: pytest.LogCaptureFixture, until: datetime | timedelta
+) -> None:
+    worker, calls = local.worker(), list[int]()
+
+    @worker.consumer("reminders", E)
+    def remind(store: Any, event: Any) -> Defer | None:
+        calls.append(event.position)
+        return Defer(until) if len(calls) < 50 else None
+
+    with frozen_clock(datetime(2100, 1, 1, tzinfo=UTC)) as clock:
+        write(store := local.db.create_store("t-1"), 4)
+        worker.run_until_idle()
+        assert len(calls) == 4 * (consumer_turns.PAST_DEFERS_MAX + 1)
+        assert store.subscription_info("reminders").deferred == 4
+        clock.move(seconds=1)
+        worker.run_until_idle()
+        assert store.subscription_info("reminders").deferred == 0
+    assert caplog.text.count("keeps deferring event") == 1
 
 
 def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
