@@ -54,9 +54,11 @@ def parse_duration(text: str, what: str) -> float:
         return sum(float(n) * s for n, s in zip(match.groups(), _ISO_SECONDS, strict=True) if n)
     parts: list[tuple[str, str]] = _PART.findall(value) if _PARTS.fullmatch(value) else []
     if not parts or any(unit not in _UNITS for _, unit in parts):
+        is_calendar = any(unit.startswith(("mo", "y")) for _, unit in parts)
+        advice = " Months and years vary in length, so write days: 365d." if is_calendar else ""
         raise InvalidConfig(
             f'{what} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
-            f'"PT15M", not {text!r:.60}.'
+            f'"PT15M", not {text!r:.60}.{advice}'
         )
     return sum(float(number) * _UNITS[unit] for number, unit in parts)
 
@@ -84,6 +86,8 @@ def parse_time(text: str, zone: tzinfo = UTC) -> datetime:
         return parse_timestamp(text, zone, now).astimezone(UTC)
     except ValueError as error:
         cause = str(error)
+        if words.startswith(("yesterday", "today", "last ")):
+            cause = "Write a date (2024-01-31), a time of today (9:05), or an age ('1d ago')."
     except OverflowError:
         cause = "It is not in the years 1 to 9999 of UTC."
     raise RequestError(f"Invalid time {text.strip()!r:.60}. {cause}")

@@ -96,6 +96,11 @@ class TestTypes:
     def test_types(self, pyesdb_store):
         pyesdb_store.append("s", Placed(3))
         assert pyesdb_store.read("s").first().body == Placed(3)
+
+    def test_the_database_has_no_types(self, pyesdb_store, pyesdb_database):
+        with pytest.raises(ValueError, match="register it with EventTypes"):
+            pyesdb_database.store().append("s", Placed(3))
+        pyesdb_store.append("s", Placed(3))
 """
 
 UNUSED = """
@@ -124,7 +129,7 @@ def pytest_of_a_user(folder: Path, text: str, *options: str) -> str:
 
 
 def test_the_fixtures_work_in_a_users_project(tmp_path: Path) -> None:
-    assert "10 passed" in pytest_of_a_user(tmp_path, USERS, "-p", "pyesdb_pytest")
+    assert "11 passed" in pytest_of_a_user(tmp_path, USERS, "-p", "pyesdb_pytest")
 
 
 @pytest.mark.slow

@@ -121,3 +121,9 @@ def test_a_warning_is_one_line_of_text_or_json(
         described = run_here("store", "list", "--data", "~/shop", "--json").error
     assert answer.err.startswith("warning: ~/shop is a database")
     assert (described["code"], described["kind"]) == ("warning", "UserWarning")
+
+
+def test_a_time_or_duration_in_words_gets_a_form_that_works(shell: Shell) -> None:
+    assert "'1d ago'" in shell("append", "s", "T", "--time", "yesterday", code=2).err
+    shell("append", "s", "T", "--time", "1d ago")
+    assert "365d" in shell("store", "create", "a", "--max-age", "2 years", code=2).err
