@@ -132,6 +132,16 @@ def test_jobs_answer_with_or_without_progress(api: Api, shop: Shop) -> None:
         problem(response, 404, "store_not_found")
 
 
+def test_a_scavenge_names_a_copy_in_the_trash(shop: Shop) -> None:
+    backup, path = shop.send("GET", "/backup").content, f"{shop.path}-before"
+    ok(shop.client.put(f"{path}/backup", content=backup))
+    assert not ok(shop.send("POST", "/scavenge"))["kept_by_trash"]
+    assert shop.client.delete(path).is_success
+    result = ok(shop.send("POST", "/scavenge"))
+    assert result["kept_by_trash"]
+    assert f"store erase {shop.id}-before" in result["warnings"][0]
+
+
 def test_the_contents_of_a_store_are_listed(shop: Shop) -> None:
     for stream in "a-1", "a-2", "a-3", "b":
         shop.append(stream, "Placed", stream)

@@ -54,7 +54,7 @@ ON_ITS_STORE = {
         "Redaction", "RecoverStream",
         "ListBackupWindows", "RestoreToTime", "RestoreToTimeFrozen", "PlanRestoreToTime",
         "CopyStoreFrozen",
-        "EraseBackups", "FinishBackupErasure",
+        "EraseBackups", "FinishBackupErasure", "ExplainTrashedCopies",
     },
 }  # fmt: skip
 """The requests and jobs that each right adds. They are written here a second time on purpose."""

@@ -519,10 +519,14 @@ class BackupTested(Document):
 
 
 class BackupErased(Document):
-    """Whether the bucket has confirmed the erasure of a store's past."""
+    """Whether the bucket has confirmed the erasure of a store's past.
+
+    `kept_by_trash`: the trash may have a copy of the store, which `erased` does not cover.
+    """
 
     store: str
     erased: bool
+    kept_by_trash: bool | UnsetType = UNSET
 
 
 class Copied(Document):
@@ -659,7 +663,8 @@ class Scavenged(Document):
     """What was removed, which subscriptions need hidden events, and whether traces are left.
 
     `kept_by_cluster`: the scavenge is complete, but `erased` is false because a node of the
-    cluster has not confirmed that the data is gone.
+    cluster has not confirmed that the data is gone. `kept_by_trash`: the trash may have a copy of
+    the store, which `erased` does not cover.
     """
 
     store: str
@@ -669,6 +674,7 @@ class Scavenged(Document):
     erased: bool
     kept_by_cluster: bool
     kept_by_backup: bool
+    kept_by_trash: bool
 
 
 class Token(Document):

@@ -8,6 +8,7 @@ the store's catalog stream with an expected version, so only one succeeds.
 
 import os
 import time
+from collections.abc import Callable
 from contextlib import closing
 
 from msgspec.structs import replace
@@ -44,6 +45,53 @@ def find_trashed(node: Context, store_id: str, incarnation: int | None = None) -
     if incarnation is not None:
         records = [record for record in records if record.incarnation == incarnation]
     return records[-1] if records else None
+
+
+def explain_copies(node: Context, store_id: str, visible: Callable[[str], bool]) -> list[str]:
+    """Describe each copy of a store that the trash may have, and how to erase it."""
+    ids = sorted({record.store_id for record in _find_copies(node, store_id)})
+    texts = [
+        f"The trash has a removed store {id_}, which may still have the erased data of store "
+        f"{store_id}. To erase it, run `pyesdb store erase {id_}`, which leaves live stores alone."
+        for id_ in ids
+        if visible(id_)
+    ]
+    if len(texts) < len(ids):
+        texts.append(
+            f"The trash has a copy of store {store_id} under an id that your token may not see. "
+            "Ask an administrator to erase it."
+        )
+    return texts + [
+        f"The directory trash/{name} was set aside, and may still have the erased data of store "
+        f"{store_id}. Check its contents, then delete it."
+        for name in _list_set_aside(node, store_id)
+    ]
+
+
+def _find_copies(node: Context, store_id: str) -> list[c.Record]:
+    """The removed stores that share an id with a store, or are linked to it by restores.
+
+    An id is enough, because earlier releases did not record the source of every restore.
+    """
+    catalog = node.catalog
+    if not (trashed := catalog.trash()):
+        return []
+    namesakes, sources = catalog.ids_by_incarnation(store_id), catalog.shipping.sources
+    ids = {store_id}.union(*namesakes.values())
+    if live := catalog.get(store_id):
+        ids.update(catalog.previous_ids(live))
+
+    def original_of(incarnation: int) -> int:
+        while incarnation in sources:
+            incarnation = sources[incarnation]
+        return incarnation
+
+    originals = set(map(original_of, namesakes))
+    return [
+        record
+        for record in trashed
+        if record.store_id in ids or original_of(record.incarnation) in originals
+    ]
 
 
 def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
@@ -85,10 +133,14 @@ def erase_from_trash(
 def _delete_set_aside(node: Context, store_id: str) -> None:
     """Delete directories of this id that were set aside because the catalog did not know them."""
     with typed_errors(node.layout.trash):
-        for name in os.listdir(node.layout.trash):
-            match = reconcile.ASIDE.fullmatch(name)
-            if match is not None and match[1] == store_id:
-                reconcile.delete_folder(node.layout, node.layout.trash / name)
+        for name in _list_set_aside(node, store_id):
+            reconcile.delete_folder(node.layout, node.layout.trash / name)
+
+
+def _list_set_aside(node: Context, store_id: str) -> list[str]:
+    with typed_errors(node.layout.trash):
+        matches = map(reconcile.ASIDE.fullmatch, sorted(os.listdir(node.layout.trash)))
+    return [match[0] for match in matches if match is not None and match[1] == store_id]
 
 
 def erase_expired(node: Context) -> None:

@@ -377,6 +377,19 @@ class FinishBackupErasure(Request[bool], frozen=True):
         return True
 
 
+class ExplainTrashedCopies(Request[list[str]], frozen=True):
+    """Which copies of a store the trash may have, and how to erase them."""
+
+    CHANGES = False
+    RIGHT = "manage"
+
+    store_id: StoreId
+
+    def needs_newest_catalog(self) -> bool:
+        """Always catch up, because another node may have removed a copy."""
+        return True
+
+
 class ExplainBackupErasure(Request[list[str]], frozen=True):
     """Why buckets keep an id's erased data until an operator acts. The answer names their URLs."""
 

@@ -96,6 +96,10 @@ async def erase_backups(visit: Visit) -> ActionForm:
             f"The bucket has no earlier data of {store_id}.",
             "The erasure is recorded.",
         )
+        copies = await attempt(visit.handle.administer(a.ExplainTrashedCopies(store_id)))
+        if isinstance(copies, list) and copies:
+            note = " The trash may have a copy of the store; you can erase it under Trash."
+            erased, pending = erased + note, pending + note
         return await finish_erasure(visit, store_id, back, erased=erased, pending=pending)
 
     return ActionForm(

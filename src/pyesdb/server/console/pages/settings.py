@@ -191,6 +191,8 @@ async def scavenge_store(visit: Visit) -> ActionForm:
             message += " The file still has traces of hidden events. Scavenge again with a rewrite."
         if result.kept_by_backup:
             message += " The bucket keeps the store's past; you can erase it under Backups."
+        if result.kept_by_trash:
+            message += " The trash may have a copy of the store; you can erase it under Trash."
         return ActionResult(
             message, _settings_url(visit), audit=("StoreScavenged", {"events": result.events})
         )

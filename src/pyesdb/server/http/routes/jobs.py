@@ -10,6 +10,7 @@ import msgspec
 from starlette.responses import Response
 
 from pyesdb.api.backend import OnProgress
+from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import InvalidConfig, LimitExceeded, RequestError, SnapshotConflict
 from pyesdb.model.formats.encoding import Json
 from pyesdb.model.limits import POSITION_MAX
@@ -160,6 +161,10 @@ class Scavenged(msgspec.Struct):
     erased: Annotated[bool, doc("True if the files have no trace of hidden events.")]
     kept_by_cluster: Annotated[bool, doc("True if it is done, but a node may have traces.")]
     kept_by_backup: Annotated[bool, doc("True if a continuous backup keeps the store's past.")]
+    kept_by_trash: Annotated[
+        bool, doc("True if the trash may have a copy. Erase it with `DELETE /trash/{store}`.")
+    ]
+    warnings: Annotated[tuple[str, ...], doc("The copies in the trash, and what to do.")] = ()
 
 
 @routes.add(
@@ -177,7 +182,11 @@ async def scavenge_store(request: Request, query: ScavengeQuery) -> Scavenged | 
     async def run(on_progress: OnProgress | None) -> Scavenged:
         scavenge = partial(request.store.scavenge, on_progress=on_progress, rewrite=query.rewrite)
         result = await request.run_once(("scavenge", query.rewrite), scavenge)
-        return msgspec.convert(result, Scavenged, from_attributes=True)
+        answer = msgspec.convert(result, Scavenged, from_attributes=True)
+        if result.kept_by_trash:
+            copies = await request.administer(a.ExplainTrashedCopies(request.store_id))
+            answer.warnings = tuple(copies)
+        return answer
 
     return await _run_job(request, run)
 
