@@ -68,6 +68,10 @@ class Placement:
             return self.nodes
         return self._rank_nodes(incarnation)[: self.replicas_of(incarnation)]
 
+    def own_rank(self, incarnation: int) -> int:
+        """Return this node's index among a store's hosts. A non-host ranks last."""
+        return (*self.hosts(incarnation), self.own).index(self.own)
+
     def replicas_of(self, incarnation: int) -> int:
         """Return the number of replicas that a store should have. Not valid for the catalog."""
         count = self.rules.replicas.get(incarnation)

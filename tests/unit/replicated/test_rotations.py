@@ -260,7 +260,7 @@ def test_a_stuck_store_keeps_a_stream_but_no_neighbour(
     monkeypatch.setattr(sleeping, "CLOSED_MAX", 1)
     monkeypatch.setattr(sleeping, "CLOSE_RETRY_S", 3600.0)
     key, node = write(cluster, *STORES)[0], cluster.nodes[0]
-    stuck = min(STORES, key=node.sleeping._rank)
+    stuck = min(STORES, key=node.sleeping._replication.placement.own_rank)
     log_of(node.stores[stuck]).close()
     node.records.retire([key], nothing)
     for _ in range(8):

@@ -222,12 +222,7 @@ class PeriodCloser:
     def _is_my_turn(self, step: _Step) -> bool:
         """Record that a step is due. Return whether the preceding nodes have had their turns."""
         turn_s = TURN_S * (_DELETE_TURNS if step[0] == "delete" else 1)
-        return self._mark_due(step) >= self._rank(step[1]) * turn_s
-
-    def _rank(self, incarnation: int) -> int:
-        """Return this node's index among a store's hosts. A non-host ranks last."""
-        placement = self._replication.placement
-        return (*placement.hosts(incarnation), placement.own).index(placement.own)
+        return self._mark_due(step) >= self._replication.placement.own_rank(step[1]) * turn_s
 
     def _write_record(self, incarnation: int, record: LogRecord) -> None:
         self._writing.add(incarnation)
@@ -246,7 +241,10 @@ class PeriodCloser:
             entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._is_my_turn(step := ("record", incarnation, period.after)):
-                    closed[runtime] = self._mark_due(step) - self._rank(incarnation) * TURN_S
+                    closed[runtime] = (
+                        self._mark_due(step)
+                        - self._replication.placement.own_rank(incarnation) * TURN_S
+                    )
             elif not self._periods.fits(incarnation, period):
                 if self._must_leave(incarnation, period, entry):
                     unfit[incarnation] = entry - period.after
@@ -300,7 +298,7 @@ class PeriodCloser:
         recent = self._closed_at = {
             key: at for key, at in self._closed_at.items() if now - at < CLOSE_RETRY_S
         }
-        for incarnation in sorted(periods, key=self._rank):
+        for incarnation in sorted(periods, key=self._replication.placement.own_rank):
             runtime = self._runtime(incarnation)
             is_running = runtime is not None
             if (key := (incarnation, periods[incarnation], is_running)) in recent:

@@ -83,8 +83,9 @@ class StuckPeriods:
         if now >= self._next_clean_up:
             self._next_clean_up = now + _CLEAN_UP_S
             stuck.delete_unneeded(self._node)
+        rank = self._replication.placement.own_rank
         self._schedule = {
-            store: self._schedule.get(store) or (now, now + GRACE_S * (1 + self._rank(store)))
+            store: self._schedule.get(store) or (now, now + GRACE_S * (1 + rank(store)))
             for store in self._find_stuck_stores(logs)
         }
         due = [store for store, (_, at) in self._schedule.items() if at <= now]
@@ -105,10 +106,6 @@ class StuckPeriods:
                 logger.debug("Store %d cannot leave its shared stream yet: %s", store, error)
             pause_s = 0.0 if has_advanced else min(_RETRY_MAX_S, (now - since) / 8)
             self._schedule[store] = since, time.monotonic() + pause_s
-
-    def _rank(self, incarnation: int) -> int:
-        placement = self._replication.placement
-        return (*placement.hosts(incarnation), placement.own).index(placement.own)
 
     def _find_stuck_stores(self, logs: Mapping[int, LogRecord]) -> list[int]:
         """Select the stores in retired streams whose replica on this node is stuck."""
