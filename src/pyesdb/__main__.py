@@ -1,6 +1,6 @@
 """`python -m pyesdb` is the command `pyesdb`, also if the scripts are not on the PATH."""
 
-from pyesdb.cli import main
+from pyesdb.cli import run_process
 
 if __name__ == "__main__":
-    main(prog_name="pyesdb")
+    run_process(prog_name="pyesdb")

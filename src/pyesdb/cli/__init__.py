@@ -4,6 +4,6 @@ Every command decodes its arguments, makes a call of the public interface (`impo
 prints the answer. Invariant: this package holds no rule of the event store.
 """
 
-from pyesdb.cli.app import main
+from pyesdb.cli.app import main, run_process
 
-__all__ = ["main"]
+__all__ = ["main", "run_process"]

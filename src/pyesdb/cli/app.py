@@ -1,5 +1,6 @@
 """The command `pyesdb`: its group, and the only place where errors become exit codes."""
 
+import gc
 import io
 import os
 import sys
@@ -13,7 +14,7 @@ import click
 import pyesdb
 from pyesdb.cli import exits, failures
 from pyesdb.cli.command_table import Commands
-from pyesdb.cli.options.settings import common_options
+from pyesdb.cli.options.settings import Settings, common_options
 from pyesdb.platform.console import is_closed_pipe, use_utf8_in_pipes
 from pyesdb.platform.files import READ_WRITE
 
@@ -130,3 +131,13 @@ def main() -> None:
     Start with `pyesdb demo`. Without --data and --url, PYESDB_URL names the server, or
     PYESDB_DATA_DIR the directory.
     """
+
+
+def run_process(prog_name: str | None = None) -> None:
+    """Run the command line as the whole process. Unlike `main`, this is not for other programs."""
+    settings = Settings()
+    try:
+        main(prog_name=prog_name, obj=settings)
+    finally:
+        if not settings.runs_application:  # an application's objects may rely on finalizers
+            gc.freeze()  # else the interpreter's last collections take a fifth of a short command

@@ -128,7 +128,9 @@ def work(
         }
     )
     raise_descriptor_limit()  # before importing the application, which may open a database
-    worker, settings = _import_worker(name), current()
+    settings = current()
+    settings.runs_application = True
+    worker = _import_worker(name)
     worker.name = worker.name or name
     target = settings.url or settings.data
     is_task = rebuild is not None or remove_consumer is not None

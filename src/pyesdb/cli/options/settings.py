@@ -32,6 +32,8 @@ class Settings:
     store: str | None = None
     config: str | None = None
     json: bool = False
+    runs_application: bool = False
+    """Not an option: whether the command has imported the code of an application."""
 
 
 def current() -> Settings:
