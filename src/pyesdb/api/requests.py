@@ -1,8 +1,10 @@
 """Builds commands and queries from a call's arguments, in the caller and without any lock."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Mapping
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
@@ -12,7 +14,6 @@ from pyesdb.model import limits
 from pyesdb.model.appends import limit_error
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import RecoverStream
-from pyesdb.model.calls.browsing import PositionsAt
 from pyesdb.model.calls.outcomes import Done, Outcome
 from pyesdb.model.checks import check_bool, check_int, check_one_of, check_optional_int
 from pyesdb.model.durations import seconds, to_datetime, to_us
@@ -28,6 +29,9 @@ from pyesdb.model.selectors import Selector, check_selector, restriction
 from pyesdb.model.subscriptions import check_replaces, check_settings
 from pyesdb.model.versions import Cursor, Token, expected_code
 from pyesdb.runtime.telemetry.clock import now_us
+
+if TYPE_CHECKING:
+    from pyesdb.model.calls.browsing import PositionsAt
 
 
 def delete_stream(
@@ -325,6 +329,8 @@ def check_subscription(name: object) -> str:
 
 def position_at(after: datetime) -> PositionsAt:
     """Build the query for the position after which a subscription starts at a time."""
+    from pyesdb.model.calls.browsing import PositionsAt  # few programs need this large module
+
     moment_us = to_us(after, "after")
     if moment_us > now_us() + _CLOCK_SKEW_US:
         raise RequestError(

@@ -9,7 +9,6 @@ import os
 import re
 import warnings
 from collections.abc import Callable, Iterable, Mapping
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Self
 
@@ -65,6 +64,8 @@ class KeySource:
         """
         for name in mapping:
             if name not in (*_SOURCES, "required"):
+                from difflib import get_close_matches
+
                 similar = get_close_matches(name, (*_SOURCES, "required"), 1, 0.5)
                 hint = f": did you mean {similar[0]!r}?" if similar else ""
                 raise InvalidConfig(f"Unknown setting {name!r:.60} in encryption{hint}")

@@ -10,7 +10,6 @@ from pyesdb.engine.node import full_disk
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.forking import detect_fork
 from pyesdb.engine.sqlite.late_imports import importing
-from pyesdb.engine.store.checking import verify as checking
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.answers import BRIEF, answer
 from pyesdb.engine.store.reading.read import AllRead, Source, StreamRead, create_read
@@ -226,6 +225,9 @@ class EmbeddedStore(LocalStore):
         self, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
     ) -> VerifyResult:
         """Verify the file. If the database or the store ends, verification stops between pages."""
+        with importing():
+            from pyesdb.engine.store.checking import verify as checking
+
         runtime = self.runtime
         # The id is not compared: after a recovery under a new id, the file still has the old id.
         identity = {"database": self.node.database, "incarnation": runtime.incarnation}

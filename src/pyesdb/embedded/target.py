@@ -1,14 +1,14 @@
 """Targets of `open`: a directory, ":memory:", or None for the target that the environment names."""
 
+from __future__ import annotations
+
 import os
-import re
 import shlex
 import warnings
 from os import PathLike
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from pyesdb.config.keys import KeySource
 from pyesdb.config.load import Config, LoadedConfig, load
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.settings import BY_NAME, CLUSTER_SINCE, check_settings
@@ -23,10 +23,15 @@ from pyesdb.model.checks import check_bool
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
+from pyesdb.model.patterns import compile_later
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import is_reserved_path
 
-_VARIABLE = re.compile(
+if TYPE_CHECKING:
+    from pyesdb.config.keys import KeySource
+
+
+_VARIABLE = compile_later(
     r"(?:%|\$\{?(?:env:)?)([A-Za-z_]\w*)[%}]?(?:[/\\]|$)"
     if IS_WINDOWS
     else r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)"
@@ -90,7 +95,7 @@ def open_target(
     if read_only and exclusive:
         raise RequestError("read_only and exclusive cannot be combined.")
     loaded = load(config, os.environ)
-    keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
+    keys = _key_source(loaded)
     server = {**loaded.server(), **_settings_from_arguments(durability, timeout)}
     if taking_over or read_only:  # no store is made with the setting
         server.pop("replicas", None)
@@ -137,7 +142,7 @@ def resolve_unopened(
     if location == ":memory:":
         raise InvalidTarget('":memory:" has no files to work on: specify a directory.')
     loaded = load(config, os.environ)
-    keys = None if loaded.encryption is None else KeySource.from_config(loaded.encryption)
+    keys = _key_source(loaded)
     base = directory(location, depth=2)
     check_local(base, exists=True, allowed=_allows_any_file_system(loaded))
     return base, keys
@@ -179,6 +184,14 @@ def _reject_unexpanded_variable(target: str) -> None:
             f"{target} begins with the variable {match[1]}, which only a shell expands: write the "
             "expanded path, or ~ for the home directory."
         )
+
+
+def _key_source(loaded: LoadedConfig) -> KeySource | None:
+    if loaded.encryption is None:
+        return None
+    from pyesdb.config.keys import KeySource
+
+    return KeySource.from_config(loaded.encryption)
 
 
 def _allows_any_file_system(loaded: LoadedConfig) -> bool:

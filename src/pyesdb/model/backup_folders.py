@@ -3,7 +3,6 @@
 Times are microseconds since 1970.
 """
 
-import re
 import shlex
 from datetime import datetime
 from urllib.parse import parse_qsl
@@ -12,8 +11,9 @@ import msgspec
 
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.model.errors import RequestError
+from pyesdb.model.patterns import compile_later
 
-DATABASE_ID = re.compile(r"[0-9a-f-]{32,36}")
+DATABASE_ID = compile_later(r"[0-9a-f-]{32,36}")
 
 
 class BackupFolder(msgspec.Struct, frozen=True):

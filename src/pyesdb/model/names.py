@@ -14,6 +14,7 @@ from pyesdb.model.errors import (
     InvalidStreamName,
     RequestError,
 )
+from pyesdb.model.patterns import compile_later
 
 EVENTS = "$events"
 """The reserved stream for events without a stream."""
@@ -21,7 +22,7 @@ EVENTS = "$events"
 SYSTEM = "$system"
 """The built-in store with the catalog."""
 
-_BAD = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+_BAD = compile_later("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 _STORE_ID = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
 _DEVICES = frozenset(
     ["con", "prn", "aux", "nul"] + [f"{port}{n}" for port in ("com", "lpt") for n in range(10)]
@@ -33,7 +34,7 @@ def _name_problem(name: object, bytes_max: int) -> str | None:
         return f"must be a str, not {type(name).__name__}"
     if not name:
         return "must not be empty"
-    if bad := _BAD.search(name):
+    if not name.isprintable() and (bad := _BAD.search(name)):
         return f"must not contain control characters or surrogates (found {bad.group()!r})"
     if len(name) > bytes_max or len(name.encode()) > bytes_max:
         return f"must be at most {bytes_max} bytes of UTF-8 (it has {len(name.encode())})"

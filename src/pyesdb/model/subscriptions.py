@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from difflib import get_close_matches
 from functools import partial
 from typing import Annotated, Any, Literal, TypedDict, cast
 
@@ -203,6 +202,8 @@ def check_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for name, value in settings.items():
         if name not in _CHECKS:
+            from difflib import get_close_matches
+
             similar = get_close_matches(name, _CHECKS, 1, 0.4)
             hint = (
                 f"; did you mean {similar[0]!r}?"

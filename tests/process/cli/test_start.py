@@ -32,7 +32,7 @@ class Recorder:
 
 sys.meta_path.insert(0, Recorder())
 """
-COMMAND = "from pyesdb.cli import main; main(prog_name='pyesdb')"
+COMMAND = "from pyesdb.cli import run_process; run_process('pyesdb')"
 SCRIPT = """
 import pyesdb
 with pyesdb.open("data") as db:
@@ -42,6 +42,9 @@ UNWANTED = (
     "asyncio", "importlib.metadata", "rich", "socket", "ssl", "statistics", "subprocess", "tomllib",
     "pyesdb.client", "pyesdb.cluster", "pyesdb.engine.node.backups", "pyesdb.engine.shipping",
     "pyesdb.engine.node.cluster.periods", "pyesdb.operations", "pyesdb.server", "pyesdb.transfer",
+    "difflib", "pyesdb.config.keys", "pyesdb.engine.node.watching.feeds",
+    "pyesdb.engine.store.checking", "pyesdb.engine.store.reading.browsing",
+    "pyesdb.model.calls.browsing", "pyesdb.model.formats.cloudevents",
 )  # fmt: skip
 """None of the three quick programs imports these modules."""
 
@@ -74,6 +77,37 @@ def test_a_quick_program_imports_few_modules(
     run(tmp_path, RECORD_IMPORTS + program, *words)
     assert imported(tmp_path) & {*UNWANTED, *unwanted} == set()
     assert 50 < len(imported(tmp_path, "pyesdb")) <= modules_max
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "words", "is_frozen"),
+    [
+        (COMMAND, ["--help"], True),
+        (COMMAND, ["work", "shop:worker", "--status"], False),
+        ("from pyesdb.cli import main; main()", ["--help"], False),
+    ],
+    ids=["own process", "application", "embedded"],
+)
+def test_only_a_process_without_an_application_skips_its_last_collections(
+    program: str, words: list[str], is_frozen: bool, tmp_path: Path
+) -> None:
+    (tmp_path / "shop.py").write_text(
+        dedent("""
+        from pyesdb import select
+        from pyesdb.worker import Worker
+
+        worker = Worker("data")
+        worker.consumer("check", select.everything)(lambda store, event: None)
+        """)
+    )
+    pyesdb.open(tmp_path / "data").close()
+    report = """
+        import atexit, gc
+        at_start = gc.get_freeze_count()
+        atexit.register(lambda: print(gc.isenabled(), gc.get_freeze_count() > at_start))
+    """
+    assert run(tmp_path, dedent(report) + program, *words).endswith(f"True {is_frozen}\n")
 
 
 def test_the_help_lists_the_commands_as_they_describe_themselves() -> None:
@@ -196,7 +230,7 @@ def test_a_late_import_without_descriptors_raises_unavailable_and_works_later(
         with pyesdb.open("data") as db:
             store = db.store()
             store.append("s", pyesdb.NewEvent("E"))
-            calls = store.scavenge, lambda: db.copy_store("default", "copy")
+            calls = store.scavenge, store.verify, lambda: db.copy_store("default", "copy")
             limits = resource.getrlimit(resource.RLIMIT_NOFILE)
             resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
             for call in calls:
@@ -208,7 +242,7 @@ def test_a_late_import_without_descriptors_raises_unavailable_and_works_later(
             for call in calls:
                 call()
     """
-    assert run(tmp_path, program).count("A module of PyESDB cannot be opened") == 2
+    assert run(tmp_path, program).count("A module of PyESDB cannot be opened") == 3
 
 
 @pytest.mark.slow
@@ -268,6 +302,8 @@ def test_the_engine_is_never_imported_on_an_event_loop(tmp_path: Path) -> None:
                 await db.store().append("s", pyesdb.NewEvent("E"))
                 await db.store().scavenge()
                 await db.store().sql("SELECT 1")
+                await db.store().stream_info("s")
+                await db.store().verify()
                 await db.copy_store("default", "copy")
 
         loop_thread = threading.current_thread()

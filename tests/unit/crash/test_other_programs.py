@@ -16,8 +16,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.sqlite import files, other_programs, wal_tail
-from pyesdb.engine.sqlite.other_programs import PageVerdict
 from pyesdb.engine.store.checking import repair
+from pyesdb.engine.store.damage import PageVerdict
 
 pytestmark = pytest.mark.usefixtures("unrecorded")  # other programs leave tables of their own
 PAGE = 4096

@@ -5,13 +5,18 @@ given to one handle opens the stores for all handles, until that handle is close
 stored once. Invariants: no key is kept here; the source of a closed handle is dropped.
 """
 
-from pathlib import Path
+from __future__ import annotations
 
-from pyesdb.config.keys import KeySource
+from pathlib import Path
+from typing import TYPE_CHECKING
+
 from pyesdb.engine.sqlite import cipher
 from pyesdb.model.errors import AccessDenied, PyesdbError
 from pyesdb.model.keys import Key
 from pyesdb.platform.mutexes import new_lock
+
+if TYPE_CHECKING:
+    from pyesdb.config.keys import KeySource
 
 
 class Keyring:

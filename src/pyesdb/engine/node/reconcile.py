@@ -19,7 +19,6 @@ to the trash; data is deleted only after StoreErased is durable.
 """
 
 import os
-import re
 from collections.abc import Generator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -53,11 +52,12 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.keys import Key
+from pyesdb.model.patterns import compile_later
 from pyesdb.platform.files import remove_tree, rename
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
-ASIDE = re.compile(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
+ASIDE = compile_later(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
 """The names of set-aside directories in the trash. Each begins with the store id."""
 _OTHER_NODE_GRACE_US = 600_000_000
 """How long another node may take to move a draft into place."""

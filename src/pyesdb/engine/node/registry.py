@@ -3,14 +3,16 @@
 Invariants: a directory never has two writing nodes; a forked child never uses its parent's node.
 """
 
+from __future__ import annotations
+
 import atexit
 import os
 import tempfile
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.forking import detect_fork, register_child_hook
@@ -20,6 +22,10 @@ from pyesdb.platform.files import remove_tree
 from pyesdb.platform.mutexes import new_rlock
 from pyesdb.platform.processes import command_of, host_name
 from pyesdb.runtime.concurrency.groups import close_members
+
+if TYPE_CHECKING:
+    from pyesdb.config.keys import KeySource
+
 
 _registry: dict[tuple[int, int, bool], Node] = {}
 _registry_lock = new_rlock()

@@ -32,6 +32,7 @@ from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
+from pyesdb.model.patterns import compile_later
 from pyesdb.platform.files import remove_tree
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import store_logger as logger
@@ -39,7 +40,7 @@ from pyesdb.runtime.telemetry.log import store_logger as logger
 _TRIES = 10
 _LOCK = ".lock"
 _NAME = re.compile("[0-9a-f]{32}")
-_EMPTY = re.compile(r"\.(.+)\.([0-9]+)\.new")
+_EMPTY = compile_later(r"\.(.+)\.([0-9]+)\.new")
 
 _own_locks: set[Path] = set()
 """Lock files of this process's drafts: a record lock does not exclude its own process."""

@@ -13,7 +13,6 @@ file in this process.
 import struct
 from collections.abc import Collection, Generator, Mapping
 from contextlib import closing, contextmanager
-from enum import IntEnum
 from functools import lru_cache
 from hashlib import blake2b
 from operator import mul
@@ -38,15 +37,6 @@ _CHECKSUM = struct.Struct("<II")
 _LAST_WRITER_FIELDS = struct.Struct(">24xI64xII")
 _CREATED_NAME = compile_later(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
 _WORDS = (4096 - CHECKSUM_BYTES) // 4
-
-
-class PageVerdict(IntEnum):
-    """Result of examining a file that was reported as damaged."""
-
-    DAMAGED = 0
-    FIT = 1
-    """All checksums are correct: another process repaired them, or the damage is elsewhere."""
-    REPAIRED = 2
 
 
 class Mismatch(NamedTuple):

@@ -1,6 +1,5 @@
 """Named SQL statements, read once from the .sql files of this package."""
 
-import re
 from functools import lru_cache
 from importlib.resources import files
 from typing import Any
@@ -10,7 +9,6 @@ Row = tuple[Any, ...]
 Meta = dict[str, Any]
 """The rows of the table `meta`, by key."""
 
-_NAME = re.compile(r"^-- name: (\w+)$", re.MULTILINE)
 FILES = (
     "schema",
     "formats",
@@ -34,8 +32,9 @@ def texts() -> dict[str, str]:
     statements: dict[str, str] = {}
     folder = files("pyesdb.engine.sqlite")
     for name in FILES:
-        parts = _NAME.split((folder / f"{name}.sql").read_text("utf-8"))
-        for key, text in zip(parts[1::2], parts[2::2], strict=True):
+        content = "\n" + (folder / f"{name}.sql").read_text("utf-8")
+        for part in content.split("\n-- name: ")[1:]:
+            key, _, text = part.partition("\n")
             if key in statements:
                 raise KeyError(f"two statements are named {key}")
             statements[key] = text.strip().rstrip(";")

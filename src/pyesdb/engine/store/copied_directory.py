@@ -17,10 +17,8 @@ from pathlib import Path
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.sqlite.locks import LockFile
-from pyesdb.engine.store.checking.problems import Findings
-from pyesdb.engine.store.checking.state import last_state
-from pyesdb.engine.store.checking.verify import verify
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.runtime.telemetry.log import store_logger as logger
@@ -93,6 +91,9 @@ class CopyCheck:
 
     def _find_problem(self) -> str:
         """Verify the copy, and return its first problem; "" if it is consistent."""
+        with importing():
+            from pyesdb.engine.store.checking.verify import verify
+
         logger.debug("%s was copied while it was in use: it is verified once.", self._path)
         try:
             if self._last_entry_without_wal() > self._last_entry(files.open_without_checkpoint):
@@ -113,6 +114,9 @@ class CopyCheck:
 
     def _last_entry(self, connect: Callable[[Path, Keys | None], files.Connection]) -> int:
         """The number of the last entry that a connection made by `connect` sees."""
+        from pyesdb.engine.store.checking.problems import Findings
+        from pyesdb.engine.store.checking.state import last_state
+
         with closing(connect(self._path, self._keys)) as connection:
             reader = Reader(self._path, read_only=False, connection=connection)
             return last_state(reader, Findings(self._path)).seq

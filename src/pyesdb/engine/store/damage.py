@@ -1,4 +1,4 @@
-"""Reports damage in a store's file to other processes, through a note file next to it.
+"""Damage in a store's file: starts its repair, and reports it through a note next to the file.
 
 Only a process that reads a damaged page notices the damage. The note has the inode of the file, so
 it does not apply to a file that replaces the damaged one. The note is information for people: no
@@ -7,18 +7,37 @@ call depends on it.
 
 import os
 from contextlib import suppress
+from enum import IntEnum
 from pathlib import Path
 
 import msgspec
 
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.platform.files import remove_file, replace_file
 
 NAME = "damage.json"
 
 
+class PageVerdict(IntEnum):
+    """Result of examining a file that was reported as damaged."""
+
+    DAMAGED = 0
+    FIT = 1
+    """All checksums are correct: another process repaired them, or the damage is elsewhere."""
+    REPAIRED = 2
+
+
 class _DamageRecord(msgspec.Struct):
     reason: str
     inode: int
+
+
+def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
+    """See `checking.repair.try_repair`, which is imported now, because few processes need it."""
+    with importing():
+        from pyesdb.engine.store.checking import repair
+
+    return repair.try_repair(path, read_only=read_only)
 
 
 def record(path: Path, reason: str) -> None:

@@ -1,12 +1,14 @@
 """The health of an open store: errors of its file, and whether a replica follows its log."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.store import damage
 from pyesdb.engine.store.reading.connections import ReaderPool
-from pyesdb.engine.store.writing.follower import LogFollower
 from pyesdb.model.error_text import message_of
 from pyesdb.model.errors import (
     Corrupt,
@@ -16,6 +18,10 @@ from pyesdb.model.errors import (
 )
 from pyesdb.runtime.concurrency.changes import StoreSignals
 from pyesdb.runtime.telemetry.log import store_logger as logger
+
+if TYPE_CHECKING:
+    from pyesdb.engine.store.writing.follower import LogFollower
+
 
 FILE_ERRORS = Corrupt, NewerFormat, StoreFailed
 

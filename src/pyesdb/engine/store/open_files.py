@@ -1,9 +1,11 @@
 """The files and caches that a store holds open: what they cost, and how they shrink and close."""
 
+from __future__ import annotations
+
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from pyesdb.engine.sqlite.errors import FAILURES, translate
 from pyesdb.engine.sqlite.forking import in_sqlite
@@ -13,10 +15,13 @@ from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.connections import ReaderPool
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.engine.store.writing.group_commit import WriteQueue
-from pyesdb.engine.store.writing.proposer import Proposer
 from pyesdb.model.errors import (
     PyesdbError,
 )
+
+if TYPE_CHECKING:
+    from pyesdb.engine.store.writing.proposer import Proposer
+
 
 T = TypeVar("T")
 _READER_KEPT_S = 10.0
@@ -36,7 +41,7 @@ class OpenFiles:
     ) -> None:
         self._queue, self._applier, self._readers, self._lock = queue, applier, readers, lock
         self._before_close = before_close
-        self._is_replica = isinstance(queue, Proposer)
+        self._is_replica = not isinstance(queue, WriteQueue)
         self.names = NameCache()
         self.sizes = LARGE
         self.configured = False

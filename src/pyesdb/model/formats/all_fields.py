@@ -10,7 +10,6 @@ import copy
 import inspect
 import marshal
 from collections.abc import Iterable, Mapping
-from dataclasses import fields
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -101,6 +100,8 @@ def fields_of(cls: Any) -> tuple[tuple[str, ...], frozenset[str]]:
             names = tuple(field.name for field in cls.__attrs_attrs__)
             return names, frozenset(name for name in names if name.startswith("_"))
         case "dataclass":
+            from dataclasses import fields  # the class's module has already imported it
+
             declared = fields(cls)
             omitted = frozenset(field.name for field in declared if not field.init)
             return tuple(field.name for field in declared), omitted

@@ -12,7 +12,6 @@ was erased, or this node neither has nor needs a replica.
 """
 
 import os
-import re
 import zlib
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
@@ -29,12 +28,13 @@ from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
 from pyesdb.model.commands import Entry
 from pyesdb.model.errors import Corrupt
 from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.patterns import compile_later
 from pyesdb.platform.files import OVERWRITE, remove_file, replace_file, write_synced
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 FOLDER = "saved"
-_NAME = re.compile(r"([0-9]+)\.([0-9]+)\.([0-9]+)")
+_NAME = compile_later(r"([0-9]+)\.([0-9]+)\.([0-9]+)")
 _STAGING = "new"
 _CHECKSUM_BYTES = 4
 

@@ -22,7 +22,7 @@ from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import files, replace_directory
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import try_repair
+from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.errors import (

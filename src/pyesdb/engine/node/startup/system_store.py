@@ -15,7 +15,7 @@ from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import MARKER, REBUILD
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.store.checking.verify import unreadable_result, verify
+from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import Corrupt, StoreFailed
 from pyesdb.model.names import SYSTEM
@@ -54,6 +54,9 @@ def catalog_lost_error(path: Path) -> StoreFailed:
 
 def verify_system(node: Context, on_progress: Callable[[int, int], None] | None) -> VerifyResult:
     """Verify the catalog's file. Its problems get different advice than a store's."""
+    with importing():
+        from pyesdb.engine.store.checking.verify import unreadable_result, verify
+
     system = node.system
     identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
 

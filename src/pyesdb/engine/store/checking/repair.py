@@ -20,26 +20,24 @@ Invariants:
 
 import os
 import threading
-from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from pyesdb.engine.sqlite import files, other_programs, wal_tail
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.sqlite.other_programs import Mismatch, PageVerdict
+from pyesdb.engine.sqlite.other_programs import Mismatch
 from pyesdb.engine.store.checking.events import EventCheck
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.checking.state import check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
+from pyesdb.engine.store.damage import PageVerdict
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import RecordSnapshot, with_digest
-from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
+from pyesdb.model.errors import PyesdbError, Unavailable
 from pyesdb.platform.forks import on_fork
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
-T = TypeVar("T")
 Stamp = tuple[int, ...]
 
 _PROVABLE = ("event", "event_by_stream", "event_by_type", "event_recent", "state")
@@ -52,16 +50,6 @@ _locks: dict[Path, threading.Lock] = {}
 _outcomes: dict[Path, tuple[Stamp, PageVerdict]] = {}
 """The last result for each file, valid while the file's stamp is the same."""
 on_fork(after_in_child=_locks.clear)
-
-
-def run_with_repair(path: Path, action: Callable[[], T]) -> T:
-    """Run an action on a store's file. On repairable damage, repair the file and retry."""
-    try:
-        return action()
-    except Corrupt:
-        if not try_repair(path):
-            raise
-    return action()
 
 
 def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:

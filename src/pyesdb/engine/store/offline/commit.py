@@ -12,13 +12,13 @@ from pyesdb.engine.machine.state import State, decode_state, newest_state
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.engine.store.checking.repair import run_with_repair
+from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.applier import Applier, last_close_in
 from pyesdb.engine.store.writing.journal import JournalSwitch
 from pyesdb.model.calls.outcomes import Outcome, Refused
 from pyesdb.model.commands import Command
-from pyesdb.model.errors import PyesdbError
+from pyesdb.model.errors import Corrupt, PyesdbError
 
 
 def commit_into(
@@ -90,13 +90,22 @@ def _identity_of(path: Path, keys: Keys | None) -> dict[str, int | str]:
         return files.identity_of(reader)
 
 
+def _identity_after_repair(path: Path, keys: Keys | None) -> dict[str, int | str]:
+    try:
+        return _identity_of(path, keys)
+    except Corrupt:
+        if not try_repair(path):
+            raise
+    return _identity_of(path, keys)
+
+
 def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:
     """The incarnation of a store file; None if it cannot be read, or is from another database.
 
     An encrypted replica is identified even without its key.
     """
     try:
-        identity = run_with_repair(path, lambda: _identity_of(path, keys))
+        identity = _identity_after_repair(path, keys)
     except PyesdbError:
         owner = read_owner(path)
         return owner.incarnation if owner and database in (None, owner.database) else None

@@ -5,8 +5,6 @@ from datetime import datetime
 from functools import cache
 from typing import Any, TypeVar
 
-from msgspec.structs import asdict
-
 from pyesdb.engine.log.clock import LogClock
 from pyesdb.engine.machine.control import SEALING
 from pyesdb.engine.machine.erased import MARK
@@ -14,7 +12,6 @@ from pyesdb.engine.machine.state import ACTIVE, REVISIONS_SINCE
 from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.reading.browsing import lists
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.poll import events_at, poll
 from pyesdb.engine.store.reading.progress import head, last_applied, state
@@ -25,6 +22,7 @@ from pyesdb.engine.store.reading.read import (
     next_page,
     position_at,
     read_for_follower,
+    stream_fields,
 )
 from pyesdb.engine.store.reading.subscriptions import (
     list_subscriptions,
@@ -32,7 +30,6 @@ from pyesdb.engine.store.reading.subscriptions import (
     subscription_row,
     to_consume,
 )
-from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.outcomes import Appended, Refused, decode_outcome
 from pyesdb.model.durations import to_datetime, to_us
@@ -100,7 +97,7 @@ def stream_info(reader: Reader, stream: str) -> StreamInfo:
         revision = _metadata_revision(reader, rows[0])
     custom = rows[0][8]
     decoded: dict[str, object] = decode_json(custom, "custom") if custom else {}
-    fields = asdict(lists.stream_row(stream, rows[0]))
+    fields = stream_fields(stream, rows[0])
     stored = original_if_lossy(custom, decoded)
     return StreamInfo(**fields, custom=decoded, _custom=stored, revision=revision)
 
@@ -295,7 +292,8 @@ BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - 
 def _browsing_answers() -> dict[type, _Answer]:
     """The handlers of the console's queries, which few programs need."""
     with importing():
-        from pyesdb.engine.store.reading.browsing import causes, deliveries, previews
+        from pyesdb.engine.store.reading.browsing import causes, deliveries, lists, previews
+        from pyesdb.model.calls import browsing as b
 
     return {
         b.Previews: _as_query_handler(previews.read_previews),

@@ -12,9 +12,10 @@ Invariants:
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from datetime import timedelta
 from itertools import islice
 from operator import itemgetter
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -24,6 +25,7 @@ from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.columns import JoinedPage, NoColumnsError, join_at
 from pyesdb.engine.store.reading.plan import SelectorPlan
 from pyesdb.model.calls import queries as q
+from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
     InvalidEvent,
@@ -706,3 +708,20 @@ def read_for_follower(reader: Reader, source: Source, query: q.Examine) -> q.Exa
     is_left_out = is_selective and not (events and events[-1].position == scanned)
     rows = reader.all("id_at", scanned) if is_left_out else []
     return q.Examined(events, scanned, read.reach, read._page, rows[0][0] if rows else b"")  # pyright: ignore[reportPrivateUsage]
+
+
+def stream_fields(stream: str, row: Row) -> dict[str, Any]:
+    """The fields of `StreamRow` and `StreamInfo` in a row of `stream_info` or `streams_from`."""
+    _, state, first, swept, created, touched, age, count, _, last, updated = row
+    last = swept - 1 if last is None else last
+    return {
+        "stream": stream,
+        "version": last,
+        "first_version": first,
+        "state": ("active", "deleted", "tombstoned")[state],
+        "count": last - first + 1,
+        "created": to_datetime(created),
+        "updated": to_datetime(max(touched, updated or 0)),
+        "max_age": None if age is None else timedelta(microseconds=age),
+        "max_count": count,
+    }

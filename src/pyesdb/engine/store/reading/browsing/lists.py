@@ -1,13 +1,12 @@
 """Pages of a store's event types, streams and snapshots."""
 
-from datetime import timedelta
-
 from pyesdb.engine.machine.state import ACTIVE
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import NameCache, Reader
 from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of, scan
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.progress import state
+from pyesdb.engine.store.reading.read import stream_fields
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int
 from pyesdb.model.durations import to_datetime
@@ -16,7 +15,6 @@ COUNT_SPAN = 250_000
 """One statement counts at most this many positions."""
 _FIRST_NAME = " "
 """The placeholders of erased names sort before this, and no real name does."""
-_STATES = ("active", "deleted", "tombstoned")
 
 
 def _lower_bound(after: str, prefix: str = "") -> str:
@@ -48,23 +46,6 @@ def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.Type
     return b.TypePage(counts, counts[-1].type if len(rows) > limit else None, exact)
 
 
-def stream_row(stream: str, row: Row) -> b.StreamRow:
-    """Convert a row of the statement `stream_info` or `streams_from`."""
-    _, state_, first, swept, created, touched, age, count, _, last, updated = row
-    last = swept - 1 if last is None else last
-    return b.StreamRow(
-        stream=stream,
-        version=last,
-        first_version=first,
-        state=_STATES[state_],  # type: ignore[arg-type]
-        count=last - first + 1,
-        created=to_datetime(created),
-        updated=to_datetime(max(touched, updated or 0)),
-        max_age=None if age is None else timedelta(microseconds=age),
-        max_count=count,
-    )
-
-
 def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.StreamPage:
     """Answer `StreamRows`, with only the names that contain `text` in any letter case."""
     text = text.casefold()
@@ -77,7 +58,8 @@ def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.Stream
 
     names = _lower_bound(query.after, query.prefix), query.prefix + TOP
     rows, last = page_of(scan(reader, "streams_from", *names), keep, query.limit)
-    return b.StreamPage([stream_row(row[0], row) for row in rows], last[0] if last else None)
+    streams = [b.StreamRow(**stream_fields(row[0], row)) for row in rows]
+    return b.StreamPage(streams, last[0] if last else None)
 
 
 def snapshot_rows(reader: Reader, query: b.SnapshotRows) -> b.SnapshotPage:
