@@ -1,5 +1,7 @@
 """The backend for one store of a directory that this process has opened."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar, cast
@@ -44,7 +46,7 @@ T = TypeVar("T")
 class TypedSource:
     """A read source that attaches the registered event types to a store's events."""
 
-    def __init__(self, runtime: StoreRuntime, types: "Types") -> None:
+    def __init__(self, runtime: StoreRuntime, types: Types) -> None:
         self._runtime = runtime
         self.origin = Origin(runtime.store_id, runtime.incarnation, types)
 
@@ -104,7 +106,7 @@ class LocalStore:
             return replace(command, trace=trace if has_state else trace.partition(" ")[0])
         return command
 
-    def post(self, command: Command, on_answer: "OnAnswer") -> None:
+    def post(self, command: Command, on_answer: OnAnswer) -> None:
         """Queue a command without waiting for its outcome."""
         self.runtime.post(PostedCall(command, lambda call: on_answer(call.outcome, call.error)))
 
@@ -120,7 +122,7 @@ class LocalStore:
 class EmbeddedStore(LocalStore):
     """The sync backend for a local store; see `api.backend.StoreBackend`."""
 
-    def __init__(self, node: Node, runtime: StoreRuntime, types: "Types | None") -> None:
+    def __init__(self, node: Node, runtime: StoreRuntime, types: Types | None) -> None:
         super().__init__(node, runtime)
         self._source: Source = runtime if types is None else TypedSource(runtime, types)
 
@@ -179,7 +181,7 @@ class EmbeddedStore(LocalStore):
     def run(
         self,
         job: Job[T],
-        on_progress: "OnProgress | None",
+        on_progress: OnProgress | None,
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> T:
         """Run a long job. `check_cancelled` is called between steps, and raises to cancel."""
@@ -197,7 +199,7 @@ class EmbeddedStore(LocalStore):
         return cast(T, self._verify(on_progress, check_cancelled))
 
     def _redact(
-        self, job: Redaction, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
+        self, job: Redaction, on_progress: OnProgress | None, check_cancelled: Callable[[], None]
     ) -> RedactionResult:
         def on_step(done: int, total: int) -> None:
             check_cancelled()
@@ -211,7 +213,7 @@ class EmbeddedStore(LocalStore):
         return redaction.redact(self.node, self.runtime, job, on_step)
 
     def _scavenge(
-        self, job: Scavenge, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
+        self, job: Scavenge, on_progress: OnProgress | None, check_cancelled: Callable[[], None]
     ) -> ScavengeResult:
         with importing():
             from pyesdb.engine.node import scavenging
@@ -222,7 +224,7 @@ class EmbeddedStore(LocalStore):
         )
 
     def _verify(
-        self, on_progress: "OnProgress | None", check_cancelled: Callable[[], None]
+        self, on_progress: OnProgress | None, check_cancelled: Callable[[], None]
     ) -> VerifyResult:
         """Verify the file. If the database or the store ends, verification stops between pages."""
         with importing():

@@ -4,6 +4,8 @@ Windows cannot rename or delete a file that is open, nor a directory that contai
 scanners and indexers open new files for a moment, so these calls are repeated there.
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import re

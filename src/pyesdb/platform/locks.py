@@ -4,6 +4,8 @@
 descriptor instead of its process, and every lock is exclusive.
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import struct

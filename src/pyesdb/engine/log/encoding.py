@@ -7,6 +7,8 @@ Invariant: the only plain batch in the log of an encrypted store is a `Close`. I
 the tenant, and a node without the key must be able to send it and to find it.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Sequence
 from hashlib import blake2b

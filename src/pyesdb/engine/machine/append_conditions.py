@@ -4,6 +4,8 @@ Invariant: the number of rows that a condition examines is bounded, and the boun
 the file. This limits how long an append can block the store.
 """
 
+from __future__ import annotations
+
 from pyesdb.engine.machine.refusals import over_limit
 from pyesdb.engine.machine.transaction import Tx
 from pyesdb.model import limits

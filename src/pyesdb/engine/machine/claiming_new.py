@@ -8,6 +8,8 @@ Invariants:
 - Repeating the command is harmless, so its outcome is not recorded.
 """
 
+from __future__ import annotations
+
 from pyesdb.engine.machine.deliveries import Deliveries
 from pyesdb.engine.machine.refusals import refuse
 from pyesdb.engine.machine.subscriptions import IN_FLIGHT, decode_clauses, find_by_number

@@ -11,6 +11,8 @@ Invariants: every event up to the cursor is either acknowledged or has a row her
 command does not grow with the number of parked or waiting events.
 """
 
+from __future__ import annotations
+
 from itertools import pairwise
 
 from msgspec.structs import replace

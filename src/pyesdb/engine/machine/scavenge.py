@@ -9,6 +9,8 @@ A needed event also keeps the later events of its stream, unless that event is d
 hidden versions of a stream may have gaps, and `swept` stays at its first remaining event.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import NamedTuple
 

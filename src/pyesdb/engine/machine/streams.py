@@ -1,5 +1,7 @@
 """Deletion, truncation and retention of streams. Visibility is stored, not computed by reads."""
 
+from __future__ import annotations
+
 from msgspec import UNSET
 
 from pyesdb.engine.machine.hiding import record_deletion, record_truncation

@@ -1,5 +1,7 @@
 """Commands that create, change, reset and remove persistent subscriptions."""
 
+from __future__ import annotations
+
 from typing import Any
 
 import msgspec

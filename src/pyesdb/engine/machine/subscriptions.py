@@ -5,6 +5,8 @@ each reset raises. So acks of a claim from before a reset, or from an older subs
 name, have no effect. Undelivered and unacknowledged events are in `machine.deliveries`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from functools import cache
 

@@ -13,6 +13,8 @@ Invariants: an index is used only when it has no pending task. A subscription de
 it has a pending task, or while deferred events of a deleted stream remain.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from typing import Any
 

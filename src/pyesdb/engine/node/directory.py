@@ -8,6 +8,8 @@ drafts/<name>/       stores that are being restored or copied (node.staging)
 swap/<id>.new, .old  stores whose key is being changed (sqlite.replace_directory)
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import stat

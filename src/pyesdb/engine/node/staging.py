@@ -12,6 +12,8 @@ draft any more.
 Invariant: no draft is deleted whose owner is alive or that the catalog refers to.
 """
 
+from __future__ import annotations
+
 import os
 import re
 import time

@@ -13,6 +13,8 @@ Invariants: no content is written without the key; no key appears in an error, a
 a file.
 """
 
+from __future__ import annotations
+
 import hashlib
 import secrets
 import sys

@@ -6,6 +6,8 @@ starve the others. The kernel releases both when a process ends. Record locks be
 there is one `LockFile` per path and process, and nothing else may open and close the file.
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import threading

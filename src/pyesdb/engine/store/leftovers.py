@@ -4,6 +4,8 @@ subscription still needs.
 This module only reads. The machine checks each item again before erasing the item.
 """
 
+from __future__ import annotations
+
 from pathlib import Path
 
 from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, names_deleted_stream, quotes_text

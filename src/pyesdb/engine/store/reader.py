@@ -1,5 +1,7 @@
 """One read connection, and a cache of the names of streams and types."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -53,7 +55,7 @@ class Reader:
         """Whether another process may have written meanwhile, so that a read was torn."""
         return self.immutable and not files.never_written(path)
 
-    def run_nowait(self, question: Callable[["Reader"], T], value_bytes: int) -> T:
+    def run_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
         """Run a query without blocking. Fails on a lock, or on a value above `value_bytes`."""
         previous_limit = self.connection.set_nonblocking(value_bytes)
         try:

@@ -5,6 +5,8 @@ The public classes make a request, and the backend answers it. A request's base 
 of its fields, which run in the client and before its handler. Class names are tags on the wire.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import partial

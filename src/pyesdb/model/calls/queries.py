@@ -8,6 +8,8 @@ A read of many events is several queries: the answer to `ReadStream` or `ReadAll
 and says how `ContinueRead` gets the next page.
 """
 
+from __future__ import annotations
+
 from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -4,6 +4,8 @@ Invariants: no value changes silently (NaN, two keys with one text), and every e
 decoded again.
 """
 
+from __future__ import annotations
+
 import json
 import math
 from collections import Counter, deque

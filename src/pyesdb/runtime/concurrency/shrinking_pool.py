@@ -1,5 +1,7 @@
 """A thread pool whose idle threads exit, unlike `ThreadPoolExecutor`, which never shrinks."""
 
+from __future__ import annotations
+
 import threading
 from collections import deque
 from collections.abc import Callable

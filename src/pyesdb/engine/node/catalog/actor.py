@@ -1,5 +1,7 @@
 """The actor of a catalog change: user, host, process, program. Shown in the audit."""
 
+from __future__ import annotations
+
 import os
 import sys
 from collections.abc import Generator, Mapping

@@ -1,5 +1,7 @@
 """The replication interfaces that a node uses and the cluster implements."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -92,7 +94,7 @@ class Replication(Protocol):
         """
         ...
 
-    def follow_records(self, records: "LogRecords") -> None:
+    def follow_records(self, records: LogRecords) -> None:
         """Use `records` from now on to look up each store's NATS streams."""
         ...
 

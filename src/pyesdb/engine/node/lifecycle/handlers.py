@@ -1,5 +1,7 @@
 """Defines `Handler`, which runs and resumes one type of request. Modules list their `HANDLERS`."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 

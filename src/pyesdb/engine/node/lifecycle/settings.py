@@ -4,6 +4,8 @@ A change is first an event in `$system`; then the open stores apply it and recor
 log. A store that is not open applies it before its next command.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any

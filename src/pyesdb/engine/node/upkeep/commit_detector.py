@@ -14,6 +14,8 @@ reports when it closes that file, also at its exit.
 Invariant: a store is reported after each commit of another process has become visible.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress

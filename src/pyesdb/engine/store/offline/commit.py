@@ -4,6 +4,8 @@ Invariant: no other process has the file open. The caller holds the store's lock
 is not at the store's path.
 """
 
+from __future__ import annotations
+
 from contextlib import closing
 from pathlib import Path
 

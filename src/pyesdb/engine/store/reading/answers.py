@@ -1,5 +1,7 @@
 """Answers to queries about a store, each read on one connection."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from datetime import datetime
 from functools import cache

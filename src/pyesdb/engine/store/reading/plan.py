@@ -5,6 +5,8 @@ no index can answer (patterns with a leading *, other payload paths) is `residua
 in Python on the rows.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from json import dumps
 
@@ -54,7 +56,7 @@ class StreamWalk(IndexWalk):
 
     order = "version"  # by position, SQLite would sort the whole stream for each page
 
-    def __init__(self, stream: int, filters: "_Filters") -> None:
+    def __init__(self, stream: int, filters: _Filters) -> None:
         super().__init__(statement("pick_stream") + filters.text, (stream,), filters.args)
         self.stream = stream
 
@@ -112,7 +114,7 @@ class SelectorPlan:
             self.walks = [IndexWalk(statement("pick_any"), ())]
 
     def _add_clause(
-        self, reader: Reader, clause: Clause, names: "_SelectorIds", indexed: tuple[str, ...]
+        self, reader: Reader, clause: Clause, names: _SelectorIds, indexed: tuple[str, ...]
     ) -> None:
         types = names.types_of(clause)
         streams = names.streams_of(clause)

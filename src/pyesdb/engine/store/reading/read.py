@@ -10,6 +10,8 @@ Invariants:
 - A read never advances past a page that its caller did not get.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
