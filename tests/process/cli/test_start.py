@@ -64,9 +64,9 @@ def imported(folder: Path, package: str = "") -> set[str]:
 @pytest.mark.parametrize(
     ("program", "words", "modules_max", "unwanted"),
     [
-        (COMMAND, ["--help"], 105, ("apsw", "pyesdb.engine", "pyesdb.cli.commands")),
-        (COMMAND, ["append", "--data", "data", "s", "E"], 280, ("pyesdb.cli.commands.read",)),
-        (SCRIPT, [], 262, ("click", "pyesdb.cli")),
+        (COMMAND, ["--help"], 100, ("apsw", "pyesdb.engine", "pyesdb.cli.commands")),
+        (COMMAND, ["append", "--data", "data", "s", "E"], 250, ("pyesdb.cli.commands.read",)),
+        (SCRIPT, [], 230, ("click", "pyesdb.cli")),
     ],
     ids=["help", "append", "script"],
 )

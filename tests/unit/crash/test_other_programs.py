@@ -16,8 +16,8 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent, select
 from pyesdb.engine.sqlite import files, other_programs, wal_tail
+from pyesdb.engine.sqlite.errors import PageVerdict
 from pyesdb.engine.store.checking import repair
-from pyesdb.engine.store.damage import PageVerdict
 
 pytestmark = pytest.mark.usefixtures("unrecorded")  # other programs leave tables of their own
 PAGE = 4096
@@ -164,7 +164,7 @@ def test_pages_that_a_power_cut_tore_are_taken_from_the_log(
     torn[(number - 1) * PAGE : (number - 1) * PAGE + 512] = b"\x77" * 512
     file.write_bytes(torn)
     assert list(other_programs.find_mismatches(file)) == [number]
-    assert repair.try_repair(file) is other_programs.PageVerdict.FIT
+    assert repair.try_repair(file) is PageVerdict.FIT
     assert file.read_bytes() == torn
     with pyesdb.open(left) as db:
         assert numbers(db.store("acme")) == EXPECTED

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Generator
 from contextlib import contextmanager
+from enum import IntEnum
 from errno import EBADF, EDQUOT, EFBIG, ENOSPC
 from pathlib import Path
 
@@ -185,3 +186,12 @@ def remedy_for(path: Path | str, standalone: str) -> str:
     stores = Path(path).parent.parent
     is_replica = stores.name in ("stores", "trash") and os.path.exists(stores.parent / NODE_FILE)
     return FOR_REPLICA if is_replica else standalone
+
+
+class PageVerdict(IntEnum):
+    """Result of examining a file that was reported as damaged."""
+
+    DAMAGED = 0
+    FIT = 1
+    """All checksums are correct: another process repaired them, or the damage is elsewhere."""
+    REPAIRED = 2

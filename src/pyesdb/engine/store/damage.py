@@ -7,24 +7,15 @@ call depends on it.
 
 import os
 from contextlib import suppress
-from enum import IntEnum
 from pathlib import Path
 
 import msgspec
 
+from pyesdb.engine.sqlite.errors import PageVerdict
 from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.platform.files import remove_file, replace_file
 
 NAME = "damage.json"
-
-
-class PageVerdict(IntEnum):
-    """Result of examining a file that was reported as damaged."""
-
-    DAMAGED = 0
-    FIT = 1
-    """All checksums are correct: another process repaired them, or the damage is elsewhere."""
-    REPAIRED = 2
 
 
 class _DamageRecord(msgspec.Struct):

@@ -24,13 +24,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from pyesdb.engine.sqlite import files, other_programs, wal_tail
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import PageVerdict, typed_errors
 from pyesdb.engine.sqlite.other_programs import Mismatch
 from pyesdb.engine.store.checking.events import EventCheck
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
 from pyesdb.engine.store.checking.state import check_head, last_state
 from pyesdb.engine.store.checking.tables import TableCheck
-from pyesdb.engine.store.damage import PageVerdict
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import RecordSnapshot, with_digest
 from pyesdb.model.errors import PyesdbError, Unavailable
