@@ -120,7 +120,7 @@ class ResolvedTypes:
             codec = self._by_name.get(item.type)
             if codec is None:
                 return item
-            event = self._with_version(item, codec)
+            event = self._add_version(item, codec)
             return self._with_tags(event, codec, codec.check(event, source_object(event)))
         codec = self._by_class.get(type(item))
         if codec is None:
@@ -145,7 +145,7 @@ class ResolvedTypes:
             event = with_tags(event, tags)
         return event
 
-    def _with_version(self, event: NewEvent, codec: Codec) -> NewEvent:
+    def _add_version(self, event: NewEvent, codec: Codec) -> NewEvent:
         """Add the version to an event of a registered type. Raises InvalidEvent if unclear.
 
         Past version 1, plain data must state its version. A guessed version could fail years later.

@@ -47,7 +47,7 @@ def host() -> Iterator[str]:
 def test_events_without_a_position_are_read_with_a_login(host: str, scheme: str) -> None:
     with closing(KurrentSource(f"{scheme}://admin:a%2Fb@{host}")) as source:
         assert (source.head(), source.stream("a").first, source.last_revision("a")) == (9, 7, 7)
-        assert source.event_of("a", 7).prepare_position is None
+        assert source.read_event_from("a", 7).prepare_position is None
 
 
 @pytest.mark.parametrize(

@@ -170,7 +170,7 @@ def widths(picture: ET.Element) -> dict[str, float]:
     return {str(bar.get("class")): float(bar.attrib["width"]) for bar in bars}
 
 
-def test_a_bar_is_the_median_and_a_whisker_the_rounds() -> None:
+def test_a_bar_shows_the_median_and_its_whisker_shows_the_range() -> None:
     samples = {"pyesdb": [100.0, 300.0, 200.0], "apsw": [400.0] * 3, "umadb": [100.0] * 3}
     picture = drawn(Case("1 event", "appends/s", samples))
     scale = chart.RIGHT - chart.LEFT

@@ -37,7 +37,7 @@ def every_error() -> list[type[pyesdb.PyesdbError]]:
 
 
 @pytest.mark.parametrize("error", every_error(), ids=lambda error: error.__name__)
-def test_every_error_ends_in_the_code_of_its_family(error: type[pyesdb.PyesdbError]) -> None:
+def test_each_error_has_the_exit_code_of_its_base_class(error: type[pyesdb.PyesdbError]) -> None:
     (family,) = [family for family in FAMILIES if issubclass(error, family)]
     assert exits.exit_code(error("text")) == FAMILIES[family]
 

@@ -77,7 +77,7 @@ def test_snapshots_of_0_1_0_are_found_by_their_names() -> None:
     assert tuple(found) == FORMER[sys.version_info[:2]]
 
 
-def test_the_schema_in_those_names_matches_msgspec_0_22() -> None:
+def test_the_schema_in_legacy_snapshot_names_matches_msgspec_0_22() -> None:
     written = msgspec.json.encode(legacy_schema(states.Order))
     assert sha256(written).hexdigest()[:16] == "0f520fa456b18c27", written
 

@@ -176,7 +176,7 @@ def test_a_third_release_hides_no_gap(lite: Kit) -> None:
     assert gap_of(lite, widest) == 2
 
 
-def test_a_checkpoint_remembers_few_selections(lite: Kit) -> None:
+def test_a_checkpoint_stores_a_limited_number_of_selections(lite: Kit) -> None:
     for number in range(SELECTIONS_MAX + 2):
         lite.catch_up(wider(lite, f"Type{number}"))
     [(text,)] = lite.rows("SELECT selections FROM pyesdb_checkpoint")

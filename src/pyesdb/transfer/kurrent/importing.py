@@ -188,7 +188,7 @@ class _Import:
             return state.state != "missing" or bool(self._source.metadata(event.stream).document)
         if at_old is not None and at_old.commit_position == old and at_old.prepare_position == old:
             return False
-        in_stream = self._source.event_of(event.stream, event.version)
+        in_stream = self._source.read_event_from(event.stream, event.version)
         if in_stream is None:
             return False
         is_in_gap = in_stream.stream_position > event.version
@@ -266,7 +266,7 @@ class _Import:
             if any(e.id == event.id for e in positions.events_at(self._store, self._name, old)):
                 self._skipped += 1
                 return False
-            shown = self._source.event_of(stream, revision)
+            shown = self._source.read_event_from(stream, revision)
             if shown is not None and shown.stream_position == revision and shown.id != event.id:
                 self._hidden += 1  # `$all` has this revision twice, and the stream shows the other
                 return False
@@ -289,7 +289,7 @@ class _Import:
     ) -> SourceStream:
         """Account for the revisions that the target lacks before an event. Return the new state."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
-        visible = self._source.event_of(stream, next_revision)
+        visible = self._source.read_event_from(stream, next_revision)
         state = self._states[stream] = self._source.stream(stream)
         if state.hides(revision - 1):  # the stream was truncated during this run
             return state

@@ -223,7 +223,7 @@ class KurrentSource:
         state, first = self._read_one_of_stream(stream, 0)
         return SourceStream(state, None if first is None else first.stream_position)
 
-    def event_of(self, stream: str, revision: int) -> StreamEvent | None:
+    def read_event_from(self, stream: str, revision: int) -> StreamEvent | None:
         """Return a stream's first visible event at or after a revision, or None."""
         return self._read_one_of_stream(stream, revision)[1]
 
