@@ -152,6 +152,7 @@ def test_a_purged_tenant_is_in_no_file(db: pyesdb.Database, running: Running) ->
     purge = "store", "remove", "tenant-4711", "--purge", "--yes", "--json", "--url", running.url
     assert run_here(*purge).documents[0]["erased"] is True
     assert [running.files_with(text) for text in texts] == [[], [], []]
+    until(lambda: "Erased store tenant-4711 from all nodes" in running.nodes["a"].said)
     db.create_store("tenant-4711").append("s", NewEvent("A"))
     wait_until_healthy(running.url)
 
@@ -178,6 +179,8 @@ def test_a_node_that_was_down_erases_the_bytes_when_it_returns(
     check = "store", "erase", "gone", "--missing-ok", "--yes", "--url", running.url
     assert "a node may still have its data" in run_here(*check).out
     assert running.files_with("Cy-of-Ash", "c")
+    until(lambda: "still has erased data of store gone" in running.nodes["a"].said)
+    assert "Erased store gone from all nodes" not in running.nodes["a"].said
 
     running.start("c")
     running.wait_until_erased("Cy-of-Ash")

@@ -81,8 +81,9 @@ def test_a_single_restored_store_names_its_source(site: Site) -> None:
 
 @pytest.mark.parametrize("shares_url", [False, True])
 def test_a_store_that_was_renamed_in_the_source_is_not_reported_as_erased(
-    site: Site, tmp_path: Path, shares_url: bool
+    site: Site, tmp_path: Path, shares_url: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level("INFO", "pyesdb.backup")
     site.write("acme", "needle")
     source, shell = identity_of(site.db), Shell(tmp_path / "new")
     with pyesdb.open(tmp_path / "new", durability="os") as db:
@@ -98,7 +99,9 @@ def test_a_store_that_was_renamed_in_the_source_is_not_reported_as_erased(
         (remedy,) = re.findall(r"`pyesdb (.*?)`", shell(*erase, code=1).err)
         assert not operations.finish_backup_erasure(db, "acme")
         assert restore_texts(site.url, "moved", source) == ["needle"]
+        assert f"Erased the past of store acme from {site.url}" not in caplog.text
         shell(*shlex.split(remedy), "--yes")
+        assert f"Erased the past of store moved from {site.url}/{source} in " in caplog.text
         shell(*erase)
         assert operations.finish_backup_erasure(db, "acme")
     assert b"needle" not in bucket_content(site.bucket)
