@@ -13,7 +13,7 @@ from tests.support.server.serve_command import COMMAND
 pytestmark = pytest.mark.slow
 
 APPLICATION = """
-import logging
+import logging.config
 import pyesdb
 from pyesdb.worker import Worker
 from tests.support.worker.harness import counting
@@ -27,6 +27,11 @@ def note(store, event):
     worker.stop()
 """
 CONFIGURED = "logging.basicConfig(format='own %(message)s')"
+DICT_CONFIG = """
+handlers = {"own": {"class": "logging.StreamHandler"}}
+loggers = {%r: {"level": "INFO", "handlers": ["own"]}}
+logging.config.dictConfig({"version": 1, "handlers": handlers, "loggers": loggers})
+"""
 
 
 def work(folder: Path, setup: str, *options: str) -> tuple[str, list[str]]:
@@ -67,3 +72,15 @@ def test_an_application_keeps_its_own_logging(
     _, lines = work(tmp_path, CONFIGURED, *options)
     assert [line[:14] for line in lines if "worker" in line] == ["own The worker"] * count
     assert "own noted" in lines
+
+
+def test_dict_config_does_not_disable_the_log(tmp_path: Path) -> None:
+    _, (start, *_, stop) = work(tmp_path, DICT_CONFIG % "")
+    assert start.startswith("The worker shop:worker has started")
+    assert stop.startswith("The worker shop:worker has stopped")
+
+
+def test_the_log_option_replaces_the_handlers_of_the_application(tmp_path: Path) -> None:
+    _, lines = work(tmp_path, DICT_CONFIG % "pyesdb", "--log", "json")
+    records = [json.loads(line) for line in lines if "worker" in line]
+    assert [record["logger"] for record in records] == ["pyesdb.worker"] * 2

@@ -293,6 +293,10 @@ def _logging(form: "Form | None", level: str | None, *, is_task: bool) -> Genera
     from pyesdb.runtime.telemetry.log_output import logging_at, logging_to_stderr
 
     logger = logging.getLogger("pyesdb")
+    # dictConfig disables the loggers that exist, and this command has created its own by then.
+    for name, each in logging.root.manager.loggerDict.copy().items():
+        if name.partition(".")[0] == "pyesdb" and isinstance(each, logging.Logger):
+            each.disabled = False
     own = [handler for handler in logger.handlers if not isinstance(handler, logging.NullHandler)]
     is_configured = bool(own or logging.getLogger().handlers)
     with ExitStack() as stack:
@@ -303,6 +307,9 @@ def _logging(form: "Form | None", level: str | None, *, is_task: bool) -> Genera
             stack.enter_context(logging_to_stderr(form or "text", ""))
         elif form or (is_task and level):
             logger.propagate = False
+            for handler in own:
+                logger.removeHandler(handler)
+                stack.callback(logger.addHandler, handler)
             stack.enter_context(logging_to_stderr(form or "text", "pyesdb"))
         elif is_task:
             logger.propagate = False
