@@ -1,4 +1,4 @@
-"""The main figures beside those of the peers: the manual's page, and the README's table."""
+"""The main figures beside the peers' figures: the manual's page, and the README's table."""
 
 from dataclasses import dataclass, replace
 from functools import partial

@@ -24,7 +24,7 @@ _THREE_NUMBERS = struct.Struct("3q")
 
 
 class NotEmulated(Exception):
-    """A server's appends bypass the emulator, so its figures would be those of the real disk."""
+    """A server's appends bypass the emulator, so it would measure the real disk."""
 
 
 class Counts(NamedTuple):

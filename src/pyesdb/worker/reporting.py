@@ -144,7 +144,7 @@ def _describe_store(tenant: Tenant, previous: w.ServedStore | None, now: float) 
             waiting_since = _to_time(job.lags_since)
             reported = previous.projections[index].waiting_since if previous else None
             if reported and abs(reported - waiting_since) < timedelta(seconds=1):
-                waiting_since = reported  # the conversion jitters, which is no change
+                waiting_since = reported  # ignore the jitter of the conversion
         failure = job.reported_failure if job.failure else None
         projections.append(w.ProjectionProgress(job.checkpoint, waiting_since, failure, job.built))
     paused = [job.index for job in tenant.consumers[: w.PLANS_MAX] if job.paused]
