@@ -34,7 +34,7 @@ def test_the_example_runs_unchanged(cluster: Cluster, tmp_path: Path) -> None:
         check_twenty_callers_and_200_places(booking)
 
 
-def test_a_lagging_node_gives_no_false_reason(
+def test_a_booking_on_a_lagging_node_finds_a_newly_registered_customer(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client_of = library("fastapi.testclient").TestClient

@@ -21,7 +21,7 @@ from tests.support.cluster.nodes import Nodes
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("program")]
 
 
-def test_each_node_makes_the_same_catalog_from_its_log(
+def test_each_node_builds_the_same_catalog_from_the_catalog_log(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     create, cluster = Replication.create, cluster_of("shop", "a", three(), SECRET)

@@ -131,7 +131,7 @@ def only(watched: Watched, instead: Any) -> Any:
     return lambda self, entry: instead(entry) if self is applier else real(self, entry)
 
 
-def test_a_node_without_its_log_serves_until_a_token_is_removed(
+def test_a_node_cut_off_from_the_catalog_log_serves_clients_until_a_token_is_removed(
     nodes: Nodes, watched: Watched
 ) -> None:
     def follows_after_a_check() -> bool:
@@ -218,7 +218,7 @@ def test_a_node_that_cannot_follow_the_catalog_creates_no_stream(
     assert periods.names() == [""]
 
 
-def test_a_node_that_has_not_heard_of_a_purge_does_not_confirm_it_early(
+def test_a_node_confirms_a_purge_only_after_it_has_applied_the_purge(
     nodes: Nodes, watched: Watched, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes.raise_machine()

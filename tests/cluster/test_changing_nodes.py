@@ -48,7 +48,7 @@ def stream(*current: str, late: str = "", offline: str = "") -> StreamInfo:
     )
 
 
-def test_a_log_leaves_one_drained_node_after_the_other() -> None:
+def test_drained_nodes_are_removed_from_a_log_one_at_a_time() -> None:
     assert leaving_server(stream(*"abc"), {"d"}) is None
     assert leaving_server(stream(*"abd"), {"d"}) == "d-1"
     assert leaving_server(stream(*"dab"), {"d"}) == "d-1"
@@ -103,7 +103,7 @@ def test_drain_fails_when_another_command_undoes_it(
     assert "Another command has undone the drain of node d" in answer.err
 
 
-def test_a_stopped_drained_node_counts_the_stores_that_others_still_lack(
+def test_the_status_counts_the_stores_that_must_still_move_off_a_stopped_drained_node(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = served.nodes

@@ -12,7 +12,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 
-def test_one_session_works_on_every_node_and_without_a_majority(cluster: Cluster) -> None:
+def test_a_console_session_works_on_every_node_and_without_a_majority(cluster: Cluster) -> None:
     nodes = cluster.start()
     with pyesdb.open(cluster.url("a").replace("//", f"//{SECRET}@")) as db:
         token = operations.add_token(db, "operator", stores=["*"], may=["manage"])

@@ -130,7 +130,7 @@ def test_a_node_that_was_down_for_long_copies_the_store(
     until(lambda: are_equal(nodes, "shop"))
 
 
-def test_a_replica_that_is_too_old_for_its_seal_moves_to_the_trash(
+def test_an_outdated_replica_of_a_removed_store_moves_to_the_trash(
     nodes: Nodes, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 5)
@@ -165,7 +165,7 @@ def test_a_new_node_copies_the_catalog_if_its_log_has_grown(
     until(lambda: are_equal(nodes, "$system") and are_equal(nodes, "shop"))
 
 
-def test_a_replica_is_not_replaced_by_one_that_lacks_entries(
+def test_a_replica_is_not_replaced_by_a_copy_that_lacks_entries(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The nodes that have the last entries do not run."""
@@ -223,9 +223,7 @@ def test_erased_events_leave_the_files_of_all_nodes(nodes: Nodes, data_dir: Path
             assert secret.encode() not in file.read_bytes(), file
 
 
-def test_a_node_that_has_not_cleaned_its_replica_backs_up_no_erased_events(
-    nodes: Nodes, tmp_path: Path
-) -> None:
+def test_a_backup_from_any_node_contains_no_erased_events(nodes: Nodes, tmp_path: Path) -> None:
     """Later rounds would link this backup for as long as the store is idle."""
     store = nodes.databases[0].create_store("people")
     for number in range(300):
@@ -283,7 +281,9 @@ def test_damage_that_no_call_touches_is_found_and_repaired(
     assert [event.json() for event in nodes.databases[2].store("shop").read("old")] == ["Ada" * 300]
 
 
-def test_a_store_that_replaces_another_one_is_on_all_nodes(nodes: Nodes, tmp_path: Path) -> None:
+def test_a_backup_restored_over_the_default_store_reaches_all_nodes(
+    nodes: Nodes, tmp_path: Path
+) -> None:
     """The default store exists on all nodes before a backup takes its place."""
     first, second, third = nodes.databases
     until(lambda: are_equal(nodes, "default"))
@@ -296,7 +296,7 @@ def test_a_store_that_replaces_another_one_is_on_all_nodes(nodes: Nodes, tmp_pat
     assert [event.version for event in first.store().read("s")] == [*range(4)]
 
 
-def test_a_lagging_replica_does_not_replace_another_store_with_its_id(
+def test_repairing_a_replica_does_not_overwrite_a_new_store_with_the_same_id(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
@@ -315,7 +315,7 @@ def test_a_lagging_replica_does_not_replace_another_store_with_its_id(
     assert [event.json() for event in nodes.databases[1].store("shop").read("s")] == ["second"]
 
 
-def test_a_call_during_the_replacement_of_a_replica_does_not_keep_the_old_file(
+def test_a_read_during_the_replacement_of_a_replica_does_not_keep_the_old_file_in_use(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3)
@@ -335,7 +335,7 @@ def test_a_call_during_the_replacement_of_a_replica_does_not_keep_the_old_file(
     assert len(list(database.store("shop").read("s"))) == 4
 
 
-def test_a_replica_has_the_settings_of_a_store_recovered_under_another_id(
+def test_a_lost_replica_of_a_store_recovered_under_another_id_is_rebuilt(
     nodes: Nodes, data_dir: Path
 ) -> None:
     store = nodes.databases[0].create_store("shop", max_events=2)

@@ -38,7 +38,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("later", [0, 2])
-def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
+def test_a_replica_keeps_an_event_that_its_log_has_lost(
     nodes: Nodes, data_dir: Path, later: int
 ) -> None:
     cut(nodes, data_dir, later)
@@ -52,7 +52,9 @@ def test_the_only_copy_of_an_event_that_the_log_has_lost_is_kept(
     assert [event.version for event in third.store("shop").read("s")] == [0, 1, 2, 3]
 
 
-def test_a_replica_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -> None:
+def test_a_replica_that_is_ahead_of_its_log_keeps_its_events_and_gets_a_new_log(
+    nodes: Nodes, data_dir: Path
+) -> None:
     cut(nodes, data_dir)
     nodes.open()
     stores = [node_of(database).runtime("shop") for database in nodes.databases]
@@ -70,7 +72,7 @@ def test_a_replica_that_is_ahead_of_its_log_wins(nodes: Nodes, data_dir: Path) -
     until(lambda: are_equal(nodes, "shop"))
 
 
-def test_a_node_reports_a_replica_that_follows_no_log(nodes: Nodes) -> None:
+def test_a_node_reports_the_last_entry_of_a_renamed_or_removed_store(nodes: Nodes) -> None:
     nodes.raise_machine()
     fill(nodes, 2)
     database, last = nodes.databases[0], last_entry(nodes, "shop")
@@ -82,7 +84,7 @@ def test_a_node_reports_a_replica_that_follows_no_log(nodes: Nodes) -> None:
     assert removed.entry == removed.closed > last
 
 
-def test_a_catalog_that_could_not_follow_its_log_is_copied_once(
+def test_an_outdated_catalog_is_copied_from_another_node_only_once(
     nodes: Nodes, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "pyesdb")
@@ -108,7 +110,7 @@ def crash_and_cut(cluster: Cluster, nodes: dict[str, Node]) -> None:
 
 @pytest.mark.release
 @pytest.mark.timeout(400)
-def test_a_lagging_node_and_a_damaged_log_lose_no_event_and_no_store(
+def test_no_event_or_store_is_lost_with_a_lagging_node_and_a_damaged_log(
     cluster: Cluster, raft_group: str
 ) -> None:
     nodes = cluster.start()
@@ -175,7 +177,7 @@ def test_a_damaged_shared_stream_loses_no_event_of_any_store(cluster: Cluster) -
 
 @pytest.mark.release
 @pytest.mark.timeout(400)
-def test_no_version_is_assigned_twice_after_the_only_node_with_the_event_is_ready(
+def test_a_version_is_not_assigned_twice_after_a_log_has_lost_the_event(
     cluster: Cluster, raft_group: str
 ) -> None:
     nodes, sold = cluster.start(), [f"shop-{number}" for number in range(5)]

@@ -72,7 +72,7 @@ class KeyedCluster:
         wait_until_healthy(self.cluster.url("a"))
 
 
-def test_a_deleted_key_blocks_no_neighbour_and_its_return_loses_nothing(
+def test_a_store_without_its_key_blocks_no_other_and_loses_nothing_when_the_key_returns(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     keyed = KeyedCluster(cluster, shop=SHOP_KEY, gone=OTHER_KEY)
@@ -195,7 +195,9 @@ def test_a_directory_is_taken_over_and_its_lost_logs_are_recovered(
 
 
 @pytest.mark.release
-def test_a_local_cluster_gets_the_keys(cluster: Cluster, tmp_path: Path) -> None:
+def test_cluster_dev_passes_the_encryption_keys_to_its_nodes(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     keyed, folder = KeyedCluster(cluster, default=SHOP_KEY), tmp_path / "local"
     command = [sys.executable, "-m", "pyesdb.cli", "cluster", "dev", "--data", str(folder)]
     with subprocess.Popen([*command, *keyed.options], stdout=subprocess.PIPE) as process:

@@ -55,7 +55,9 @@ def copy_on(nodes: Nodes, name: str) -> Any:
 
 
 @pytest.mark.parametrize("raft_group", ["own", "shared"])
-def test_no_file_has_the_plain_text(keyed: Nodes, raft_group: str) -> None:
+def test_no_file_on_any_node_contains_plain_text_of_an_encrypted_store(
+    keyed: Nodes, raft_group: str
+) -> None:
     secret, public = uuid4().hex, uuid4().hex
     create(keyed, raft_group=raft_group)
     for db in keyed.databases:
@@ -85,7 +87,7 @@ def test_encryption_waits_for_the_upgrade(keyed: Nodes) -> None:
     assert encryption.is_encrypted(db, "shop")
 
 
-def test_a_removed_store_without_its_key_is_reported(keyed: Nodes) -> None:
+def test_the_status_reports_a_missing_key_of_a_store_in_the_trash(keyed: Nodes) -> None:
     create(keyed, 0)
     keyed.databases[0].remove_store("shop")
     until(lambda: len(list(keyed.base.glob("*/trash/shop.*"))) == 3)
@@ -144,7 +146,7 @@ def test_a_node_without_the_key_halts_and_resumes(
     wait_for_data(keyed, [0, 1, 2])
 
 
-def test_a_node_that_never_had_the_key_makes_no_file(keyed: Nodes) -> None:
+def test_a_node_with_the_wrong_key_creates_no_replica_file(keyed: Nodes) -> None:
     keyed.keys["c"]["shop"] = OTHER_KEY
     keyed.raise_machine()
     keyed.databases[0].create_store("shop").append("s", NewEvent("E", 0))
@@ -234,7 +236,7 @@ def test_scrubbing_replaces_a_damaged_replica(keyed: Nodes) -> None:
     assert len(key_checks(keyed, "shop")) == 1
 
 
-def test_a_replica_without_its_key_stays_on_its_node(
+def test_a_replica_without_its_key_is_not_deleted_from_its_node(
     keyed: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may have entries that the other nodes lack."""
@@ -249,7 +251,7 @@ def test_a_replica_without_its_key_stays_on_its_node(
     assert node.layout.file("shop").exists()
 
 
-def test_a_new_key_needs_a_copy(keyed: Nodes) -> None:
+def test_rekeying_in_a_cluster_is_refused_with_the_advice_to_copy_the_store(keyed: Nodes) -> None:
     create(keyed, 0)
     keyed.keys["a"]["shop"] = f"{OTHER_KEY} {SHOP_KEY}"
     with status.served(keyed) as url, pyesdb.open(url) as client:

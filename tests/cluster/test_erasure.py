@@ -211,7 +211,9 @@ def test_a_node_returns_after_its_streams_were_deleted(
     assert "The catalog was copied" in running.nodes["c"].said
 
 
-def test_a_copy_that_was_set_aside_is_reported(db: pyesdb.Database, running: Running) -> None:
+def test_a_scavenge_reports_a_copy_that_was_set_aside_on_a_node(
+    db: pyesdb.Database, running: Running
+) -> None:
     store = with_deleted_customer(db, running, "Ed-of-Yew-Street")
     folder = running.cluster.folder / "b"
     aside = folder / "trash" / f"{store.info().store_id}.unknown.{'a' * 32}"
@@ -223,7 +225,9 @@ def test_a_copy_that_was_set_aside_is_reported(db: pyesdb.Database, running: Run
     assert running.files_with("Ed-of-Yew-Street") == []
 
 
-def test_an_unknown_file_of_a_log_server_is_reported(db: pyesdb.Database, running: Running) -> None:
+def test_a_scavenge_reports_an_unknown_file_of_a_log_server(
+    db: pyesdb.Database, running: Running
+) -> None:
     store = with_deleted_customer(db, running, "Flo-of-Fir-Street")
     unknown = running.cluster.folder / "b" / "log" / "streams" / "jetstream" / "elsewhere"
     unknown.write_text("Flo-of-Fir-Street")
@@ -257,7 +261,9 @@ def end_period_of_catalog(db: pyesdb.Database) -> None:
     until(lambda: finish_erasure(db, "described"))
 
 
-def test_a_replaced_node_finds_the_catalog(db: pyesdb.Database, running: Running) -> None:
+def test_a_replaced_node_joins_after_the_catalog_has_moved_to_a_new_stream(
+    db: pyesdb.Database, running: Running
+) -> None:
     end_period_of_catalog(db)
     running.nodes["c"].stop()
     shutil.rmtree(running.cluster.folder / "c")
@@ -268,7 +274,7 @@ def test_a_replaced_node_finds_the_catalog(db: pyesdb.Database, running: Running
     assert types(db.store("through-c")) == ["OrderPlaced"]
 
 
-def test_recovery_continues_the_period_of_the_catalog(running: Running) -> None:
+def test_the_catalog_stays_writable_after_a_recovery_from_lost_logs(running: Running) -> None:
     with pyesdb.open(running.url, timeout=60) as db:
         db.create_store("before").append("order-1", NewEvent("OrderPlaced"))
         end_period_of_catalog(db)

@@ -92,7 +92,7 @@ def test_async_clients_use_the_home_nodes(served: Served) -> None:
     assert served.calls("append") == [at_home.count(node) for node in range(5)]
 
 
-def test_an_address_without_the_home_node_leads_to_the_next_replica(served: Served) -> None:
+def test_a_client_uses_the_next_replica_if_its_address_omits_the_home_node(served: Served) -> None:
     with pyesdb.open(address(served)) as db:
         db.create_store("shop")
     home, second, _ = keepers(served, "shop")
@@ -111,7 +111,7 @@ def test_an_option_keeps_all_calls_on_the_first_host(served: Served) -> None:
         pyesdb.open(address(served, order, "?spread=no"))
 
 
-def test_a_new_store_of_an_old_id_gets_its_own_home(served: Served) -> None:
+def test_a_recreated_store_gets_its_own_home_node(served: Served) -> None:
     seen = set[int]()
     with pyesdb.open(address(served)) as db:
         while len(seen) < 2:
@@ -164,7 +164,7 @@ def test_a_client_leaves_a_stopped_home_node_and_returns_to_it(
         assert last.version + 1 == last.position
 
 
-def test_a_home_that_lacks_a_new_token_is_skipped_and_a_removed_token_ends_all(
+def test_a_client_skips_a_home_node_that_lacks_its_token_and_fails_once_it_is_removed(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(address(served)) as db:
@@ -250,7 +250,7 @@ def test_reads_stay_monotonic_with_a_new_handle_on_a_lagging_node(served: Served
             assert version.result() == 1
 
 
-def test_a_store_without_handles_follows_a_change_of_the_nodes(
+def test_a_client_updates_the_home_node_of_a_store_once_no_handle_is_open(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(routing, "ASK_AGAIN_S", 0)
@@ -266,7 +266,7 @@ def test_a_store_without_handles_follows_a_change_of_the_nodes(
         assert append(served, db.store("shop")) == [second]
 
 
-def test_a_store_is_described_by_the_node_that_answers_its_reads(served: Served) -> None:
+def test_store_info_is_answered_by_the_home_node(served: Served) -> None:
     with pyesdb.open(address(served)) as db:
         store, home = away_from_the_first(served, db)
         store.version("s")

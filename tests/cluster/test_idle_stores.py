@@ -26,7 +26,7 @@ def test_an_idle_replica_stays_closed_until_an_entry_arrives(nodes: Nodes) -> No
     assert nodes.databases[1].store("shop").append("s", NewEvent("E")).version == 2
 
 
-def test_nodes_have_more_stores_than_may_be_open(nodes: Nodes) -> None:
+def test_a_cluster_serves_more_stores_than_a_node_may_keep_open(nodes: Nodes) -> None:
     names = [f"tenant-{number}" for number in range(8)]
     for database in nodes.databases:
         node_of(database).open_stores.budget.stores = 2

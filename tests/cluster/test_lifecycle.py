@@ -39,7 +39,7 @@ def test_a_recovered_store_takes_events_on_every_node(nodes: Nodes) -> None:
         assert [event.json() for event in found] == [0, 1, 2, 3]
 
 
-def test_all_stores_of_an_id_are_erased_on_every_node(nodes: Nodes) -> None:
+def test_a_purge_erases_all_trashed_stores_with_that_id_on_every_node(nodes: Nodes) -> None:
     """The trash may have several that were removed one after the other."""
     first, second, _ = nodes.databases
     for number in range(3):
@@ -209,7 +209,7 @@ def test_a_node_that_was_down_keeps_no_replica_under_a_previous_id(
 
 
 @pytest.mark.parametrize("has_copy", [False, True])
-def test_a_store_that_no_node_has_unsealed_yet_takes_the_events_of_a_client(
+def test_a_client_can_append_to_a_recovered_store_before_any_node_has_unsealed_it(
     nodes: Nodes, has_copy: bool
 ) -> None:
     first, second, _ = nodes.databases

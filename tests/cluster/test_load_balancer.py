@@ -156,7 +156,9 @@ def test_clients_are_served_again_through_the_load_balancer(
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("fault", ["no majority"])
-def test_local_reads_pass_the_balancer_without_a_majority(deployment: Deployment) -> None:
+def test_local_reads_work_through_the_load_balancer_without_a_majority(
+    deployment: Deployment,
+) -> None:
     for name in "bc":
         deployment.nodes[name].stop()
     deployment.wait_for_node_a(is_up=False)

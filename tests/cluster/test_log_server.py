@@ -111,7 +111,7 @@ def test_a_restarted_node_adopts_the_server_of_its_killed_predecessor(make: Make
     assert find_server_pid(server.folder) is None
 
 
-def test_an_administrators_copies_of_the_logs_are_kept(make: Make) -> None:
+def test_copies_of_the_log_folder_that_an_administrator_made_are_kept(make: Make) -> None:
     """Their names say nothing about the logs either."""
     server = make(one())
     server.start()
@@ -278,7 +278,7 @@ def test_a_forming_cluster_logs_the_missing_node(
 
 
 @pytest.mark.slow
-def test_the_monitoring_port_answers_only_below_its_secret_path(make: Make) -> None:
+def test_the_monitoring_port_answers_only_under_its_secret_path(make: Make) -> None:
     server, other = make(one()), make(one(), folder="other")
     server.start()
     other.start()

@@ -87,7 +87,9 @@ def lose_all_messages(tenants: Tenants) -> None:
     logs.streams._ask("CREATE", tenants.stream, logs._new_streams.config(tenants.key, 3, 1))
 
 
-def test_open_ended_and_removed_periods_leave_a_vanished_stream(tenants: Tenants) -> None:
+def test_active_idle_and_removed_stores_all_survive_the_loss_of_their_shared_stream(
+    tenants: Tenants,
+) -> None:
     """Node b lacks the last entries of all three stores."""
     database = tenants.nodes.databases[0]
     abandon_shared_stream(tenants.node(1), AbandonSharedStream(tenants.key, ()))
@@ -101,7 +103,7 @@ def test_open_ended_and_removed_periods_leave_a_vanished_stream(tenants: Tenants
     tenants.check([0, 1, 2])
 
 
-def test_a_blocked_replica_counts_with_its_entries_and_delays_no_store(
+def test_recovering_a_lost_stream_waits_for_a_blocked_replica_only_for_its_own_store(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only node c gets the last entry of the shop, and applies it after the stream has vanished."""
@@ -136,7 +138,7 @@ def test_a_blocked_replica_counts_with_its_entries_and_delays_no_store(
 @pytest.mark.parametrize(
     "damage", [lose_all_messages, pytest.param(lose_first_message, marks=pytest.mark.release)]
 )
-def test_the_only_copy_of_an_event_survives_a_damaged_stream(
+def test_an_event_that_only_one_replica_has_survives_a_damaged_stream(
     tenants: Tenants, data_dir: Path, damage: Callable[[Tenants], None]
 ) -> None:
     set_back(tenants, data_dir, "ab", lambda: damage(tenants))
@@ -147,7 +149,7 @@ def test_the_only_copy_of_an_event_survives_a_damaged_stream(
     tenants.check([0, 1, 2])
 
 
-def test_only_an_operator_can_abandon_entries_that_no_file_has(
+def test_entries_that_no_replica_has_are_given_up_only_by_an_explicit_recovery(
     tenants: Tenants, data_dir: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     set_back(tenants, data_dir, "abc", lambda: lose_first_message(tenants))
@@ -158,7 +160,7 @@ def test_only_an_operator_can_abandon_entries_that_no_file_has(
     tenants.check([0, 1])
 
 
-def test_a_recovery_empties_the_list_before_stores_can_wake(
+def test_a_recovery_clears_the_list_of_shared_streams_before_stores_can_wake(
     tenants: Tenants, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lost_logs, "_RECORDED_MAX", 2)

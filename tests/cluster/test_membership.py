@@ -91,7 +91,9 @@ def test_a_node_is_added_and_removed(cluster: Cluster, tmp_path: Path) -> None:
         assert "Node d was removed" in cluster.begin("d").wait_for_refusal()
 
 
-def test_an_unknown_node_holds_nothing(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     cluster.start()
     give_address(cluster, "d")
     guest = start(cluster, "d")
@@ -118,7 +120,9 @@ def test_an_unknown_node_holds_nothing(cluster: Cluster, tmp_path: Path) -> None
 
 
 @pytest.mark.release
-def test_one_changed_settings_file_changes_no_member(cluster: Cluster) -> None:
+def test_changing_the_settings_file_of_one_node_does_not_change_the_members(
+    cluster: Cluster,
+) -> None:
     cluster.have_five()
     nodes = cluster.start()
     five = dict(cluster.members)

@@ -217,7 +217,7 @@ def test_misconfigured_nodes_exit_with_a_reason_and_the_cluster_continues(
         assert found.first().type == "First"
 
 
-def test_without_tokens_only_the_secret_opens_a_cluster(
+def test_a_cluster_without_tokens_accepts_only_the_cluster_secret(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """--insecure would open another server to everybody."""

@@ -54,7 +54,7 @@ def make(logs: Replication, servers: Servers, replicas: int) -> None:
     ("zones", "replicas", "known"),
     [("   ", 3, 2), ("xyz", 3, 2), ("   ", 1, 2), ("     ", 5, 3), ("xxyyz", 5, 4)],
 )
-def test_a_new_log_gets_as_many_replicas_as_there_are_servers(
+def test_a_new_log_gets_one_replica_on_each_available_server(
     zones: str, replicas: int, known: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(new_streams, "_SERVERS_S", 0.0)
@@ -116,7 +116,7 @@ def test_a_missing_replica_is_requested_only_after_its_node_returns() -> None:
     assert asked.call_args.args[1]["num_replicas"] == 3
 
 
-def test_one_of_two_replicas_does_not_leave_a_drained_node() -> None:
+def test_a_log_with_only_two_replicas_is_not_moved_off_a_drained_node() -> None:
     for stream in log("ab", 2), log("ab", 3):
         stream.group.replicas[0].current = True
         assert leaving_server(stream, {"b"}) is None
@@ -179,7 +179,9 @@ def test_a_store_that_two_nodes_have_created_gets_its_third_replica(cluster: Clu
 
 @pytest.mark.release
 @pytest.mark.timeout(280)
-def test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down(cluster: Cluster) -> None:
+def test_a_node_that_never_had_a_log_waits_for_the_stopped_node_that_has_it(
+    cluster: Cluster,
+) -> None:
     """That node may come back without its directory: the other one has every event."""
     running = Running(cluster)
     running.stop("c")

@@ -125,7 +125,9 @@ def test_a_decision_on_a_lagging_node_is_about_the_current_state(served: Served,
             handle("new", withdraw)
 
 
-def test_a_halted_replica_is_marked_and_serves_no_other_node(served: Served) -> None:
+def test_reads_of_a_halted_replica_are_marked_stale_and_used_only_as_a_last_resort(
+    served: Served,
+) -> None:
     with pyesdb.open(served.url(0)) as first, pyesdb.open(served.url(1)) as second:
         stores = first.store("shop"), second.store("shop")
         for node, store in enumerate(stores):
@@ -141,7 +143,9 @@ def test_a_halted_replica_is_marked_and_serves_no_other_node(served: Served) -> 
         assert stores[1].version("s") == 0  # the last resort is the replica that is marked
 
 
-def test_another_node_confirms_a_store_only_with_a_barrier(served: Served) -> None:
+def test_another_node_confirms_the_last_entry_of_a_store_only_after_a_barrier(
+    served: Served,
+) -> None:
     members = [
         Member(name, "127.0.0.1", server.port, 10 + number)
         for number, (name, server) in enumerate(zip("abc", served.servers, strict=True))

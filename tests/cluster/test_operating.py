@@ -37,7 +37,7 @@ def append(url: str, kind: str) -> None:
 
 
 @pytest.mark.release
-def test_a_machine_is_replaced_by_one_with_another_address(
+def test_a_node_can_be_replaced_by_a_machine_with_another_address(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     nodes: dict[str, Any] = dict(cluster.start())
@@ -55,7 +55,9 @@ def test_a_machine_is_replaced_by_one_with_another_address(
     wait_until_healthy(cluster.url("a"))
 
 
-def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_new_cluster_can_be_restored_from_the_backups_of_an_old_one(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     backups, settings = str(tmp_path / "backups"), tmp_path / "pyesdb.toml"
     settings.write_text(f'backup_to = "{backups}"\nbackup_every = "1d"\n')
     nodes = cluster.start()
@@ -86,7 +88,9 @@ def test_a_new_cluster_has_the_stores_of_the_backups(cluster: Cluster, tmp_path:
     assert run("cluster", "verify", "--url", cluster.url("b")) == 0
 
 
-def test_clients_leave_a_node_whose_log_server_hangs(cluster: Cluster, tmp_path: Path) -> None:
+def test_clients_move_away_from_a_node_whose_log_server_hangs(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     cluster.start()
     hosts = ",".join(cluster.url(name).removeprefix("pyesdb://") for name in "abc")
     pid = find_server_pid(tmp_path / "a" / "log")

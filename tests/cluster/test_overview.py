@@ -78,7 +78,9 @@ def test_lagging_missing_and_broken_replicas_are_reported() -> None:
     assert judged(copy(3, "abcd"), log=None) == [(None, "")]
 
 
-def test_a_replica_reports_the_chain_of_earlier_entries(tmp_path: Path) -> None:
+def test_a_replica_reports_the_hash_chain_at_recent_entries_and_at_every_thousandth(
+    tmp_path: Path,
+) -> None:
     """Of recent ones for a copy that is a little late, and of thousands for one that is later."""
     with pyesdb.open(tmp_path, durability="os") as db:
         store = db.create_store("shop")

@@ -118,7 +118,7 @@ def test_a_surplus_replica_is_kept_until_the_other_nodes_have_theirs(
             assert [event.json() for event in db.store(name).read("s")] == [*range(21)]
 
 
-def test_a_default_store_that_is_used_on_other_nodes_is_not_replaced(
+def test_a_restore_does_not_replace_a_default_store_that_is_in_use_on_other_nodes(
     served: Served, tmp_path: Path
 ) -> None:
     """Each node examines its content, and does not keep it for that."""

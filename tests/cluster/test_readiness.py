@@ -13,7 +13,7 @@ from tests.support.waiting import until
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
-def test_nodes_become_ready_and_then_have_their_stores(cluster: Cluster) -> None:
+def test_a_node_is_ready_only_after_it_has_its_replicas(cluster: Cluster) -> None:
     def wait_until_ready(name: str) -> None:
         url = cluster.url(name).replace("pyesdb:", "http:") + "/health/ready"
         with httpx.Client(trust_env=False, timeout=60) as http:

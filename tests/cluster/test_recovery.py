@@ -70,7 +70,9 @@ def test_recovery_chooses_the_newest_replica_of_the_majority_history(
 
 @pytest.mark.parametrize("cause", [CopyState.MISFIT, CopyState.AHEAD, "store_failed", "disk_full"])
 @pytest.mark.parametrize("third", ["ab", "abX", "abXYZ"])
-def test_stopped_replicas_outvote_the_replica_that_follows_the_log(cause: str, third: str) -> None:
+def test_the_history_of_two_stopped_replicas_wins_over_a_running_replica(
+    cause: str, third: str
+) -> None:
     stopped = replace(copy("abc", "it has stopped"), cause=cause)
     choice = choose_history("shop", 3, {"a": copy(third), "b": stopped, "c": stopped})
     assert (choice.node, choice.differing) == ("b", ("a",) if "X" in third else ())
@@ -100,7 +102,7 @@ def test_a_replica_with_another_history_moves_to_the_trash(nodes: Nodes, data_di
     assert len(list(nodes.databases[2].store("shop").read("s"))) == 4
 
 
-def test_a_catalog_is_set_aside_once(data_dir: Path) -> None:
+def test_a_repeated_recovery_moves_the_catalog_to_the_trash_only_once(data_dir: Path) -> None:
     """A recovery that is begun again may ask a node that is about to end because of the first."""
     with pyesdb.open(data_dir):
         pass
@@ -200,7 +202,7 @@ def test_a_returning_server_does_not_bring_back_abandoned_logs(make: Make) -> No
 
 
 @pytest.mark.parametrize(("same", "begins"), [(True, 2), (False, 0)])
-def test_a_node_of_an_earlier_cluster_does_not_invalidate_the_logs(
+def test_a_node_of_an_earlier_cluster_with_the_same_name_does_not_invalidate_the_logs(
     tmp_path: Path, same: bool, begins: int
 ) -> None:
     """Its logs began twice, and it has the same name and secret."""
@@ -373,7 +375,9 @@ def test_the_cluster_recovers_from_lost_logs_and_one_divergent_node(cluster: Clu
 @pytest.mark.slow
 @pytest.mark.timeout(280)
 @pytest.mark.usefixtures("raft_group")
-def test_a_node_whose_catalog_is_too_old_exits_and_copies_it(cluster: Cluster) -> None:
+def test_a_node_with_an_outdated_catalog_exits_and_copies_the_catalog_after_a_restart(
+    cluster: Cluster,
+) -> None:
     shop = Shop(cluster)
     shop.nodes["b"].stop()
     with pyesdb.open(cluster.url("a"), timeout=60) as db:

@@ -152,7 +152,7 @@ def code_of(connection: NatsConnection, what: str, body: dict[str, Any] | None =
 
 
 @pytest.mark.slow
-def test_the_error_codes_are_those_of_nats_server(
+def test_the_error_code_constants_match_a_real_nats_server(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     member = log_servers()[0]
@@ -218,7 +218,7 @@ sys.exit(main())
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_full_logs_are_reported_and_take_events_after_a_restart(cluster: Cluster) -> None:
+def test_full_logs_are_reported_and_accept_events_after_a_restart(cluster: Cluster) -> None:
     """The node of the client has space."""
     small = sys.executable, "-c", SMALL_LIMIT
     nodes = {name: cluster.begin(name, wrapper=small if name in "ab" else ()) for name in "abc"}

@@ -55,7 +55,7 @@ def test_durability_os_is_refused(nodes: Nodes) -> None:
 
 
 @pytest.mark.slow
-def test_a_restored_store_with_durability_os_is_synced_and_reports_that(
+def test_a_restored_store_with_durability_os_gets_fsync_in_a_cluster(
     nodes: Nodes, tmp_path: Path
 ) -> None:
     with pyesdb.open(tmp_path / "local") as local:

@@ -55,11 +55,13 @@ from tests.support.waiting import until
 
 RENEW = "Replace the files with renewed ones, then send SIGHUP to the server (systemctl reload)"
 FOLLOWED = {
-    RENEW: "test_tls::test_the_advice_of_the_status_renews_a_certificate",
-    Remedy.CORRECT_CERTIFICATE: "test_tls::test_the_advice_of_the_status_renews_a_certificate",
+    RENEW: "test_tls::test_a_certificate_is_renewed_by_following_the_advice_in_the_status",
+    Remedy.CORRECT_CERTIFICATE: (
+        "test_tls::test_a_certificate_is_renewed_by_following_the_advice_in_the_status"
+    ),
     Remedy.STOP_CLONE: "test_duplicates::test_the_status_names_a_node_that_runs_twice",
     Remedy.START_OTHERS: (
-        "test_missing_node::test_logs_that_a_node_has_never_had_wait_for_the_node_that_is_down"
+        "test_missing_node::test_a_node_that_never_had_a_log_waits_for_the_stopped_node_that_has_it"
     ),
     Remedy.START_NODE: (
         "test_remedies::test_starting_or_restarting_a_node_as_advised_resolves_its_problem"
@@ -68,7 +70,7 @@ FOLLOWED = {
         "test_vanished_streams::test_the_period_ends_only_when_all_nodes_have_answered"
     ),
     Remedy.KEEP_MAJORITY: (
-        "test_remedies::test_two_replicas_outvote_their_log_and_the_third_replica"
+        "test_remedies::test_the_history_of_two_replicas_wins_over_the_log_and_the_third_replica"
     ),
     Remedy.ACCEPT_LOSS: "test_remedies::test_a_recovery_names_the_store_that_it_rolls_back",
     Remedy.START_MAJORITY: (
@@ -93,28 +95,48 @@ FOLLOWED = {
         "test_five_copies::test_three_copies_become_five_and_survive_the_loss_of_two_nodes"
     ),
     Remedy.MAKE_ROOM: (
-        "test_refused_batches::test_full_logs_are_reported_and_take_events_after_a_restart"
+        "test_refused_batches::test_full_logs_are_reported_and_accept_events_after_a_restart"
     ),
-    Remedy.SAME_RAFT_GROUP: "test_remedies::test_nodes_get_the_same_raft_group",
-    Remedy.RELEASE_STREAM: "test_remedies::test_a_store_that_holds_a_retired_stream_is_reported",
+    Remedy.SAME_RAFT_GROUP: (
+        "test_remedies::test_the_status_warns_until_all_nodes_have_the_same_raft_group_setting"
+    ),
+    Remedy.RELEASE_STREAM: (
+        "test_remedies::test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream"
+    ),
     Remedy.RELEASE_FROM_TRASH: (
-        "test_stuck_periods::test_before_the_upgrade_a_removed_store_is_reported"
+        "test_stuck_periods::test_before_the_upgrade_a_trashed_store_holding_a_stream_is_reported"
     ),
     Remedy.GIVE_KEY: "test_encryption::test_a_node_without_the_key_halts_and_resumes",
-    Remedy.GIVE_TRASH_KEY: "test_encryption::test_a_removed_store_without_its_key_is_reported",
+    Remedy.GIVE_TRASH_KEY: (
+        "test_encryption::test_the_status_reports_a_missing_key_of_a_store_in_the_trash"
+    ),
     Remedy.NEW_LOGS: "test_remedies::test_replicas_that_all_contradict_their_log_get_new_logs",
-    Remedy.SAVE_AND_REPLACE_COPY: "test_remedies::test_a_replica_is_saved_before_it_is_replaced",
+    Remedy.SAVE_AND_REPLACE_COPY: (
+        "test_remedies::test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced"
+    ),
     Remedy.SAVE_AND_REPLACE_ALL: (
         "test_remedies::test_the_remedy_repairs_a_node_with_another_catalog"
     ),
-    Remedy.KEEP_COPY: "test_remedies::test_a_replica_is_saved_before_it_is_replaced",
-    Remedy.AWAIT_NEW_LOG: "test_cut_logs::test_a_replica_that_is_ahead_of_its_log_wins",
+    Remedy.KEEP_COPY: (
+        "test_remedies::test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced"
+    ),
+    Remedy.AWAIT_NEW_LOG: (
+        "test_cut_logs::test_a_replica_that_is_ahead_of_its_log_keeps_its_events_and_gets_a_new_log"
+    ),
     Remedy.AWAIT_COPY: "test_remedies::test_a_damaged_replica_needs_no_backup_if_another_is_intact",
-    Remedy.RESTORE_BACKUP: "test_remedies::test_a_backup_is_restored_beside_damaged_replicas",
-    Remedy.SAME_NODES: "test_membership::test_one_changed_settings_file_changes_no_member",
+    Remedy.RESTORE_BACKUP: (
+        "test_remedies::test_the_remedy_for_damaged_replicas_restores_a_backup_under_a_new_id"
+    ),
+    Remedy.SAME_NODES: (
+        "test_membership::test_changing_the_settings_file_of_one_node_does_not_change_the_members"
+    ),
     Remedy.USE_COMMANDS: "test_membership::test_a_node_is_added_and_removed",
-    Remedy.ADD_OR_REMOVE: "test_membership::test_an_unknown_node_holds_nothing",
-    Remedy.REMOVE_STOPPED: "test_membership::test_an_unknown_node_holds_nothing",
+    Remedy.ADD_OR_REMOVE: (
+        "test_membership::test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures"
+    ),
+    Remedy.REMOVE_STOPPED: (
+        "test_membership::test_a_node_that_is_not_a_member_hosts_no_store_and_blocks_erasures"
+    ),
     Remedy.START_OR_CANCEL: "test_membership::test_a_node_is_added_and_removed",
     Remedy.USE_ODD_NUMBER: "test_membership::test_a_node_is_added_and_removed",
     Remedy.ADD_NODES: "test_remedies::test_each_placement_warning_is_resolved_by_its_remedy",
@@ -164,7 +186,7 @@ def test_every_remedy_has_a_test() -> None:
 
 
 @pytest.mark.parametrize("file", WRITERS)
-def test_the_status_gives_no_advice_besides_the_remedies(file: str) -> None:
+def test_all_advice_in_the_status_comes_from_the_list_of_remedies(file: str) -> None:
     found = functions(Path(pyesdb.__file__).parent / file)
     for name in WRITERS[file].split():
         body = found[name].body[1:] if ast.get_docstring(found[name]) else found[name].body
@@ -184,7 +206,7 @@ def test_the_status_gives_no_advice_besides_the_remedies(file: str) -> None:
         ({}, True),
     ],
 )
-def test_the_status_reports_a_replica_that_could_not_take_over(
+def test_the_status_reports_a_replica_that_lags_too_far_to_become_leader(
     replica: dict[str, Any], *, is_late: bool
 ) -> None:
     stream, rest = log("abc"), Mock()
@@ -296,7 +318,7 @@ def data_in(backup: Path | str, folder: Path) -> list[Any]:
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("later", [1, 20])
-def test_a_replica_is_saved_before_it_is_replaced(
+def test_the_remedy_backs_up_a_diverged_replica_before_it_is_replaced(
     nodes: Nodes, data_dir: Path, tmp_path: Path, later: int
 ) -> None:
     """Only node c has the fourth event. The others have stored `later` events since."""
@@ -391,7 +413,7 @@ def test_a_damaged_replica_needs_no_backup_if_another_is_intact(nodes: Nodes) ->
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_backup_is_restored_beside_damaged_replicas(
+def test_the_remedy_for_damaged_replicas_restores_a_backup_under_a_new_id(
     nodes: Nodes, data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fill(nodes, 3, size=20_000)
@@ -408,7 +430,7 @@ def test_a_backup_is_restored_beside_damaged_replicas(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick")
-def test_a_store_that_holds_a_retired_stream_is_reported(
+def test_the_status_names_a_store_that_prevents_the_deletion_of_a_shared_stream(
     nodes: Nodes, data_dir: Path, tmp_path: Path
 ) -> None:
     nodes.raise_machine(4)  # later versions take the store out of the stream
@@ -434,7 +456,7 @@ def test_a_store_that_holds_a_retired_stream_is_reported(
 
 
 @pytest.mark.slow
-def test_nodes_get_the_same_raft_group(nodes: Nodes) -> None:
+def test_the_status_warns_until_all_nodes_have_the_same_raft_group_setting(nodes: Nodes) -> None:
     fill(nodes, 2)
     cast("Any", node_of(nodes.databases[1])).periods.raft_group = "own"
     with served(nodes) as url:
@@ -681,7 +703,7 @@ def replace_copies(shop: Shop, names: str, source: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(280)
-def test_two_replicas_outvote_their_log_and_the_third_replica(
+def test_the_history_of_two_replicas_wins_over_the_log_and_the_third_replica(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     shop, folder = Shop(cluster), cluster.folder

@@ -24,7 +24,7 @@ def late_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Node, "refresh", lambda _: None)
 
 
-def test_a_repeated_freeze_is_answered_when_the_log_of_the_store_has_it(nodes: Nodes) -> None:
+def test_a_repeated_freeze_is_answered_only_after_the_store_is_frozen(nodes: Nodes) -> None:
     first, second, freeze = shop(nodes, 3), nodes.databases[1], a.SetFrozen("shop", frozen=True)
     runtime = node_of(second).runtime("shop")
     begin(first, freeze)

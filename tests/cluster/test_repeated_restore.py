@@ -82,14 +82,16 @@ def slow(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowCopies]:
         made.go.set()
 
 
-def test_a_repeated_copy_is_answered_when_a_majority_has_it(nodes: Nodes, slow: SlowCopies) -> None:
+def test_a_repeated_copy_request_is_answered_only_after_a_majority_has_the_copy(
+    nodes: Nodes, slow: SlowCopies
+) -> None:
     shop(nodes, 3)
     answered = slow.send_twice(a.CopyStore("shop", "new", None, None))
     slow.go.set()
     assert len(answered.result(60)) >= 2
 
 
-def test_a_node_that_does_not_host_a_restored_store_waits_for_its_hosts(
+def test_a_repeated_restore_is_answered_only_after_the_hosts_have_the_store(
     nodes: Nodes, slow: SlowCopies, tmp_path: Path
 ) -> None:
     shop(nodes, 1).backup_store("shop", tmp_path / "backup")

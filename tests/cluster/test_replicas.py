@@ -46,7 +46,7 @@ def test_a_store_has_its_own_number_of_replicas() -> None:
     assert [Placement(nodes, "a", 1).log_replicas(3) for nodes in ("a", "abc")] == [1, 3]
 
 
-def test_the_only_replica_of_a_log_gets_others_and_is_never_removed() -> None:
+def test_a_log_with_one_replica_is_grown_before_that_replica_is_removed() -> None:
     for stream in log("a", 1), log("a", 3), log("ab", 1):
         for replica in stream.group.replicas:
             replica.current = True
@@ -94,7 +94,7 @@ def test_an_unresponsive_log_blocks_no_other_log() -> None:
     assert not duty._server.group.emptied  # the other log may be on d
 
 
-def test_a_log_leaves_a_server_that_has_outlived_its_node() -> None:
+def test_a_log_is_moved_off_the_server_of_a_drained_node_that_has_stopped() -> None:
     stream = log("dbc")
     stream.group.replicas = [Peer(f"{name}-1", current=True) for name in "bc"]
     duty, _, asked = moving(placed(NO_ZONES, drained="d"), lambda **_: [stream])
@@ -105,7 +105,9 @@ def test_a_log_leaves_a_server_that_has_outlived_its_node() -> None:
     assert asked.call_args.args[1] == {"peer": "d-1"}
 
 
-def test_the_setting_replicas_allows_a_take_over_and_a_read_only_open(tmp_path: Path) -> None:
+def test_the_replicas_setting_does_not_prevent_a_take_over_or_a_read_only_open(
+    tmp_path: Path,
+) -> None:
     pyesdb.open(tmp_path / "data").close()
     TakeOver(tmp_path / "data", {"replicas": 3}).close()
     with pyesdb.open(tmp_path / "data", read_only=True, config={"replicas": 3}) as db:
@@ -147,7 +149,7 @@ def test_two_nodes_do_not_delete_their_replicas_because_of_each_other(
     assert having(nodes, "shop") == {home}
 
 
-def test_a_directory_refuses_the_replicas_setting(tmp_path: Path) -> None:
+def test_an_embedded_database_refuses_the_replicas_setting(tmp_path: Path) -> None:
     said = "the replicas setting applies only to clusters"
     with pytest.raises(InvalidConfig, match=f"config=: {said}"):
         pyesdb.open(tmp_path / "data", config={"replicas": 3})
@@ -164,7 +166,7 @@ def test_a_directory_refuses_the_replicas_setting(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_setting_replicas_is_checked_templated_and_backed_up_on_three_nodes(
+def test_the_replicas_setting_is_validated_and_works_with_templates_and_backups(
     nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Too many copies are refused, a template changes them, and backups keep the setting."""

@@ -96,7 +96,7 @@ def test_a_page_of_unresponsive_logs_does_not_end_the_list() -> None:
     assert [stream.config.name for stream in found] == ["pyesdb-2"]
 
 
-def test_a_log_learns_of_its_leader_from_the_list_of_logs() -> None:
+def test_a_log_is_marked_available_when_the_list_of_logs_shows_a_leader() -> None:
     answers: Any = Answers(page("a", ""))
     logs, led, other = Replication(answers, PLACED, answers), Mock(after=0), Mock(after=0)
     logs._receiver.logs = {"pyesdb-0": led, "pyesdb-1": other}
@@ -105,7 +105,7 @@ def test_a_log_learns_of_its_leader_from_the_list_of_logs() -> None:
 
 
 @pytest.mark.parametrize(("leaders", "is_due"), [(("a", "b"), False), (("a",), True)])
-def test_the_next_comparison_waits_only_if_all_logs_have_answered(
+def test_the_next_comparison_is_due_at_once_unless_all_logs_have_answered(
     leaders: tuple[str, ...], is_due: bool
 ) -> None:
     answers: Any = Answers(page(*leaders))
@@ -115,7 +115,7 @@ def test_the_next_comparison_waits_only_if_all_logs_have_answered(
     assert (logs._receiver._check_at < before) is is_due
 
 
-def test_an_empty_replica_does_not_decide_where_a_log_begins() -> None:
+def test_the_first_entry_of_a_log_is_not_taken_from_an_empty_replica() -> None:
     empty = {"config": {"num_replicas": 3}, "state": {"last_seq": 0}, "cluster": {"leader": "a"}}
     answers: Any = Answers(empty, empty)
     answers.ask_all = AsyncMock(side_effect=[[], [b'{"state": {"first_seq": 2, "last_seq": 2}}']])

@@ -42,7 +42,9 @@ def test_one_running_node_scavenges_each_store(cluster: Cluster, tmp_path: Path)
     assert len(scavengers()) == 1
 
 
-def test_a_node_links_the_backup_of_an_idle_store(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_node_hard_links_the_backup_of_an_unchanged_store(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     backups, settings = tmp_path / "backups", tmp_path / "pyesdb.toml"
     settings.write_text(f'backup_to = "{backups}"\nbackup_every = "0.5s"\nbackup_keep = 1000\n')
     nodes = [cluster.begin("a", "--config", str(settings)), *map(cluster.begin, "bc")]

@@ -71,7 +71,7 @@ def test_a_settled_replica_has_no_runtime_until_its_next_entry(nodes: Nodes, nod
     assert are_equal(nodes, "shop")
 
 
-def test_the_reconciler_leaves_no_backlog_to_the_write_pool(
+def test_the_reconciler_catches_up_replicas_without_using_the_write_pool(
     nodes: Nodes, node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a restart, clients' calls would wait there behind the files of all late replicas."""
@@ -81,7 +81,7 @@ def test_the_reconciler_leaves_no_backlog_to_the_write_pool(
     assert are_equal(nodes, "shop")
 
 
-def test_a_restart_creates_no_runtime(
+def test_a_restart_creates_no_runtime_for_an_idle_replica(
     nodes: Nodes, node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     until(lambda: are_equal(nodes, "shop"))

@@ -68,7 +68,7 @@ def test_stores_share_a_stream_through_an_election_and_a_restart(
     until(lambda: len(entries) == logs.last_entry(shop))
 
 
-def test_a_replaced_default_store_ends_its_period(nodes: Nodes) -> None:
+def test_replacing_the_default_store_ends_the_log_period_of_the_old_store(nodes: Nodes) -> None:
     nodes.raise_machine()
     records, database = share(nodes), nodes.databases[0]
     database.create_store("shop").append("s", NewEvent("E", 1), timeout=60)

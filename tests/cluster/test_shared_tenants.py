@@ -131,7 +131,7 @@ def test_erased_data_is_in_no_file_while_the_neighbours_write(
     tenants.check("b")
 
 
-def test_an_erasure_ends_without_its_caller_when_a_paused_node_returns(tenants: Tenants) -> None:
+def test_an_erasure_finishes_in_the_background_when_a_paused_node_returns(tenants: Tenants) -> None:
     name, paused = "Bo-of-Elm-Street", tenants.nodes["c"].process
     tenants.create("paused").append("customer", NewEvent("Moved", {"name": name}))
     with pyesdb.open(tenants.cluster.url("a"), timeout=60) as db:

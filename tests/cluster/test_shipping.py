@@ -17,7 +17,9 @@ from tests.support.waiting import until
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-def test_the_other_nodes_ship_and_fold_for_a_killed_node(cluster: Cluster, tmp_path: Path) -> None:
+def test_the_other_nodes_continue_the_continuous_backup_for_a_killed_node(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     bucket, settings = tmp_path / "bucket", tmp_path / "pyesdb.toml"
     url, ids = bucket.as_uri(), [f"shop-{number}" for number in range(5)]
     settings.write_text('backup_round = "0.5s"\n')

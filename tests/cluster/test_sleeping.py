@@ -73,7 +73,7 @@ def data(database: pyesdb.Database, store_id: str = "shop") -> list[Any]:
     return [one.json() for one in database.store(store_id).read("s", consistency="linearizable")]
 
 
-def test_no_period_ends_before_the_upgrade(nodes: Nodes) -> None:
+def test_no_store_sleeps_before_the_upgrade(nodes: Nodes) -> None:
     allow_awake(nodes, 0)
     fill(nodes, 2)
     incarnation = nodes.databases[0].store("shop").info().incarnation
@@ -90,7 +90,7 @@ def test_no_period_ends_before_the_upgrade(nodes: Nodes) -> None:
     assert len(data(nodes.databases[2])) == 3
 
 
-def test_only_writes_give_a_store_a_stream(upgraded: Nodes) -> None:
+def test_only_a_write_creates_a_stream_for_a_sleeping_store(upgraded: Nodes) -> None:
     first, second, third = upgraded.databases
     first.save_template("plan", max_events=1)
     first.create_store("shop", template="plan")
@@ -128,7 +128,9 @@ def test_a_missing_file_is_a_failure_only_after_the_first_write(upgraded: Nodes)
     assert "copies it from another node" in reason
 
 
-def test_the_longest_idle_stores_sleep_and_lose_their_runtimes(upgraded: Nodes) -> None:
+def test_the_stores_that_have_been_idle_longest_go_to_sleep_and_drop_their_runtimes(
+    upgraded: Nodes,
+) -> None:
     first = upgraded.databases[0]
     put_to_sleep(upgraded)
     for store_id in "abc":
@@ -150,7 +152,7 @@ def test_the_longest_idle_stores_sleep_and_lose_their_runtimes(upgraded: Nodes) 
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_an_idle_replica_empties_its_log_before_it_closes_unless_its_file_was_replaced(
+def test_an_idle_replica_empties_its_wal_before_it_closes_unless_its_file_was_replaced(
     upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_replaced: bool
 ) -> None:
     """All threads of the node stand still while a connection closes."""
@@ -223,7 +225,7 @@ def test_the_events_of_a_sleeping_store_expire(upgraded: Nodes, is_read: bool) -
     assert list(third.store("shop").read("s", missing_ok=True, consistency="linearizable")) == []
 
 
-def test_a_follower_gets_the_events_of_later_periods(upgraded: Nodes) -> None:
+def test_a_follower_gets_new_events_after_its_store_has_slept(upgraded: Nodes) -> None:
     fill(upgraded, 1)
     with upgraded.databases[2].store("shop").follow() as follower:
         assert follower.get(60) is not None
@@ -259,7 +261,9 @@ def test_a_restored_store_sleeps_and_wakes(upgraded: Nodes, tmp_path: Any) -> No
     assert len(data(first, "again")) == 4
 
 
-def test_a_later_period_is_truncated(upgraded: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_log_of_a_store_that_has_slept_and_woken_is_truncated(
+    upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     fill(upgraded, 3)
     put_to_sleep(upgraded)
     fill(upgraded, 3)
@@ -369,7 +373,7 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
     assert stores / "unchanged" not in opened
 
 
-def test_the_state_of_a_new_replica_is_cached_as_its_file_has_it(upgraded: Nodes) -> None:
+def test_the_cached_state_of_a_new_replica_matches_its_file(upgraded: Nodes) -> None:
     upgraded.databases[0].create_store("shop")
     node: Any = node_of(upgraded.databases[1])
     until(lambda: "shop" in node.reconciler._reconciled)
@@ -378,7 +382,7 @@ def test_the_state_of_a_new_replica_is_cached_as_its_file_has_it(upgraded: Nodes
     assert cached == replica_files.idle_state(node, store, durable=True)
 
 
-def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
+def test_the_cached_state_of_a_store_that_goes_to_sleep_matches_its_file(
     upgraded: Nodes, tmp_path: Any
 ) -> None:
     fill(upgraded, 2)
@@ -399,7 +403,7 @@ def test_the_state_of_a_store_that_falls_asleep_is_cached_as_its_file_has_it(
 
 
 @pytest.mark.parametrize("is_stored", [False, True])
-def test_errors_of_the_catalog_cost_a_store_no_further_streams(
+def test_waking_a_store_reuses_its_new_stream_after_catalog_errors(
     upgraded: Nodes, monkeypatch: pytest.MonkeyPatch, is_stored: bool
 ) -> None:
     """With `is_stored`, the last request finds the record of an earlier one, which had failed."""
@@ -455,7 +459,9 @@ def test_a_stream_that_is_lost_after_an_error_of_the_catalog_is_not_recorded(
     assert record(upgraded, "shop").current.stream != lost[0]
 
 
-def test_no_empty_file_replaces_the_last_replica_of_a_sleeping_store(upgraded: Nodes) -> None:
+def test_a_sleeping_store_whose_replicas_are_all_lost_is_not_recreated_empty(
+    upgraded: Nodes,
+) -> None:
     fill(upgraded, 1)
     put_to_sleep(upgraded)
     upgraded.close()
@@ -468,7 +474,7 @@ def test_no_empty_file_replaces_the_last_replica_of_a_sleeping_store(upgraded: N
     assert not list(upgraded.base.glob("*/stores/shop"))
 
 
-def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
+def test_an_unused_stream_is_deleted_once_it_is_too_old_to_be_recorded(
     upgraded: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     logs = upgraded.replications[0]
@@ -490,7 +496,7 @@ def test_a_stream_that_can_no_longer_be_recorded_is_deleted(
 
 
 @pytest.mark.parametrize("is_first_period", [True, False])
-def test_the_upkeep_deletes_a_stream_that_a_purge_could_not(
+def test_the_upkeep_deletes_a_stream_that_a_purge_failed_to_delete(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, is_first_period: bool
 ) -> None:
     def fail(_: int) -> None:
@@ -518,7 +524,7 @@ def asleep(url: str) -> dict[str, bool]:
 
 
 @pytest.mark.timeout(280)
-def test_stores_wake_while_a_node_is_down_since_the_start(
+def test_stores_sleep_and_wake_although_one_node_has_been_down_from_the_start(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYESDB_MAX_AWAKE_STORES", "0")
@@ -541,7 +547,7 @@ def test_stores_wake_while_a_node_is_down_since_the_start(
 
 @pytest.mark.release
 @pytest.mark.timeout(280)
-def test_sleeping_stores_lose_nothing_with_the_logs(
+def test_sleeping_stores_keep_their_events_when_the_logs_are_lost(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The recovery begins on a node whose catalog does not know the last period."""

@@ -104,14 +104,14 @@ def test_only_a_replica_that_has_stopped_needs_a_restart(
         ("abcde", "bcd", True),
     ],
 )
-def test_a_restart_never_costs_the_majority(
+def test_a_log_server_is_restarted_only_if_the_others_keep_a_majority(
     servers: Servers, names: str, others: str, restarts: bool
 ) -> None:
     servers.errors, servers.connected = [QUOTA], dict.fromkeys(others, 0)
     assert bool(servers.restarts(watch_of("a", names), 60)) is restarts
 
 
-def test_a_restart_names_the_missing_node_and_waits_until_it_is_stable(
+def test_a_log_server_is_not_restarted_until_the_missing_node_is_back_and_stable(
     servers: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:
     servers.errors, servers.connected, watch = [QUOTA], {"b": 0}, watch_of("a")
@@ -123,7 +123,7 @@ def test_a_restart_names_the_missing_node_and_waits_until_it_is_stable(
     assert servers.restarts(watch, 12)
 
 
-def test_nodes_with_the_same_error_take_turns(servers: Servers) -> None:
+def test_nodes_with_the_same_error_restart_at_different_times(servers: Servers) -> None:
     servers.errors, servers.connected = [QUOTA], dict.fromkeys("abc", 0)
     firsts: list[float] = []
     for name in "abc":

@@ -53,7 +53,7 @@ def test_a_call_continues_elsewhere_when_its_node_begins_to_stop(
     assert stopped.shared.health.is_stopping
 
 
-def test_a_call_waits_for_the_nodes_with_a_replica_although_another_answers(
+def test_a_call_waits_for_an_unreachable_host_instead_of_failing_on_another_node(
     served: Served,
 ) -> None:
     keeping, (own, _) = shop(served)
@@ -66,7 +66,7 @@ def test_a_call_waits_for_the_nodes_with_a_replica_although_another_answers(
         assert call.result().version == 1
 
 
-def test_a_client_is_never_told_to_ask_another_node(served: Served) -> None:
+def test_a_call_whose_hosts_are_unreachable_fails_with_a_retryable_error(served: Served) -> None:
     keeping, (own, _) = shop(served)
     late = pytest.raises((pyesdb.LeaderUnavailable, pyesdb.DeadlineExceeded))
     with pyesdb.open(served.url(own)) as db, unreachable(served, keeping), late:

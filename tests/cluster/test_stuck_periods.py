@@ -83,7 +83,7 @@ def ruin(tenants: Tenants) -> None:
 
 @pytest.mark.encryption
 @pytest.mark.parametrize("meanwhile", ["nothing", "restart", "removal"])
-def test_entries_are_saved_past_their_stream_until_the_key_returns(
+def test_entries_of_a_store_without_its_key_are_saved_until_the_key_returns(
     keyed: Nodes, tmp_path: Path, meanwhile: str
 ) -> None:
     tenants, secret = Tenants(keyed), uuid4().hex
@@ -111,7 +111,7 @@ def test_entries_are_saved_past_their_stream_until_the_key_returns(
 
 
 @pytest.mark.encryption
-def test_a_period_stays_until_every_node_has_saved_it(
+def test_a_period_is_not_deleted_until_every_node_has_saved_it(
     keyed: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tenants, refused = Tenants(keyed), list[None]()
@@ -131,7 +131,7 @@ def test_a_period_stays_until_every_node_has_saved_it(
 
 
 @pytest.mark.encryption
-def test_a_period_stays_while_a_node_is_unresponsive(
+def test_a_period_is_not_deleted_while_a_node_is_unresponsive(
     keyed: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tenants, surveys = Tenants(keyed), list[None]()
@@ -167,7 +167,7 @@ def test_a_damaged_saved_period_is_not_applied(keyed: Nodes, tmp_path: Path) -> 
 
 
 @pytest.mark.encryption
-def test_a_minority_without_the_key_saves_nothing_and_is_copied(keyed: Nodes) -> None:
+def test_a_node_without_the_key_copies_the_store_once_the_key_returns(keyed: Nodes) -> None:
     tenants = Tenants(keyed)
     take_key(keyed, "c")
     tenants.append(1, "shop")
@@ -191,7 +191,9 @@ def test_a_damaged_stream_is_kept_for_a_store_without_its_key(keyed: Nodes, tmp_
 
 
 @pytest.mark.encryption
-def test_upkeep_counts_an_open_replica_but_not_a_missing_file(keyed: Nodes) -> None:
+def test_the_durable_replicas_include_an_open_file_without_its_key_but_no_missing_file(
+    keyed: Nodes,
+) -> None:
     del keyed.keys["c"]["shop"]
     keyed.raise_machine()
     store = keyed.databases[0].create_store("shop")
@@ -220,7 +222,7 @@ def test_a_removed_store_with_damaged_replicas_releases_its_stream(
     until(lambda: saved_files(nodes.base) == [])
 
 
-def test_before_the_upgrade_a_removed_store_is_reported(
+def test_before_the_upgrade_a_trashed_store_holding_a_stream_is_reported(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stuck_periods, "GRACE_S", 0.0)
@@ -249,7 +251,7 @@ def test_only_an_ended_period_in_a_shared_stream_is_saved(nodes: Nodes) -> None:
     assert node_of(nodes.databases[0]).saved_periods.incarnations() == []
 
 
-def test_no_history_is_chosen_while_a_node_lacks_the_key() -> None:
+def test_recovery_chooses_no_history_while_a_node_lacks_the_key() -> None:
     old = CopyState("shop", 3, 4, "00", marks={4: b"old"})
     keyless = CopyState("shop", 3, 0, "", "no key", cause=CopyState.NO_KEY)
     assert choose_history("shop", 3, {"a": old, "b": old}).node
@@ -270,7 +272,7 @@ def test_a_period_is_not_ended_before_the_last_entry_of_a_replica(
         assert len(closed) == closes
 
 
-def test_a_saved_period_is_not_erased(nodes: Nodes) -> None:
+def test_an_erasure_is_not_confirmed_while_saved_entries_remain(nodes: Nodes) -> None:
     tenants, unused = Tenants(nodes), Mock()
     node, store = tenants.node(), tenants.incarnations["shop"]
     erasure = Erasure(node, unused, tenants.logs, unused)

@@ -107,7 +107,7 @@ def test_a_take_over_preserves_all_stores_tokens_and_cursors(
 
 
 @pytest.mark.slow
-def test_after_a_refusal_the_others_begin_with_empty_directories(
+def test_a_take_over_succeeds_after_the_other_nodes_restart_with_empty_directories(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """The log server of this node has been in a group with theirs, which are gone."""
@@ -155,7 +155,7 @@ def replication(program: Path) -> Iterator[Replication]:
     connection.close()
 
 
-def test_logs_begin_after_the_last_entry_even_after_an_interruption(
+def test_an_interrupted_take_over_starts_each_log_after_the_last_entry_of_its_store(
     data_dir: Path, replication: Replication
 ) -> None:
     fill(data_dir)
@@ -177,7 +177,7 @@ def test_logs_begin_after_the_last_entry_even_after_an_interruption(
 
 
 @pytest.mark.slow
-def test_the_stores_of_a_large_directory_begin_asleep(
+def test_a_take_over_of_a_large_directory_starts_its_stores_as_sleeping(
     tmp_path: Path, replication: Replication, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first take-over is undone, so the second one finds outdated records."""
@@ -275,7 +275,7 @@ def test_a_take_over_can_be_undone_until_other_nodes_may_have_the_stores(
         pyesdb.open(data_dir)
 
 
-def test_a_take_over_that_comes_too_late_leaves_the_directory_unchanged(
+def test_a_take_over_into_a_cluster_with_stores_leaves_the_directory_unchanged(
     data_dir: Path, replication: Replication
 ) -> None:
     fill(data_dir)

@@ -40,7 +40,9 @@ def authority(tmp_path: Path) -> Authority:
     return Authority(tmp_path / "authority")
 
 
-def test_a_certificate_that_other_nodes_would_refuse_is_refused(authority: Authority) -> None:
+def test_a_node_refuses_to_start_with_a_certificate_that_other_nodes_would_reject(
+    authority: Authority,
+) -> None:
     good = authority.sign("good")
     check_tls(Tls(*good, authority.ca), "127.0.0.1")
     for refused, why in (
@@ -63,7 +65,7 @@ def test_a_certificate_that_other_nodes_would_refuse_is_refused(authority: Autho
         ({"serial": "-5"}, "negative serial number"),
     ],
 )
-def test_a_node_is_as_strict_as_nats_server(
+def test_a_node_rejects_the_same_certificates_as_nats_server(
     authority: Authority, options: dict[str, Any], why: str
 ) -> None:
     files = authority.sign("localhost", **({"places": "DNS:localhost"} | options))
@@ -92,7 +94,7 @@ def test_certificates_are_checked_strictly_only_on_a_strict_python(
     assert check_tls(tls, "127.0.0.1", is_alone=True).warnings == (warning,)
 
 
-def test_the_check_knows_whether_this_python_is_strict() -> None:
+def test_the_strictness_flag_matches_the_tls_default_of_this_python() -> None:
     assert (ssl.VERIFY_X509_STRICT in get_tls_context(None).verify_flags) == certificates.IS_STRICT
 
 
@@ -101,7 +103,9 @@ def test_a_single_node_needs_no_certificate_for_nats_server(authority: Authority
     assert check_tls(tls, "localhost", is_alone=True).warnings == ()
 
 
-def test_a_certificate_expires_with_its_own_authority(tmp_path: Path) -> None:
+def test_the_expiry_of_a_certificate_is_limited_by_the_authority_that_signed_it(
+    tmp_path: Path,
+) -> None:
     """While authorities are changed, the file has two of the same name."""
     short, long = Authority(tmp_path / "short", days=10), Authority(tmp_path / "long", days=20_000)
     both = tmp_path / "both.pem"
@@ -219,7 +223,7 @@ def test_a_restarted_log_server_does_not_load_a_refused_certificate(
 @pytest.mark.slow
 @pytest.mark.usefixtures("program")
 @pytest.mark.timeout(240)
-def test_the_advice_of_the_status_renews_a_certificate(
+def test_a_certificate_is_renewed_by_following_the_advice_in_the_status(
     tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def reload_all() -> None:

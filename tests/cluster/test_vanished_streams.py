@@ -61,7 +61,7 @@ def copy(entry: int, *, is_readable: bool = True, history: int = 0) -> CopyState
         ([], None),
     ],
 )
-def test_the_period_ends_at_the_last_entry_that_a_replica_may_have(
+def test_the_period_of_a_lost_stream_ends_at_the_last_entry_that_any_replica_may_have(
     copies: list[CopyState], last: int | None
 ) -> None:
     record = LogRecord(9, (Period("vanished", 5),), None)
@@ -178,7 +178,7 @@ def test_the_period_ends_only_when_all_nodes_have_answered(
 
 
 @pytest.mark.slow
-def test_an_unreadable_file_counts_with_the_entries_that_it_received(
+def test_an_unreadable_replica_reports_the_last_entry_that_it_received(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = Shop(nodes)
@@ -195,7 +195,7 @@ def test_an_unreadable_file_counts_with_the_entries_that_it_received(
 
 
 @pytest.mark.slow
-def test_a_node_answers_only_for_a_named_stream_of_a_store_that_it_knows(nodes: Nodes) -> None:
+def test_abandoning_a_stream_requires_a_stream_name_and_a_known_store(nodes: Nodes) -> None:
     shop = Shop(nodes)
     shop.incarnation += 1
     with pytest.raises(Unavailable, match="does not have"):
@@ -301,7 +301,9 @@ def test_a_lagging_node_moves_its_file_from_the_oldest_id_instead_of_copying(
 @pytest.mark.release
 @pytest.mark.timeout(240)
 @pytest.mark.usefixtures("raft_group")
-def test_real_nodes_give_the_store_a_new_stream(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_cluster_gives_a_store_a_new_stream_after_its_stream_is_deleted(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """Node a runs in this process, to delete the stream."""
     others = [cluster.begin(name) for name in "bc"]
     own = cluster_of("shop", "a", cluster.members.values(), SECRET)

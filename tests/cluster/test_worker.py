@@ -68,7 +68,7 @@ def test_a_store_without_a_replica_on_the_node_is_served(
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_turn_makes_no_linearizable_read(
+def test_a_worker_turn_makes_no_linearizable_read(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_async: bool
 ) -> None:
     """Such a read commits an entry, and that entry would cause the next turn, without end."""
@@ -91,7 +91,7 @@ def test_a_turn_makes_no_linearizable_read(
     assert 0 < counts[0] == reads.count("t-1")
 
 
-def test_the_feed_claims_only_after_the_upgrade(
+def test_the_feed_claims_new_events_only_after_the_upgrade(
     served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node of the previous release could not apply an entry with `ClaimNew`."""
@@ -121,7 +121,7 @@ def test_the_feed_claims_only_after_the_upgrade(
                 handle_an_event_in_each_store()
 
 
-def test_parallel_batches_start_after_a_time_on_another_node(
+def test_parallel_batches_with_a_start_time_work_for_a_store_on_another_node(
     served: Served, tmp_path: Path
 ) -> None:
     with pyesdb.open(served.url(1), timeout=60) as db:
@@ -145,13 +145,13 @@ def test_parallel_batches_start_after_a_time_on_another_node(
     assert by_stream == [(stream, version) for stream in "abc" for version in range(20)]
 
 
-def test_a_consumer_is_replaced(served: Served, tmp_path: Path) -> None:
+def test_a_consumer_can_be_replaced_through_another_node(served: Served, tmp_path: Path) -> None:
     overview(served.nodes).upgrade()
     with pyesdb.open(served.url(1), timeout=60) as db:
         check_replacing_a_consumer(Harness(db, served.url(1), tmp_path, is_async=True))
 
 
-def test_other_streams_pass_a_hanging_handler(served: Served, tmp_path: Path) -> None:
+def test_a_hanging_handler_does_not_block_other_streams(served: Served, tmp_path: Path) -> None:
     with pyesdb.open(served.url(1), timeout=60) as db:
         rig, release = Harness(db, served.url(0), tmp_path, is_async=False), threading.Event()
         store, worker = db.create_store("t-1"), rig.worker()

@@ -54,7 +54,7 @@ def survives(nodes: Iterable[str], placement: Placement) -> bool:
 # -- copies
 
 
-def test_without_zones_stores_are_where_earlier_releases_put_them() -> None:
+def test_without_zones_the_placement_is_the_same_as_in_earlier_releases() -> None:
     for zones in "     ", "vwxyz":
         found = ["".join(placed(zones).hosts(number)) for number in range(1, 9)]
         assert found == ["bce", "deb", "ead", "dac", "dcb", "bac", "bda", "cba"]
@@ -71,7 +71,7 @@ def test_the_loss_of_a_zone_leaves_a_majority_of_replicas(zones: str) -> None:
             assert survives(placement.hosts(number), placement)
 
 
-def test_the_nodes_of_a_zone_share_its_replicas() -> None:
+def test_the_replicas_of_a_zone_are_spread_over_its_nodes() -> None:
     placement = placed("xxyyz")
     counts = Counter(node for number in STORES for node in placement.hosts(number))
     assert counts["e"] == len(STORES)
@@ -108,7 +108,7 @@ def test_a_layout_that_would_not_survive_the_loss_of_a_zone_is_reported(
 # -- logs
 
 
-def test_a_log_moves_only_as_far_as_the_zones_need() -> None:
+def test_a_log_is_moved_only_if_the_zone_layout_requires_it() -> None:
     zones, drained = placed("xxyyz"), placed("xxyyz", drained="a")
     for nodes in "ace", "bde":
         assert next_change(log(nodes), zones, FIVE) is None
@@ -141,7 +141,7 @@ def test_the_status_reports_a_problem_until_a_log_is_spread_over_zones() -> None
     assert said == ["", "its log is not spread over the zones yet", ""]
 
 
-def test_a_new_log_names_its_nodes_and_is_created_elsewhere_if_they_are_down() -> None:
+def test_a_new_log_is_placed_on_its_hosts_or_elsewhere_if_they_are_down() -> None:
     answers: Any = Answers(
         StreamError("stream not found", number=NO_STREAM),
         StreamError("no suitable peers for placement", number=NO_SERVERS),
@@ -160,7 +160,7 @@ def shared_log(nodes: str, wanted: int) -> StreamInfo:
     return stream
 
 
-def test_a_shared_stream_gets_the_replicas_in_its_key_as_far_as_nodes_take_them() -> None:
+def test_a_shared_stream_gets_its_configured_replica_count_if_enough_nodes_exist() -> None:
     assert next_change(shared_log("ace", 3), placed("xxyyz", own=5), FIVE) is None
     more = next_change(shared_log("ace", 5), placed("xxyyz"), FIVE)
     fewer = next_change(shared_log(FIVE, 5), placed("xxyyz", drained="a"), FIVE)
@@ -182,7 +182,7 @@ def test_a_drain_waits_for_a_shared_stream_without_open_periods() -> None:
         assert count_stores_left(node, logs, {"d": []}, {0: Mock(nodes="abc")}, ()) == {"d": count}
 
 
-def test_a_drain_waits_for_a_silent_log_but_not_for_a_store_that_is_newer_than_the_list() -> None:
+def test_a_drain_waits_for_an_unresponsive_log_but_not_for_a_newly_created_store() -> None:
     node, logs = Mock(periods=None), {0: Mock(nodes="abc")}
     node.catalog.records.return_value = {"shop": Mock(incarnation=7, ready=True)}
     node.catalog.nodes.return_value = {"d": Mock(drained=True)}
@@ -193,7 +193,7 @@ def test_a_drain_waits_for_a_silent_log_but_not_for_a_store_that_is_newer_than_t
 
 
 @pytest.mark.parametrize(("drained_at", "left"), [(9, 2), (8, 1), (6, 0)])
-def test_a_drain_does_not_count_stores_created_after_it_on_a_stopped_node(
+def test_a_drain_of_a_stopped_node_does_not_count_stores_created_after_the_drain(
     drained_at: int, left: int
 ) -> None:
     node, replication = Mock(periods=None), Mock()
@@ -330,7 +330,7 @@ def test_replicas_and_logs_follow_the_zones(five: Five, servers: list[LogServer]
 
 
 @pytest.mark.slow
-def test_replicas_and_log_follow_the_setting_replicas(five: Five) -> None:
+def test_changing_the_replicas_setting_moves_the_replicas_and_the_log(five: Five) -> None:
     def arrive(count: int) -> None:
         """Wait until copies and log are on so many nodes, then append."""
         five.nodes.catch_up()
@@ -400,7 +400,9 @@ def test_shared_streams_follow_replica_counts_zones_and_a_drain(
 
 
 @pytest.mark.slow
-def test_the_operator_sees_zones_and_warnings(five: Five, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_status_shows_zones_and_their_warnings(
+    five: Five, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def status(*more: str) -> Any:
         return run_here("cluster", "status", "--url", url, "--store", "none", *more)
 

@@ -123,7 +123,9 @@ def test_one_call_can_append_ten_thousand_events(own_store: Any) -> None:
         assert versions(events) == [9_998, 9_999]
 
 
-def test_more_than_ten_thousand_events_are_refused_with_limit_and_value(own_store: Any) -> None:
+def test_the_error_for_more_than_ten_thousand_events_has_the_limit_and_the_count(
+    own_store: Any,
+) -> None:
     with pytest.raises(pyesdb.LimitExceeded) as caught:
         own_store.append("s", new_events(10_001))
     error = caught.value
@@ -152,7 +154,7 @@ def test_more_than_four_mebibytes_in_one_call_are_refused(own_store: Any) -> Non
     assert versions(own_store.read("s")) == [0, 1, 2]
 
 
-def test_append_many_has_the_limits_of_one_call(own_store: Any) -> None:
+def test_the_limits_of_one_call_apply_to_all_parts_of_append_many_together(own_store: Any) -> None:
     halves = [pyesdb.Append(name, new_events(5_001)) for name in ("a", "b")]
     with pytest.raises(pyesdb.LimitExceeded) as caught:
         own_store.append_many(halves)
@@ -167,7 +169,7 @@ def test_an_append_is_seen_by_every_later_read(store: Any) -> None:
         assert store.read("s", backwards=True).first().json() == {"n": n}
 
 
-def test_positions_are_gapless_over_streams_and_refusals(store: Any) -> None:
+def test_positions_have_no_gaps_across_streams_or_after_refusals(store: Any) -> None:
     for n in range(5):
         store.append(f"s{n}", new_events(2))
         with pytest.raises(pyesdb.WrongExpectedVersion):
@@ -184,6 +186,6 @@ def test_one_new_event_may_be_appended_to_two_streams(store: Any) -> None:
     assert [e.id for e in store.read_all()] == [same.id, same.id]
 
 
-def test_a_call_may_have_its_own_deadline(store: Any) -> None:
+def test_append_accepts_a_timeout(store: Any) -> None:
     assert store.append("s", one(), timeout=30).version == 0
     assert store.append("s", one(), timeout=0.9).version == 1

@@ -80,7 +80,7 @@ def test_a_stream_may_appear_more_than_once(store: Any) -> None:
 @pytest.mark.parametrize(
     ("events", "expected", "actual"), [(1, 0, 1), (1, NO_STREAM, 1), (0, 1, 0)]
 )
-def test_a_later_part_expects_the_version_after_the_earlier_ones(
+def test_a_second_part_for_the_same_stream_expects_the_version_after_the_first_part(
     store: Any, events: int, expected: Any, actual: int
 ) -> None:
     store.append("a", one())
@@ -128,7 +128,7 @@ def test_the_same_command_again_gets_the_first_results(store: Any) -> None:
     assert head(store) == 4
 
 
-def test_other_content_under_the_same_id_is_a_command_mismatch(store: Any) -> None:
+def test_other_content_with_the_same_command_id_is_a_mismatch(store: Any) -> None:
     command = uuid4()
     store.append_many([Append("a", one())], command_id=command)
     with pytest.raises(pyesdb.CommandMismatch):
@@ -138,7 +138,7 @@ def test_other_content_under_the_same_id_is_a_command_mismatch(store: Any) -> No
     assert head(store) == 1
 
 
-def test_the_same_new_events_with_expected_versions_are_stored_once(store: Any) -> None:
+def test_a_repeated_append_many_with_expected_versions_is_a_duplicate(store: Any) -> None:
     appends = [
         Append("a", new_events(2), expected=NO_STREAM),
         Append("b", one(), expected=NO_STREAM),

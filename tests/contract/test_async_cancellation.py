@@ -42,7 +42,9 @@ def test_a_cancelled_append_is_withdrawn_or_committed_never_half(data_dir: Path)
     asyncio.run(main())
 
 
-def test_an_append_whose_task_saw_its_result_is_stored(data_dir: Path) -> None:
+def test_an_append_that_returned_a_result_is_stored_despite_other_cancellations(
+    data_dir: Path,
+) -> None:
     async def main() -> None:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()
@@ -196,7 +198,9 @@ def test_two_loops_may_each_have_their_own_handle(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("steps", range(8))
-def test_closing_gives_each_call_in_flight_a_correct_outcome(data_dir: Path, steps: int) -> None:
+def test_closing_the_database_reports_a_correct_outcome_for_each_call_in_flight(
+    data_dir: Path, steps: int
+) -> None:
     async def main() -> tuple[set[str], set[str]]:
         db = await pyesdb.open_async(data_dir, durability="os")
         store = db.store()
@@ -313,7 +317,7 @@ def test_a_cancelled_scavenge_ends_at_its_next_step(
         assert db.store().scavenge().events == 45
 
 
-def test_a_cancelled_scan_ends_at_its_next_piece(
+def test_a_cancelled_scan_stops_after_its_current_page(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     entered, go_on = threading.Event(), threading.Event()

@@ -101,7 +101,7 @@ def test_a_commit_between_the_poll_and_the_wait_is_not_missed(
     run(data_dir, body)
 
 
-def test_a_step_that_is_cancelled_while_it_reads_loses_nothing(
+def test_cancelling_a_follower_during_a_read_loses_no_event(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go_on = threading.Event(), threading.Event()
@@ -195,7 +195,7 @@ def test_a_follower_survives_the_cancellation_of_all_tasks_during_a_read(
     run(data_dir, body)
 
 
-def test_stop_ends_a_wait_from_the_loop_and_from_a_thread(data_dir: Path) -> None:
+def test_stop_ends_a_wait_when_called_from_the_loop_or_from_a_thread(data_dir: Path) -> None:
     async def body(store: Any) -> None:
         for stop in (
             lambda follower: asyncio.get_running_loop().call_soon(follower.stop),

@@ -141,7 +141,7 @@ def test_a_missing_stream_raises_when_started_not_when_called(play: Any) -> None
     play(body)
 
 
-def test_to_list_and_first_start_the_read(play: Any) -> None:
+def test_the_methods_to_list_and_first_start_a_read(play: Any) -> None:
     async def body(db: Any, store: Any) -> None:
         await store.append("s", new_events(3))
         assert [e.version for e in await store.read("s").to_list()] == [0, 1, 2]
@@ -279,7 +279,7 @@ def test_the_loop_keeps_running_while_calls_wait(play: Any) -> None:
     play(body)
 
 
-def test_a_read_of_one_page_takes_one_trip_to_the_pool(
+def test_a_read_of_one_page_uses_the_thread_pool_once(
     play: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     trips: list[Any] = []
@@ -311,7 +311,7 @@ def test_to_list_returns_the_remaining_events_of_many_pages(play: Any) -> None:
 
 
 @pytest.mark.parametrize("entered", [False, True])
-def test_other_calls_run_between_the_pieces_of_a_scan(
+def test_other_calls_can_run_between_the_pages_of_a_scan(
     play: Any, monkeypatch: pytest.MonkeyPatch, entered: bool
 ) -> None:
     answered = threading.Event()

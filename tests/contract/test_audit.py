@@ -39,7 +39,7 @@ def test_audit_is_in_order_and_continues_after_a_position(db: Any) -> None:
 
 
 @pytest.mark.parametrize("store_id", [None, "default"])
-def test_the_audit_ends_at_the_position_that_it_had_when_it_began(
+def test_reading_the_audit_excludes_entries_that_are_added_meanwhile(
     db: Any, store_id: str | None
 ) -> None:
     before = [e.position for e in db.audit(store_id=store_id)]
@@ -76,7 +76,7 @@ def test_the_incarnation_is_the_position_of_the_creation_event(db: Any) -> None:
     assert db.list_stores()["a"].incarnation == created.position
 
 
-def test_refused_calls_are_not_in_the_history_of_a_store(db: Any) -> None:
+def test_refused_calls_are_not_in_the_audit_of_a_store(db: Any) -> None:
     db.create_store("a")
     before = types(db.audit(store_id="a"))
     with pytest.raises(pyesdb.StoreAlreadyExists):

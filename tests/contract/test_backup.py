@@ -106,7 +106,7 @@ def test_a_backup_excludes_events_that_are_written_meanwhile(
         assert found == [(200, 200, "Kept")]
 
 
-def test_nothing_is_overwritten(db: Any, target: Path) -> None:
+def test_a_backup_does_not_overwrite_an_existing_file(db: Any, target: Path) -> None:
     target.write_bytes(b"mine")
     with pytest.raises(RequestError, match="exists"):
         db.backup_store("default", target)
@@ -114,7 +114,7 @@ def test_nothing_is_overwritten(db: Any, target: Path) -> None:
 
 
 @pytest.mark.parametrize("links", [True, False])
-def test_a_path_that_is_taken_meanwhile_is_not_overwritten(
+def test_a_file_that_appears_at_the_path_during_the_backup_is_not_overwritten(
     db: Any, target: Path, monkeypatch: pytest.MonkeyPatch, links: bool
 ) -> None:
     def no_links(source: object, target: object) -> None:
@@ -151,7 +151,9 @@ def test_bad_targets_and_arguments_are_refused_and_leave_no_file(
     assert left(tmp_path) == []
 
 
-def test_a_full_disk_leaves_nothing(db: Any, target: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_backup_on_a_full_disk_leaves_no_file(
+    db: Any, target: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def full(descriptor: int) -> None:
         raise OSError(errno.ENOSPC, "no space left on device")
 
@@ -162,7 +164,7 @@ def test_a_full_disk_leaves_nothing(db: Any, target: Path, monkeypatch: pytest.M
     assert left(target.parent) == []
 
 
-def test_macos_flushes_the_drive_as_appends_do(
+def test_a_backup_on_macos_uses_full_fsync(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There fsync may end at the cache of the drive. The `fcntl` of macOS is played."""

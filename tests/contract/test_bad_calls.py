@@ -58,7 +58,9 @@ def two(kept_own: Any) -> Any:
 
 
 @pytest.mark.parametrize("case", BAD_APPEND, ids=named)
-def test_a_bad_parameter_of_append_is_named_and_nothing_stored(two: Any, case: Any) -> None:
+def test_the_error_names_a_bad_parameter_of_append_and_nothing_is_stored(
+    two: Any, case: Any
+) -> None:
     own_store, (parameter, value) = two, case
     before = everything(own_store)
     with pytest.raises(pyesdb.RequestError) as caught:
@@ -73,7 +75,9 @@ def test_a_bad_parameter_of_append_is_named_and_nothing_stored(two: Any, case: A
 
 
 @pytest.mark.parametrize("timeout", [121, 500, 15_000])
-def test_a_timeout_in_milliseconds_is_recognised(own_store: Any, timeout: int) -> None:
+def test_the_error_for_a_timeout_in_milliseconds_says_that_seconds_are_expected(
+    own_store: Any, timeout: int
+) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         own_store.append("s", one(), timeout=timeout)
     assert "seconds, not milliseconds" in str(caught.value)
@@ -123,14 +127,14 @@ BAD_READ_ALL: list[tuple[str, Any]] = [
 
 
 @pytest.mark.parametrize("case", BAD_READ, ids=named)
-def test_a_bad_parameter_of_read_is_named(two: Any, case: Any) -> None:
+def test_the_error_names_a_bad_parameter_of_read(two: Any, case: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         two.read("s", **{case[0]: case[1]})
     assert case[0] in str(caught.value)
 
 
 @pytest.mark.parametrize("case", BAD_READ_ALL, ids=named)
-def test_a_bad_parameter_of_read_all_is_named(two: Any, case: Any) -> None:
+def test_the_error_names_a_bad_parameter_of_read_all(two: Any, case: Any) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         two.read_all(**{case[0]: case[1]})
     assert case[0] in str(caught.value)
@@ -212,7 +216,7 @@ def test_a_callback_that_raises_ends_scavenge_and_damages_nothing(own_store: Any
     assert [e.stream for e in own_store.read_all()] == ["t"]
 
 
-def test_a_huge_condition_or_query_is_evaluated_or_refused_by_name(own_store: Any) -> None:
+def test_a_huge_condition_or_query_works_or_raises_a_typed_error(own_store: Any) -> None:
     own_store.append("s", one("Taken", tags=["t7"]))
 
     def wide() -> None:

@@ -140,7 +140,7 @@ def test_an_object_that_is_not_an_event_is_refused_and_nothing_is_stored(
     assert head(own_store) == 0
 
 
-def test_a_recorded_event_is_not_appended_by_accident(own_store: Any) -> None:
+def test_append_refuses_a_recorded_event(own_store: Any) -> None:
     own_store.append("s", one())
     recorded = own_store.read("s").first()
     with pytest.raises(pyesdb.RequestError):
@@ -161,7 +161,7 @@ def test_an_iterable_that_raises_stores_nothing_and_its_error_propagates(
     assert head(own_store) == 0
 
 
-def test_one_event_twice_in_a_call_is_stored_twice_or_refused(own_store: Any) -> None:
+def test_the_same_event_twice_in_one_call_is_stored_twice_or_refused(own_store: Any) -> None:
     same = one()
     try:
         own_store.append("s", [same, same])
@@ -171,7 +171,7 @@ def test_one_event_twice_in_a_call_is_stored_twice_or_refused(own_store: Any) ->
         assert [e.id for e in own_store.read("s")] == [same.id, same.id]
 
 
-def test_many_tags_and_huge_metadata_are_stored_or_limited_by_name(own_store: Any) -> None:
+def test_ten_tags_are_stored_but_excessive_tags_or_metadata_are_refused(own_store: Any) -> None:
     own_store.append("s", one(tags=[f"tag-{n}" for n in range(10)]))
     for given in ({"tags": [f"t{n}" for n in range(100_000)]}, {"metadata": {"m": "x" * 2**21}}):
         with pytest.raises((pyesdb.LimitExceeded, pyesdb.InvalidEvent)):

@@ -62,7 +62,7 @@ CALLS: dict[str, Callable[[pyesdb.AsyncDatabase], Awaitable[Any]]] = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_a_call_ends_while_the_loop_is_busy(
+def test_a_call_completes_while_the_event_loop_is_busy(
     busy_runner: asyncio.Runner, tmp_path: Path, name: str
 ) -> None:
     async def count_callbacks() -> int:

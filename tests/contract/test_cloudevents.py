@@ -68,7 +68,7 @@ CLOUD: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("name", CLOUD)
-def test_a_cloudevent_comes_back_equal(own_store: Any, name: str) -> None:
+def test_a_cloudevent_round_trips_unchanged(own_store: Any, name: str) -> None:
     cloud = CLOUD[name]
     own_store.append("s", NewEvent.from_cloudevent(cloud))
     assert own_store.read("s").first().to_cloudevent() == cloud
@@ -110,7 +110,7 @@ def test_a_cloudevent_may_be_given_as_json_bytes(own_store: Any) -> None:
     assert event.time == datetime(2024, 2, 29, 1, 2, 3, 4, tzinfo=UTC)
 
 
-def test_an_event_comes_back_equal_through_a_cloudevent(db: Any) -> None:
+def test_an_event_round_trips_through_a_cloudevent_unchanged(db: Any) -> None:
     a, b = db.create_store("a"), db.create_store("b")
     events = [
         one("T", {"a": [1, None]}, metadata={"correlation_id": "c", "n": 1}, tags=["x", "y"]),

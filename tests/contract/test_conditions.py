@@ -93,7 +93,7 @@ def test_the_head_of_a_read_can_be_used_as_after(seats: Any) -> None:
     assert head(seats) == 5
 
 
-def test_a_condition_does_not_see_its_own_events(store: Any) -> None:
+def test_a_condition_ignores_the_events_of_its_own_append(store: Any) -> None:
     unique = AppendCondition(select.tags("user-1"))
     assert store.append(None, one(tags=["user-1"]), condition=unique).position == 1
     with pytest.raises(pyesdb.ConditionFailed):
@@ -125,7 +125,7 @@ def test_a_condition_still_sees_deleted_and_truncated_events_until_scavenge(stor
         store.append(None, one(), condition=AppendCondition(select.tags(tag)))
 
 
-def test_a_pattern_and_a_payload_are_refused_or_checked_but_never_ignored(seats: Any) -> None:
+def test_a_condition_with_a_pattern_or_a_payload_is_never_silently_ignored(seats: Any) -> None:
     seats.append("p", one("Paid", data={"customer": 42}))
     for selector in (select.pattern(stream="p*"), select.payload({"customer": 42})):
         with pytest.raises((pyesdb.ConditionFailed, pyesdb.InvalidSelector)):

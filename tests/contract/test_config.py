@@ -122,7 +122,7 @@ def test_max_stores_counts_recovered_stores(open_db: Any, data_dir: Path) -> Non
         db.create_store("d")
 
 
-def test_max_stores_belongs_to_the_handle(open_db: Any, data_dir: Path) -> None:
+def test_max_stores_applies_only_to_the_handle_that_sets_it(open_db: Any, data_dir: Path) -> None:
     small = open_db(data_dir, durability="os", config={"max_stores": 1})
     free = open_db(data_dir, durability="os")
     with pytest.raises(pyesdb.LimitExceeded):
@@ -134,7 +134,9 @@ def test_max_stores_belongs_to_the_handle(open_db: Any, data_dir: Path) -> None:
     assert caught.value.value == 4
 
 
-def test_max_open_stores_belongs_to_the_directory_in_this_process(data_dir: Path) -> None:
+def test_max_open_stores_is_shared_by_all_handles_of_a_directory_in_one_process(
+    data_dir: Path,
+) -> None:
     def most(db: pyesdb.Database) -> int:
         return db._backend.node.open_stores.budget.stores
 

@@ -65,9 +65,7 @@ HANDLERS = {
 @pytest.mark.usefixtures("sync_only")
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.parametrize("handler", HANDLERS.values(), ids=HANDLERS)
-def test_an_async_handler_that_is_never_awaited_handles_nothing(
-    sub: Any, handler: Any, workers: int
-) -> None:
+def test_a_sync_consumer_refuses_an_async_handler(sub: Any, handler: Any, workers: int) -> None:
     with sub.consume("sub") as consumer, pytest.raises(pyesdb.RequestError, match="open_async"):
         consumer.run(handler, workers=workers)
     with sub.consume("sub") as consumer:
@@ -294,7 +292,7 @@ def _runtime(consumer: Any) -> Any:
 # -- the end
 
 
-def test_closing_the_database_stores_acks_and_releases_other_events(
+def test_closing_the_database_stores_pending_acks_and_releases_unsettled_events(
     open_db: Any, data_dir: Any
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -342,7 +340,7 @@ def test_a_removed_store_delivers_nothing(db: Any) -> None:
 
 @pytest.mark.usefixtures("sync_only")
 @pytest.mark.parametrize("kind", ["Settle", "Gone"])
-def test_an_interrupted_exit_stores_acks_and_releases_other_events(
+def test_an_interrupted_exit_stores_pending_acks_and_releases_unsettled_events(
     sub: Any, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     consumer = sub.consume("sub")
@@ -472,7 +470,7 @@ def test_a_blocked_event_loop_does_not_delay_the_events_of_a_thread(tmp_path: An
             loop.join()
 
 
-def test_a_cancelled_exit_stores_acks_and_releases_other_events(
+def test_a_cancelled_exit_stores_pending_acks_and_releases_unsettled_events(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = StoreRuntime.submit_async

@@ -113,7 +113,7 @@ def test_closing_in_a_forked_child_takes_no_lock_of_the_parent(sub: Any) -> None
         runtime.end_error = None
 
 
-def test_a_frozen_store_is_logged_once(
+def test_a_consumer_logs_a_frozen_store_only_once(
     db: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(background, "RETRY_S", 0.001)

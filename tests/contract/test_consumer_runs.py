@@ -94,7 +94,7 @@ def test_a_failing_handler_parks_its_event_and_the_rest_are_delivered(sub: Any) 
 
 
 @pytest.mark.parametrize("workers", [2, 5])
-def test_workers_share_the_events_and_no_two_have_events_of_one_stream(
+def test_workers_share_the_events_and_handle_each_stream_in_order(
     own_store: Any, workers: int
 ) -> None:
     for number in range(120):

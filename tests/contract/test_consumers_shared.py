@@ -99,7 +99,7 @@ def test_a_full_consumer_does_not_keep_events_from_another(sub: Any) -> None:
 
 
 @pytest.mark.usefixtures("threads_only")
-def test_the_last_waiting_consumer_gets_an_event_after_the_others_have_theirs(store: Any) -> None:
+def test_each_of_three_waiting_threads_gets_one_of_three_events(store: Any) -> None:
     store.save_subscription("sub", select.everything)
     found: list[int] = []
     with store.consume("sub") as left, store.consume("sub") as right:

@@ -74,7 +74,7 @@ def test_only_selected_events_are_delivered(own_store: Any) -> None:
 
 
 @pytest.mark.slow
-def test_many_pages_come_without_gap_or_repeat(own_store: Any) -> None:
+def test_thousands_of_events_are_delivered_without_gaps_or_duplicates(own_store: Any) -> None:
     for number in range(5):
         own_store.append(f"s{number}", new_events(700))
     own_store.save_subscription("sub", select.everything, window=100)
@@ -134,7 +134,7 @@ def test_acknowledgements_are_durable_after_flush(sub: Any) -> None:
             assert 1 not in [event.position for event in rest_of(other)]
 
 
-def test_ack_takes_one_or_several_events_and_ack_until_takes_a_prefix(sub: Any) -> None:
+def test_ack_takes_one_or_several_events_and_ack_until_also_acks_earlier_ones(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         events = taken(consumer, 6)
         consumer.ack(events[4])
@@ -159,7 +159,9 @@ def test_a_nacked_event_is_redelivered_before_later_events_of_its_stream(sub: An
         assert of_a == [1, 3, 5]
 
 
-def test_a_delayed_retry_waits_by_the_clock_and_other_streams_flow(clock: Any, sub: Any) -> None:
+def test_a_delayed_retry_waits_for_its_time_while_other_streams_continue(
+    clock: Any, sub: Any
+) -> None:
     with sub.consume("sub") as consumer:
         consumer.nack(consumer.get(0), delay=timedelta(minutes=1))
         assert [position for position, _ in seen(consumer)] == [2, 4, 6]
@@ -169,7 +171,7 @@ def test_a_delayed_retry_waits_by_the_clock_and_other_streams_flow(clock: Any, s
         assert seen(consumer) == [(1, 2), (3, 1), (5, 1)]
 
 
-def test_skipped_events_are_done(sub: Any) -> None:
+def test_skipped_events_are_neither_redelivered_nor_parked(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         consumer.nack(consumer.get(0), "skip")
         assert [position for position, _ in seen(consumer)] == [2, 3, 4, 5, 6]
@@ -248,7 +250,7 @@ def test_two_consumers_share_the_events_and_keep_the_order_of_streams(own_store:
         assert [v for s, v in got if s == f"s{stream}"] == list(range(10))
 
 
-def test_a_stream_that_is_in_flight_elsewhere_is_not_delivered(sub: Any) -> None:
+def test_events_of_a_stream_that_another_consumer_holds_are_not_delivered(sub: Any) -> None:
     with sub.consume("sub", window=1) as one_:
         first = one_.get(0)
         with sub.consume("sub") as other:
@@ -274,7 +276,7 @@ def test_info_reports_the_events_in_flight_and_the_oldest_unacked_time(
     assert sub.subscription_info("sub").oldest_unacked is None
 
 
-def test_only_its_own_events_can_be_settled(sub: Any) -> None:
+def test_a_consumer_refuses_to_settle_events_of_another_consumer(sub: Any) -> None:
     (recorded,) = sub.read("a", limit=1)
     with sub.consume("sub", window=1) as one_, sub.consume("sub", window=1) as other:
         event = one_.get(0)
@@ -302,7 +304,7 @@ def test_only_its_own_events_can_be_settled(sub: Any) -> None:
 
 
 @pytest.mark.parametrize("timeout", ["1", -1, True, float("nan")])
-def test_a_wait_of_no_length_is_refused(sub: Any, timeout: Any) -> None:
+def test_get_refuses_an_invalid_timeout(sub: Any, timeout: Any) -> None:
     with sub.consume("sub") as consumer, pytest.raises(pyesdb.RequestError):
         consumer.get(timeout)
 
@@ -319,7 +321,7 @@ def test_after_stop_nothing_is_delivered_and_held_events_can_be_settled(sub: Any
         assert consumer.get(0).position == 2
 
 
-def test_an_event_claimed_before_a_reset_settles_nothing_after_it(sub: Any) -> None:
+def test_an_ack_for_an_event_claimed_before_a_reset_is_ignored(sub: Any) -> None:
     with sub.consume("sub") as consumer:
         first = consumer.get(0)
         sub.reset_subscription("sub", after=0)

@@ -28,7 +28,9 @@ def metadata_of(store: Any, stream: str = "s") -> list[dict[str, Any]]:
     return [event.metadata for event in store.read(stream)]
 
 
-def test_each_new_event_gets_the_keys_that_it_lacks(db: Any, own_store: Any) -> None:
+def test_context_metadata_is_added_to_new_events_without_overwriting_their_keys(
+    db: Any, own_store: Any
+) -> None:
     context = {"user": "é", "n": {"deep": 1}}
     store = db.store(own_store.id, types=versioned(), metadata=context)
     expected, context["user"] = dict(context), "changed later"
@@ -72,7 +74,7 @@ def test_an_event_id_is_recognized_under_another_context(
     assert not stores[1].append("s", NewEvent("E", metadata={"own": 11}, id=event.id)).duplicate
 
 
-def test_a_repetition_does_not_undo_a_redaction(db: Any) -> None:
+def test_a_repeated_append_does_not_undo_a_redaction(db: Any) -> None:
     db.create_store("shop", allow_redaction=True)
     store = db.store("shop", metadata={"user": "ada"})
     event = NewEvent("E", {"name": "Ada"}, metadata={"own": 1}, id=uuid4())
@@ -82,7 +84,7 @@ def test_a_repetition_does_not_undo_a_redaction(db: Any) -> None:
     assert not store.append("s", NewEvent("E", {"name": "A", "more": 1}, id=event.id)).duplicate
 
 
-def test_the_keys_count_towards_the_limits(db: Any) -> None:
+def test_context_metadata_counts_towards_the_size_limits(db: Any) -> None:
     plain = db.create_store("shop", max_event_bytes=2_000)
     with pytest.raises(LimitExceeded, match="max_event_bytes"):
         db.store("shop", metadata={"user": "x" * 2_000}).append("s", NewEvent("E"))
@@ -92,7 +94,9 @@ def test_the_keys_count_towards_the_limits(db: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_trace_is_added_beside_the_keys(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_traceparent_is_stored_together_with_the_context_metadata(
+    db: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     traces, event = Traces(monkeypatch), NewEvent("E", metadata={"own": 1}, id=uuid4())
     db.create_store("shop", record_traceparent=True)
     for user in "ab":
@@ -106,6 +110,8 @@ def test_a_trace_is_added_beside_the_keys(db: Any, monkeypatch: pytest.MonkeyPat
 @pytest.mark.parametrize(
     "metadata", ["user", {1: 2}, {"at": object()}, {"schema_version": 2}, {"$redacted": []}]
 )
-def test_bad_metadata_is_refused_with_the_handle(db: Any, metadata: Any) -> None:
+def test_invalid_context_metadata_is_refused_when_the_handle_is_created(
+    db: Any, metadata: Any
+) -> None:
     with pytest.raises(InvalidEvent):
         db.store(metadata=metadata)

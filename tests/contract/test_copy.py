@@ -40,7 +40,7 @@ def source(db: Any) -> Any:
     return store
 
 
-def test_a_clone_has_the_same_events_and_another_history(db: Any, source: Any) -> None:
+def test_a_full_copy_has_the_same_events_and_a_new_history(db: Any, source: Any) -> None:
     source.record_snapshot("src", "a", 3, {"n": 3})
     source.append("t", one(), tracking=("feed", 9))
     source.set_stream_metadata("a", custom={"x": 1}, max_count=100)
@@ -62,7 +62,7 @@ def test_a_clone_has_the_same_events_and_another_history(db: Any, source: Any) -
 
 
 @pytest.mark.parametrize("position", [0, 1, 3, 5, 7, 9, 12, 40])
-def test_a_fork_ends_at_the_given_position(db: Any, source: Any, position: int) -> None:
+def test_a_copy_ends_at_the_given_position(db: Any, source: Any, position: int) -> None:
     before = everything(source)
     fork = db.copy_store("source", "fork", as_of=position)
     assert everything(fork) == [event for event in before if event[0] <= position]
@@ -78,7 +78,7 @@ def test_a_fork_ends_at_the_given_position(db: Any, source: Any, position: int) 
     assert everything(source) == before
 
 
-def test_a_fork_ends_at_the_given_time(clock: Any, db: Any) -> None:
+def test_a_copy_ends_at_the_given_time(clock: Any, db: Any) -> None:
     store = db.create_store("source")
     moments = []
     for n in range(4):
@@ -97,7 +97,7 @@ def test_a_fork_ends_at_the_given_time(clock: Any, db: Any) -> None:
         assert fork.verify().ok
 
 
-def test_a_store_larger_than_any_cache_can_be_forked(db: Any) -> None:
+def test_a_store_larger_than_any_cache_can_be_copied_up_to_a_position(db: Any) -> None:
     store = db.create_store("source")
     for n in range(5):
         store.append(f"s{n}", [NewEvent("Big", b"x" * 200_000) for _ in range(10)])
@@ -106,7 +106,7 @@ def test_a_store_larger_than_any_cache_can_be_forked(db: Any) -> None:
     assert positions(fork.read_all()) == list(range(1, 42))
 
 
-def test_a_fork_has_no_trace_of_later_events(db: Any, source: Any) -> None:
+def test_a_copy_up_to_a_position_contains_nothing_from_later_events(db: Any, source: Any) -> None:
     """It has no trace of later events, and a retry of their call is a new call."""
     source.record_snapshot("src", "a", 2, {"n": 2})
     source.record_snapshot("src", "a", 5, {"n": 5})
@@ -122,7 +122,9 @@ def test_a_fork_has_no_trace_of_later_events(db: Any, source: Any) -> None:
     assert b"the tail" not in Path(earlier.info().config.data_dir, "store.db").read_bytes()
 
 
-def test_a_fork_has_the_current_metadata_of_its_streams(db: Any, source: Any) -> None:
+def test_a_copy_up_to_a_position_has_the_current_metadata_of_its_streams(
+    db: Any, source: Any
+) -> None:
     source.truncate_stream("a", before_version=5)
     source.delete_stream("b")
     source.set_stream_metadata("c", max_count=9)
@@ -138,7 +140,7 @@ def test_a_fork_has_the_current_metadata_of_its_streams(db: Any, source: Any) ->
     assert earlier.verify().ok
 
 
-def test_a_split_keeps_ids_order_and_times(db: Any, source: Any) -> None:
+def test_a_copy_of_selected_events_keeps_their_ids_order_and_times(db: Any, source: Any) -> None:
     chosen = select.tags("even") | select.stream("b") | select.event_type("C")
     split = db.copy_store("source", "split", select=chosen)
     expected = [same(event) for event in source.read_all(select=chosen)]
@@ -151,7 +153,7 @@ def test_a_split_keeps_ids_order_and_times(db: Any, source: Any) -> None:
     assert split.append("b", one()).version == 5
 
 
-def test_a_split_ends_at_the_given_position(db: Any, source: Any) -> None:
+def test_a_copy_of_selected_events_ends_at_the_given_position(db: Any, source: Any) -> None:
     split = db.copy_store("source", "split", select=select.stream("b"), as_of=10)
     assert types(split.read_all()) == ["B", "B", "B2"]
     nothing = db.copy_store("source", "nothing", select=select.stream("nobody"))
@@ -159,7 +161,7 @@ def test_a_split_ends_at_the_given_position(db: Any, source: Any) -> None:
     assert nothing.append("s", one()).position == 1
 
 
-def test_hidden_events_stay_hidden_in_a_split(db: Any, source: Any) -> None:
+def test_hidden_events_stay_hidden_in_a_copy_of_selected_events(db: Any, source: Any) -> None:
     source.truncate_stream("a", before_version=4)
     source.delete_stream("b")
     source.set_stream_metadata("a", max_age=3600, max_count=3, custom={"x": 1})
@@ -170,7 +172,7 @@ def test_hidden_events_stay_hidden_in_a_split(db: Any, source: Any) -> None:
     assert split.verify().ok
 
 
-def test_a_split_in_many_transactions_keeps_all_events(
+def test_a_copy_of_selected_events_is_complete_over_many_transactions(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Appends, entries and transactions end where they must, not where the source's ended."""

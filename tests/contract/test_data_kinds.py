@@ -100,7 +100,7 @@ def test_data_is_stored_as_json(own_store: Any, kind: str) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\x00\xff\xfe", b"{}", bytes(range(256)) * 1000])
-def test_bytes_are_kept_as_they_are(own_store: Any, data: bytes) -> None:
+def test_bytes_are_stored_unchanged(own_store: Any, data: bytes) -> None:
     own_store.append("s", NewEvent("T", data))
     event = own_store.read("s").first()
     assert event.data == data

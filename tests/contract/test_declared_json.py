@@ -39,13 +39,13 @@ def test_invalid_json_is_refused(what: str) -> None:
     assert NewEvent("T", NO_JSON[what], content_type="text/plain").data == NO_JSON[what]
 
 
-def test_raw_json_of_others_is_checked() -> None:
+def test_raw_json_from_msgspec_is_validated() -> None:
     with pytest.raises(pyesdb.InvalidEvent, match="is not JSON"):
         NewEvent("T", msgspec.Raw(b"{'a'"))
     assert NewEvent("T", msgspec.Raw(b'{"a": 1}')).data == b'{"a": 1}'
 
 
-def test_json_is_stored_as_it_is(own_store: Any) -> None:
+def test_json_bytes_are_stored_unchanged(own_store: Any) -> None:
     for data in JSON:
         own_store.append("s", NewEvent("T", data, content_type="application/json"))
     assert [event.data for event in own_store.read("s")] == JSON

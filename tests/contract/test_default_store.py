@@ -142,7 +142,7 @@ def test_another_process_notices_the_replacement(data_dir: Path, backup: Path) -
 
 
 @pytest.mark.parametrize("exclusive", [False, True])
-def test_only_one_of_many_concurrent_restores_replaces_it(
+def test_only_one_of_many_concurrent_restores_replaces_the_default_store(
     data_dir: Path, backup: Path, exclusive: bool
 ) -> None:
     outcomes: list[str] = []
@@ -162,7 +162,7 @@ def test_only_one_of_many_concurrent_restores_replaces_it(
         assert sorted(outcomes) == ["2", *["exists"] * 3]
 
 
-def test_a_replacement_during_another_calls_open_has_one_winner(
+def test_only_one_of_two_overlapping_restores_replaces_the_default_store(
     data_dir: Path, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     moved, go_on = threading.Event(), threading.Event()
@@ -288,7 +288,7 @@ def test_the_replaced_store_is_erased_if_trash_keep_is_zero(data_dir: Path, back
         assert (db.trash(), list((data_dir / "trash").iterdir())) == ([], [])
 
 
-def test_a_replaced_store_that_cannot_be_moved_at_once_is_moved_later(
+def test_a_replaced_store_is_moved_to_the_trash_later_if_the_first_attempt_fails(
     db: Any, backup: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Handles that had it open get an error, and the next operation moves it."""

@@ -70,7 +70,7 @@ def test_an_ack_after_defer_does_not_settle_the_next_delivery(bookings: Any) -> 
         assert figures(bookings) == (0, 0, 1)
 
 
-def test_a_deferred_event_waits_for_a_parked_event_and_is_no_lag_meanwhile(bookings: Any) -> None:
+def test_a_deferred_event_blocked_by_a_parked_event_does_not_count_as_lag(bookings: Any) -> None:
     with bookings.consume("sub") as consumer:
         first, second = taken(consumer, 2)
         consumer.defer(first, until=-HOUR)
@@ -116,7 +116,9 @@ def test_a_copy_and_a_backup_keep_deferred_events(
 
 
 @pytest.mark.slow
-def test_a_copy_delivers_a_deferred_event_whose_blocker_was_cut_off(db: Any, bookings: Any) -> None:
+def test_a_deferred_event_is_delivered_in_a_copy_that_lacks_the_parked_event(
+    db: Any, bookings: Any
+) -> None:
     with bookings.consume("sub") as consumer:
         first, second = taken(consumer, 2)
         consumer.defer(first, until=-HOUR)

@@ -101,7 +101,7 @@ def test_before_version_must_be_a_version(store: Any, bad: Any) -> None:
     assert versions(store.read("s")) == [0, 1, 2]
 
 
-def test_delete_hides_from_the_stream_but_not_from_all_until_scavenge(store: Any) -> None:
+def test_deleted_events_stay_in_read_all_until_a_scavenge(store: Any) -> None:
     store.append("s", new_events(2))
     store.append("t", one())
     store.delete_stream("s")
@@ -111,7 +111,7 @@ def test_delete_hides_from_the_stream_but_not_from_all_until_scavenge(store: Any
     assert positions(store.read_all()) == [3]
 
 
-def test_scavenge_leaves_holes_and_reuses_nothing(store: Any) -> None:
+def test_positions_and_versions_are_not_reused_after_a_scavenge(store: Any) -> None:
     for name in ("a", "b", "c"):
         store.append(name, new_events(3))
     store.truncate_stream("a", before_version=2)
@@ -148,7 +148,7 @@ def test_kept_events_are_unchanged_after_a_partial_scavenge_and_further_appends(
     assert versions(store.read("s3")) == list(range(11))
 
 
-def test_a_wholly_scavenged_stream_keeps_its_number(open_db: Any, data_dir: Any) -> None:
+def test_a_fully_scavenged_stream_keeps_its_version(open_db: Any, data_dir: Any) -> None:
     db = open_db(data_dir, durability="os")
     store = db.store()
     store.append("s", new_events(4))

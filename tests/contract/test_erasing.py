@@ -76,7 +76,7 @@ def test_an_erased_customer_is_in_no_file(
     assert db.store("copy").verify().ok
 
 
-def test_an_erased_stream_behaves_as_before_its_name_was_erased(shop: Any) -> None:
+def test_erasing_the_name_of_a_stream_does_not_change_the_results_of_calls(shop: Any) -> None:
     """Its name is gone from the file, but calls with the name give the same results as before."""
     for name in ("dead", "gone"):
         shop.append(name, [NewEvent("E")] * 3)
@@ -117,7 +117,7 @@ def test_many_names_are_erased_in_several_steps(
     assert shop.verify().ok
 
 
-def test_names_that_others_use_stay(shop: Any) -> None:
+def test_a_scavenge_keeps_types_and_tags_that_other_streams_use(shop: Any) -> None:
     shop.append("a", NewEvent("Shared", tags=["both", "mine"]))
     shop.append("b", NewEvent("Shared", tags=["both"]))
     shop.delete_stream("a")
@@ -180,7 +180,9 @@ def test_a_large_file_shrinks_in_steps(
     assert len(shop.read("s").to_list()) == 1000
 
 
-def test_the_result_names_the_subscriptions_that_hold_events_back(shop: Any) -> None:
+def test_the_result_names_the_subscriptions_that_keep_events_from_being_scavenged(
+    shop: Any,
+) -> None:
     shop.append("a", NewEvent("Test"))
     shop.save_subscription("tried-once", select.event_type("Test", "T"), after=0)
     shop.save_subscription("of-others", select.event_type("Other"), after=0)
@@ -194,7 +196,7 @@ def test_the_result_names_the_subscriptions_that_hold_events_back(shop: Any) -> 
     assert (result.events, result.held_by, is_clean(result)) == (100, (), True)
 
 
-def test_a_subscription_that_has_handled_all_selected_events_holds_none_back(shop: Any) -> None:
+def test_a_subscription_that_is_caught_up_does_not_hold_back_a_scavenge(shop: Any) -> None:
     """Also while it is consumed, and others write what it does not select."""
     shop.append("order-1", NewEvent("OrderPlaced"))
     shop.save_subscription("orders", select.event_type("OrderPlaced"), after=0)
@@ -259,7 +261,7 @@ def test_text_that_an_erasure_left_behind_is_removed_at_the_next_open(
         assert operations.verify_catalog(db).ok
 
 
-def test_a_late_call_brings_a_name_back_only_until_the_next_scavenge(
+def test_a_stream_name_in_a_late_refusal_is_erased_by_the_next_scavenge(
     shop: Any, data_dir: Path
 ) -> None:
     """Its refusal is recorded, and quotes the name."""

@@ -52,7 +52,7 @@ def test_errors_are_caught_by_the_matching_builtin_exceptions(name: str) -> None
     assert issubclass(getattr(pyesdb, name), BUILTIN[name])
 
 
-def test_every_class_has_a_code_of_its_own() -> None:
+def test_every_error_class_has_a_unique_code() -> None:
     names = ["PyesdbError", *(child for _, child in PAIRS)]
     codes = [getattr(pyesdb, name).code for name in names]
     assert all(isinstance(code, str) and code == code.lower() for code in codes)
@@ -130,7 +130,7 @@ def test_only_errors_that_may_pass_without_a_change_are_retryable(own_store: Any
         assert errors[name].retryable is False, name
 
 
-def test_messages_name_the_object_of_the_error(own_store: Any) -> None:
+def test_error_messages_name_the_stream_or_value_concerned(own_store: Any) -> None:
     errors = provoked(own_store)
     for name, words in {
         "WrongExpectedVersion": ["s", "9", "1"],

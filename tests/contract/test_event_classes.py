@@ -103,7 +103,7 @@ def test_the_types_of_a_database_apply_to_each_handle(open_db: Any, data_dir: Pa
     assert db.store("new", types=EventTypes()).read("s").first().body is None
 
 
-def test_a_plain_handle_adds_nothing(db: Any, store: Any) -> None:
+def test_a_plain_handle_adds_no_tags_and_no_metadata(db: Any, store: Any) -> None:
     plain = db.store(store.id, types=school(), metadata={"by": 1}).plain()
     plain.append("t", NewEvent("Enrolled", {"course": "art"}))
     assert [(event.tags, event.metadata) for event in store.read("t")] == [((), {})]
@@ -179,7 +179,7 @@ def test_selecting_one_name_of_a_class_warns_once(
     assert ["names of one class" in record.getMessage() for record in caplog.records] == [True]
 
 
-def test_each_form_of_an_event_gets_the_tags_of_its_class(store: Any) -> None:
+def test_objects_and_new_events_both_get_the_tags_of_their_class(store: Any) -> None:
     own = NewEvent("Enrolled", Enrolled("art"), tags=["vip", "course:art"])
     store.append_many([Append("t", [own, NewEvent("Enrolled", {"course": "law"}, tags=["vip"])])])
     assert [event.tags for event in store.read("t")] == [
@@ -215,7 +215,7 @@ def test_the_tags_of_a_class_protect_a_decision(
 @pytest.mark.parametrize(
     "decision", [Closed("art"), Append("t", NewEvent("Enrolled", {"course": "atr"}))]
 )
-def test_a_decision_that_its_selector_misses_warns_once_for_each_decider(
+def test_a_decider_whose_selector_matches_none_of_its_new_events_warns_once(
     store: Any, caplog: pytest.LogCaptureFixture, decision: object
 ) -> None:
     first, second = counter(), counter()
@@ -224,7 +224,9 @@ def test_a_decision_that_its_selector_misses_warns_once_for_each_decider(
     assert ["none of the new events" in r.getMessage() for r in caplog.records] == [True, True]
 
 
-def test_a_repetition_is_recognized_in_any_order_of_the_tags(db: Any, own_store: Any) -> None:
+def test_a_repeated_event_is_recognized_regardless_of_the_order_of_its_tags(
+    db: Any, own_store: Any
+) -> None:
     """A set of tags has another order in each process."""
     event = NewEvent("Enrolled", Enrolled("art"), id=uuid4())
     first = db.store(own_store.id, types=school(lambda _: ["a", "b"]))

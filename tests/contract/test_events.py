@@ -39,7 +39,7 @@ def test_a_recorded_event_has_the_appended_fields_and_its_position(db: Any) -> N
     assert event.time == WHEN
 
 
-def test_the_same_event_reads_the_same_everywhere(store: Any) -> None:
+def test_every_kind_of_read_returns_an_equal_event(store: Any) -> None:
     store.append("s", NewEvent("T", {"a": 1}, metadata={"m": [1]}, tags=["x"], time=WHEN))
     views = [
         store.read("s").first(),
@@ -98,7 +98,7 @@ def test_an_id_is_a_uuid7_unless_given(store: Any) -> None:
     assert kept.id == given
 
 
-def test_metadata_keeps_json_and_its_order(store: Any) -> None:
+def test_metadata_keeps_its_json_values_and_key_order(store: Any) -> None:
     metadata = {"z": 1, "a": [1, 2.5, None, True], "n": {"deep": "é"}}
     store.append("s", one(metadata=metadata))
     read = store.read("s").first().metadata
@@ -117,7 +117,7 @@ def test_known_metadata_keys_are_kept(store: Any) -> None:
     assert dict(store.read("s").first().metadata) == metadata
 
 
-def test_caused_by_names_the_cause_and_keeps_the_correlation(store: Any) -> None:
+def test_caused_by_sets_the_causation_id_and_keeps_the_correlation_id(store: Any) -> None:
     store.append("s", one("Asked", metadata={"correlation_id": "c-1"}))
     cause = store.read("s").first()
     store.append("s", one("Answered", {"a": 1}, tags=["t"]).caused_by(cause))
@@ -127,7 +127,9 @@ def test_caused_by_names_the_cause_and_keeps_the_correlation(store: Any) -> None
     assert (effect.json(), effect.tags) == ({"a": 1}, ("t",))
 
 
-def test_caused_by_a_first_event_starts_a_correlation(store: Any) -> None:
+def test_caused_by_uses_the_id_of_a_cause_without_correlation_as_the_correlation_id(
+    store: Any,
+) -> None:
     store.append("s", one("Asked"))
     cause = store.read("s").first()
     effect = one("Answered").caused_by(cause)

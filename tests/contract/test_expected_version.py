@@ -82,7 +82,7 @@ def test_an_allowed_append_gets_the_expected_next_version(
 
 
 @pytest.mark.parametrize("cell", REFUSED, ids=cell_name)
-def test_refused_append_names_its_reason_and_leaves_nothing(
+def test_a_refused_append_names_its_reason_and_stores_nothing(
     store: Any, cell: tuple[str, Any]
 ) -> None:
     state, expected = cell
@@ -120,7 +120,7 @@ def test_a_refused_stream_is_still_missing(store: Any) -> None:
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_the_result_of_version_is_valid_as_expected_unless_tombstoned(
+def test_the_value_that_version_returns_works_as_expected_version_unless_tombstoned(
     store: Any, state: str
 ) -> None:
     bring_to(store, state)

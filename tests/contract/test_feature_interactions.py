@@ -19,7 +19,7 @@ except pyesdb.DatabaseLocked:
 """
 
 
-def test_a_read_only_open_beside_an_exclusive_one_does_not_unlock_it(data_dir: Path) -> None:
+def test_a_read_only_open_does_not_release_an_exclusive_lock(data_dir: Path) -> None:
     with pyesdb.open(data_dir, exclusive=True) as db:
         db.store().append("s", NewEvent("E"))
         with pyesdb.open(data_dir, read_only=True) as looking:
@@ -38,7 +38,7 @@ def test_a_store_stays_usable_without_a_reference_to_its_database(data_dir: Path
         del store
 
 
-def test_a_cancelled_step_skips_nothing(data_dir: Path) -> None:
+def test_cancelling_one_step_of_a_read_skips_no_event(data_dir: Path) -> None:
     async def main() -> list[int]:
         async with pyesdb.open_async(data_dir, durability="os") as db:
             store = db.store()
@@ -90,7 +90,7 @@ def test_stores_are_removed_while_tasks_append(data_dir: Path) -> None:
     asyncio.run(main())
 
 
-def test_the_head_of_a_read_that_may_find_nothing_is_safe_in_a_condition(
+def test_a_condition_on_the_head_of_an_empty_read_detects_a_concurrent_append(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another writer commits between the queries of one read."""
@@ -118,7 +118,7 @@ def test_the_head_of_a_read_that_may_find_nothing_is_safe_in_a_condition(
         assert read.head <= 2
 
 
-def test_names_with_the_last_code_point_are_found_by_prefix(data_dir: Path) -> None:
+def test_names_with_the_highest_unicode_code_point_are_found_by_prefix(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.store()
         store.append("z\U0010ffff\U0010ffffb", NewEvent("E"))
@@ -126,7 +126,7 @@ def test_names_with_the_last_code_point_are_found_by_prefix(data_dir: Path) -> N
         assert len(store.read_all(select=select.pattern(stream="z*")).to_list()) == 1
 
 
-def test_recording_a_snapshot_that_is_trimmed_at_once_still_returns_it(data_dir: Path) -> None:
+def test_record_snapshot_returns_a_snapshot_that_retention_deletes_at_once(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("kept", snapshots_keep=1)
         store.append("s", [NewEvent("E") for _ in range(3)])

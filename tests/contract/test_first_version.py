@@ -42,7 +42,7 @@ def test_versions_are_never_reused_and_the_store_verifies(own_store: Any) -> Non
 
 
 @pytest.mark.slow
-def test_a_copy_of_the_past_keeps_the_first_version(db: Any) -> None:
+def test_a_copy_up_to_a_position_keeps_the_first_version_of_a_stream(db: Any) -> None:
     done = db.create_store("source").append_many([Append("s", new_events(3), first_version=5)])
     db.copy_store("source", "copy", as_of=done.position - 1)
     assert [event.version for event in db.store("copy").read("s")] == [5, 6]

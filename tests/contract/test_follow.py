@@ -75,7 +75,7 @@ def test_after_end_is_resolved_at_the_call(store: Any) -> None:
     assert positions(taken(follower, 2)) == [4, 5]
 
 
-def test_the_end_of_an_empty_store_is_its_beginning(store: Any) -> None:
+def test_following_an_empty_store_from_the_end_delivers_its_first_event(store: Any) -> None:
     follower = store.follow(after="end")
     store.append("a", one())
     assert taken(follower, 1)[0].position == 1
@@ -218,7 +218,7 @@ def test_stop_ends_a_wait_from_another_thread(store: Any) -> None:
     assert follower.get() is None
 
 
-def test_stopping_loses_nothing(store: Any) -> None:
+def test_a_new_follower_resumes_from_the_cursor_of_a_stopped_one(store: Any) -> None:
     store.append("a", new_events(5))
     follower = store.follow()
     taken(follower, 2)
@@ -245,7 +245,9 @@ def test_removal_ends_a_follower_that_waits(db: Any, own_store: Any) -> None:
         next(follower)
 
 
-def test_a_cursor_outlives_removal_and_recovery(db: Any, own_store: Any) -> None:
+def test_a_cursor_stays_valid_after_its_store_is_removed_and_recovered(
+    db: Any, own_store: Any
+) -> None:
     own_store.append("a", new_events(3))
     cursor = next(own_store.follow()).cursor
     db.remove_store(own_store.id)

@@ -82,7 +82,7 @@ def test_a_refused_call_can_be_repeated_with_its_command_id(db: Any, filled: Any
     assert filled.append("s", event, command_id=command).duplicate
 
 
-def test_every_read_answers_as_before(db: Any, filled: Any) -> None:
+def test_reads_of_a_frozen_store_return_the_same_results_as_before(db: Any, filled: Any) -> None:
     before = {name: read(filled) for name, read in READS.items()}
     db.freeze_store("a")
     assert {name: read(filled) for name, read in READS.items()} == before
@@ -90,7 +90,9 @@ def test_every_read_answers_as_before(db: Any, filled: Any) -> None:
     assert {name: read(fresh) for name, read in READS.items()} == before
 
 
-def test_a_repeated_command_gets_its_first_answer(db: Any, filled: Any) -> None:
+def test_a_frozen_store_returns_the_first_result_for_a_repeated_command(
+    db: Any, filled: Any
+) -> None:
     from uuid import UUID
 
     event, command = one(), UUID(int=7)
@@ -204,7 +206,7 @@ def test_a_process_that_has_the_store_open_is_refused_at_once(data_dir: Path) ->
             store.append("s", one())
 
 
-def test_a_process_with_a_stale_catalog_undoes_nothing(data_dir: Path) -> None:
+def test_a_process_with_a_stale_catalog_does_not_undo_a_freeze_or_a_setting(data_dir: Path) -> None:
     """It has an older revision, and reads the catalog only when it opens its files."""
     with pyesdb.open(data_dir, durability="os") as db, other(data_dir) as say:
         db.create_store("a").append("s", one())
@@ -225,7 +227,7 @@ def test_a_process_with_a_stale_catalog_undoes_nothing(data_dir: Path) -> None:
             db.store("a").append("s", one())
 
 
-def test_a_freeze_whose_process_died_applies_from_the_next_open(
+def test_a_freeze_interrupted_by_a_crash_takes_effect_at_the_next_open(
     data_dir: Path, open_db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db = open_db(data_dir, durability="os")

@@ -12,7 +12,7 @@ from pyesdb import NewEvent, StoreStatus, select
 
 
 @pytest.mark.parametrize("way", ["restore", "copy", "selection"])
-def test_the_new_store_is_frozen_from_its_start(db: Any, tmp_path: Path, way: str) -> None:
+def test_a_copy_or_restore_can_be_created_frozen(db: Any, tmp_path: Path, way: str) -> None:
     db.create_store("acme").append("s", NewEvent("Placed"))
     db.backup_store("acme", tmp_path / "acme.backup")
 

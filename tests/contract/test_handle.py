@@ -67,7 +67,9 @@ def test_a_new_stream_starts_from_the_initial_state(own_store: Any) -> None:
     assert (handled.state, handled.result.version) == (Seats([0]), 0)
 
 
-def test_a_deleted_stream_restarts_and_a_tombstoned_one_is_refused(own_store: Any) -> None:
+def test_a_deleted_stream_starts_from_the_initial_state_and_a_tombstoned_one_is_refused(
+    own_store: Any,
+) -> None:
     own_store.append("s", [sold(0), sold(1)])
     own_store.delete_stream("s")
     handled = own_store.handle(SEATS, "s", lambda seats: sold(len(seats.sold)))
@@ -231,7 +233,7 @@ def test_zero_retries_means_one_attempt(own_store: Any, rival: Any) -> None:
 
 
 @pytest.mark.parametrize("during", [False, True])
-def test_a_decision_during_a_stream_recovery_acts_as_if_it_came_first(
+def test_a_decision_that_overlaps_a_stream_recovery_leaves_no_wrong_snapshot(
     own_store: Any, rival: Any, during: bool
 ) -> None:
     counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
@@ -267,7 +269,9 @@ def test_an_empty_decision_on_a_stale_state_is_retried(own_store: Any, rival: An
 HALL = select.event_type("Sold") & select.tags("hall")
 
 
-def test_a_selector_is_guarded_by_its_condition(own_store: Any, rival: Any) -> None:
+def test_a_decision_over_a_selector_is_retried_after_a_conflicting_append(
+    own_store: Any, rival: Any
+) -> None:
     own_store.append("elsewhere", [sold(0, tags=["hall"]), sold(7, tags=["foyer"])])
     decide = meddling(rival, 1)
     handled = own_store.handle(SEATS, HALL, decide)
@@ -289,7 +293,7 @@ def test_events_outside_the_selector_cause_no_conflict(own_store: Any, rival: An
     assert calls == [1]
 
 
-def test_a_selector_over_old_events_decides_without_conflict(own_store: Any) -> None:
+def test_earlier_events_that_match_the_selector_cause_no_conflict(own_store: Any) -> None:
     for n in range(3):
         own_store.append(f"s{n}", sold(n, tags=["hall"]))
     handled = own_store.handle(SEATS, HALL, lambda seats: sold(len(seats.sold), tags=["hall"]))
@@ -339,7 +343,9 @@ def test_only_other_streams_may_appear_twice_in_a_decision(own_store: Any) -> No
         own_store.handle(SEATS, "s", lambda seats: [Append("s", sold(1)), sold(2)])
 
 
-def test_a_decision_only_about_other_streams_is_guarded_as_well(own_store: Any, rival: Any) -> None:
+def test_a_decision_that_writes_only_to_other_streams_still_detects_conflicts(
+    own_store: Any, rival: Any
+) -> None:
     seen: list[int] = []
 
     def decide(seats: Seats) -> Append:
@@ -353,7 +359,7 @@ def test_a_decision_only_about_other_streams_is_guarded_as_well(own_store: Any, 
 
 
 @pytest.mark.parametrize("expected", [StreamState.ANY, StreamState.EXISTS], ids=lambda e: e.name)
-def test_an_append_object_to_the_target_is_guarded_by_the_loaded_version(
+def test_an_append_object_for_the_target_stream_is_guarded_by_the_loaded_version(
     own_store: Any, rival: Any, expected: StreamState
 ) -> None:
     own_store.append("s", sold(0))
@@ -407,7 +413,7 @@ def test_the_same_command_id_decides_once(own_store: Any) -> None:
     assert versions(own_store.read("s")) == [0, 1]
 
 
-def test_a_call_that_decided_nothing_may_be_repeated_too(own_store: Any) -> None:
+def test_a_repeated_call_that_decided_nothing_is_a_duplicate(own_store: Any) -> None:
     command = uuid4()
     for duplicate in (False, True):
         handled = own_store.handle(SEATS, "new", lambda seats: None, command_id=command)
@@ -415,7 +421,7 @@ def test_a_call_that_decided_nothing_may_be_repeated_too(own_store: Any) -> None
         assert (handled.result.stream, handled.result.duplicate) == ("new", duplicate)
 
 
-def test_a_command_id_of_another_stream_is_a_mismatch(own_store: Any) -> None:
+def test_a_command_id_that_was_used_for_another_stream_is_a_mismatch(own_store: Any) -> None:
     command = uuid4()
     own_store.append("other", sold(0), command_id=command)
     with pytest.raises(pyesdb.CommandMismatch, match="new id"):
@@ -423,7 +429,9 @@ def test_a_command_id_of_another_stream_is_a_mismatch(own_store: Any) -> None:
     assert not own_store.exists("s")
 
 
-def test_a_command_id_of_an_append_to_a_stream_is_a_mismatch_for_a_selector(own_store: Any) -> None:
+def test_a_command_id_of_a_stream_append_cannot_be_reused_for_a_selector_decision(
+    own_store: Any,
+) -> None:
     command = uuid4()
     own_store.append("other", NewEvent("X"), command_id=command)
     with pytest.raises(pyesdb.CommandMismatch, match="new id"):
@@ -451,7 +459,7 @@ def test_a_repeated_decision_over_a_selector_is_a_duplicate(
     assert len(everything(own_store)) == 1 + len(decided)
 
 
-def test_a_refused_call_may_be_made_again_with_its_id(own_store: Any, rival: Any) -> None:
+def test_a_refused_call_can_be_retried_with_the_same_command_id(own_store: Any, rival: Any) -> None:
     command = uuid4()
     with pytest.raises(pyesdb.WrongExpectedVersion):
         own_store.handle(SEATS, "s", meddling(rival, 9), retries=1, command_id=command)
@@ -492,7 +500,9 @@ def losing(patch: pytest.MonkeyPatch, *, stored: bool) -> None:
     patch.setattr(StoreRuntime, "submit_async", later)
 
 
-def test_a_lost_answer_is_looked_up(own_store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handle_looks_up_the_outcome_when_the_answer_is_lost(
+    own_store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     own_store.append("s", sold(0))
     losing(monkeypatch, stored=True)
     handled = own_store.handle(SEATS, "s", lambda seats: sold(len(seats.sold)))
@@ -500,7 +510,7 @@ def test_a_lost_answer_is_looked_up(own_store: Any, monkeypatch: pytest.MonkeyPa
     assert versions(own_store.read("s")) == [0, 1]
 
 
-def test_an_unknown_outcome_names_the_command_to_repeat(
+def test_an_unknown_outcome_carries_the_command_id_for_a_safe_retry(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_store.append("s", sold(0))
@@ -779,7 +789,7 @@ def test_hidden_events_are_in_the_returned_state(own_store: Any) -> None:
     assert own_store.handle(SEATS, "s", lambda s: None, snapshot_every=9).state == handled.state
 
 
-def test_the_state_from_before_a_stream_was_revived_is_forgotten(own_store: Any) -> None:
+def test_the_state_of_a_deleted_stream_is_not_used_after_a_new_append(own_store: Any) -> None:
     own_store.append("s", sold(0))
     own_store.handle(SEATS, "s", lambda seats: sold(1), snapshot_every=1)
     own_store.delete_stream("s")
@@ -789,7 +799,7 @@ def test_the_state_from_before_a_stream_was_revived_is_forgotten(own_store: Any)
 
 
 @pytest.mark.parametrize("kept", [True, False])
-def test_a_state_that_was_deleted_meanwhile_does_not_stay_as_a_snapshot(
+def test_no_snapshot_is_stored_for_a_stream_that_was_deleted_during_the_decision(
     own_store: Any, rival: Any, kept: bool
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
@@ -821,7 +831,7 @@ def behind_the_look(monkeypatch: pytest.MonkeyPatch, meddle: Callable[[], Any]) 
 
 
 @pytest.mark.usefixtures("no_quick_queries")
-def test_a_snapshot_is_not_continued_with_events_of_a_revived_stream(
+def test_a_snapshot_from_before_a_deletion_is_not_combined_with_later_events(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
@@ -837,7 +847,7 @@ def test_a_snapshot_is_not_continued_with_events_of_a_revived_stream(
 
 
 @pytest.mark.usefixtures("no_quick_queries")
-def test_a_snapshot_is_not_continued_across_a_gap_that_appears_meanwhile(
+def test_a_snapshot_is_not_used_if_later_events_are_truncated_during_the_load(
     own_store: Any, rival: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_store.append("s", [sold(0), sold(1)])
@@ -885,7 +895,7 @@ def hidden_altogether(store: Any) -> None:
     [(hidden_by_count, 11), (hidden_by_truncation, 11), (hidden_altogether, 16)],
     ids=["max_count", "truncated", "all"],
 )
-def test_a_snapshot_is_not_continued_across_a_gap(
+def test_a_snapshot_is_not_used_if_the_events_after_it_are_hidden(
     own_store: Any, caplog: pytest.LogCaptureFixture, hide: Any, left: int
 ) -> None:
     own_store.handle(SEATS, "s", lambda seats: [sold(n) for n in range(10)], snapshot_every=10)
@@ -1040,7 +1050,7 @@ def inside(by: int) -> Callable[[int, Any], int]:
         "inside",
     ],
 )
-def test_a_snapshot_depends_on_the_values_that_evolve_closes_over(
+def test_a_snapshot_is_not_shared_between_closures_with_different_values(
     own_store: Any, made: Any
 ) -> None:
     one, ten = (Decider(initial=int, evolve=made(by)) for by in (1, 10))

@@ -62,7 +62,7 @@ def interleaved() -> list[Append]:
 
 @pytest.mark.parametrize("target", ["s", HALL], ids=["stream", "selector"])
 @pytest.mark.parametrize("decision", [various, interleaved, list])
-def test_the_state_equals_a_fresh_load_after_two_calls(
+def test_handle_needs_one_read_and_one_append_and_returns_the_current_state(
     own_store: Any, calls: list[str], target: Any, decision: Callable[[], list[Any]]
 ) -> None:
     for _ in range(2):
@@ -75,7 +75,7 @@ def test_the_state_equals_a_fresh_load_after_two_calls(
 
 
 @pytest.mark.parametrize("target", ["s", HALL], ids=["stream", "selector"])
-def test_the_metadata_of_the_handle_costs_no_call(
+def test_context_metadata_costs_no_extra_call(
     db: Any, own_store: Any, calls: list[str], target: Any
 ) -> None:
     store = db.store(own_store.id, metadata={"user": "ada", "by": "default"})
@@ -95,7 +95,7 @@ def test_registered_types_are_decoded_and_upcast(db: Any, own_store: Any, calls:
     assert state == typed.state(EVENTS, "s").state
 
 
-def test_ids_that_an_effect_id_determines_are_in_the_state(own_store: Any) -> None:
+def test_the_state_has_the_event_ids_that_are_derived_from_an_effect_id(own_store: Any) -> None:
     own_store.append("cause", NewEvent("E"))
     effect = own_store.read("cause").first().effect_id("react")
     states = [
@@ -117,7 +117,7 @@ def test_events_that_retention_hides_at_once_are_in_the_state(
     assert list(state) == own_store.read_all().to_list()
 
 
-def test_the_events_of_a_resent_command_are_read(
+def test_handle_reads_the_events_back_after_a_resent_command(
     own_store: Any, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As after a lost connection: the caller gets the answer to the second copy."""
@@ -140,7 +140,7 @@ def test_the_events_of_a_resent_command_are_read(
 
 
 @pytest.mark.parametrize("target", ["s", HALL], ids=["stream", "selector"])
-def test_the_events_are_read_if_the_answer_has_no_time(
+def test_handle_reads_the_events_back_if_the_answer_has_no_timestamp(
     own_store: Any, calls: list[str], monkeypatch: pytest.MonkeyPatch, target: Any
 ) -> None:
     omit_the_time(monkeypatch)
@@ -151,7 +151,9 @@ def test_the_events_are_read_if_the_answer_has_no_time(
 
 
 @pytest.mark.slow
-def test_traced_events_are_read(db: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_returned_state_includes_the_stored_traceparent(
+    db: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     traces = Traces(monkeypatch)
     store = db.create_store("shop", record_traceparent=True)
     with traces.span():

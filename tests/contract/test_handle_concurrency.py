@@ -95,7 +95,9 @@ def test_tasks_sell_each_seat_once_and_count_their_retries(data_dir: Path) -> No
     asyncio.run(main())
 
 
-def test_competing_calls_take_turns(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_competing_calls_are_queued_so_that_retries_stay_few(
+    data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Without a queue, every commit would make all other callers decide again."""
     monkeypatch.setattr("pyesdb.api.decisions.random", lambda: 0.0)
 

@@ -54,7 +54,7 @@ def test_another_version_is_refused_without_a_decision(
     assert (error.stream, error.expected, error.actual, decided) == (stream, expected, actual, [])
 
 
-def test_a_deleted_stream_has_no_version(store: Any) -> None:
+def test_an_expected_version_is_refused_for_a_deleted_stream(store: Any) -> None:
     store.delete_stream("s")
     with pytest.raises(WrongExpectedVersion):
         store.handle(COUNT, "s", lambda _: NewEvent("E"), expected=1)
@@ -68,7 +68,9 @@ def test_a_repeated_call_gets_its_first_result(store: Any) -> None:
 
 @pytest.mark.parametrize("target", ["s", "other", select.stream("other")])
 @pytest.mark.parametrize("expected", [0, NO_STREAM])
-def test_a_passed_version_is_tried_only_once(store: Any, target: Any, expected: Any) -> None:
+def test_an_expected_version_that_the_stream_has_passed_is_not_retried(
+    store: Any, target: Any, expected: Any
+) -> None:
     decided: list[int] = []
 
     def decide(count: int) -> Append:
@@ -133,7 +135,9 @@ def test_an_etag_from_before_a_restore_is_refused(db: Any, tmp_path: Path) -> No
 
 @pytest.mark.parametrize("target", ["s", "new", select.event_type("E")])
 @pytest.mark.parametrize("streams", [[], ["s"], ["other"], ["s", "other"]])
-def test_the_version_is_that_of_the_state(store: Any, target: Any, streams: list[str]) -> None:
+def test_the_returned_version_and_etag_match_the_returned_state(
+    store: Any, target: Any, streams: list[str]
+) -> None:
     handled = store.handle(COUNT, target, lambda _: [Append(s, NewEvent("E")) for s in streams])
     now = store.state(COUNT, target)
     assert (handled.state, handled.version, handled.etag) == (now.state, now.version, now.etag)

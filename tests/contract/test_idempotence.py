@@ -25,7 +25,7 @@ def facts(result: Any) -> tuple[Any, ...]:
     )
 
 
-def test_the_same_command_again_gets_the_first_result(store: Any) -> None:
+def test_a_repeated_command_returns_its_first_result(store: Any) -> None:
     command, events = uuid4(), new_events(3)
     first = store.append("s", events, command_id=command)
     store.append("s", one("Between"))
@@ -36,7 +36,7 @@ def test_the_same_command_again_gets_the_first_result(store: Any) -> None:
     assert head(store) == 4
 
 
-def test_a_refused_command_gets_its_refusal_again(store: Any) -> None:
+def test_a_repeated_command_that_was_refused_is_refused_again(store: Any) -> None:
     command, event = uuid4(), one()
     with pytest.raises(pyesdb.WrongExpectedVersion) as first:
         store.append("s", event, expected=EXISTS, command_id=command)
@@ -47,7 +47,7 @@ def test_a_refused_command_gets_its_refusal_again(store: Any) -> None:
     assert head(store) == 1
 
 
-def test_other_content_under_an_id_that_succeeded_is_a_command_mismatch(store: Any) -> None:
+def test_other_content_with_the_id_of_a_successful_command_is_a_mismatch(store: Any) -> None:
     command = uuid4()
     store.append("s", one("First"), command_id=command)
     before = everything(store)
@@ -83,7 +83,7 @@ def test_a_late_duplicate_of_a_refused_call_stores_nothing(store: Any) -> None:
 
 
 @pytest.mark.parametrize("expected", [NO_STREAM, 1])
-def test_event_ids_are_always_compared_with_the_events_at_those_versions(
+def test_a_repeat_with_an_expected_version_is_recognized_despite_later_events(
     store: Any, expected: Any
 ) -> None:
     if expected == 1:
@@ -97,7 +97,7 @@ def test_event_ids_are_always_compared_with_the_events_at_those_versions(
     assert head(store) == (7 if expected is NO_STREAM else 9)
 
 
-def test_other_event_ids_at_those_versions_are_a_conflict(store: Any) -> None:
+def test_other_event_ids_at_the_expected_version_are_a_conflict(store: Any) -> None:
     a, b, c = new_events(3)
     store.append("s", [a, b], expected=NO_STREAM)
     before = everything(store)
@@ -119,7 +119,7 @@ def test_a_repeat_with_expected_survives_reopening(open_db: Any, data_dir: Any) 
 
 
 @pytest.mark.parametrize("expected", [ANY, EXISTS])
-def test_with_any_and_exists_ids_are_compared_with_the_last_events(
+def test_without_an_exact_version_a_repeat_of_the_last_events_is_a_duplicate(
     store: Any, expected: Any
 ) -> None:
     store.append("s", one("Base"))
@@ -131,7 +131,7 @@ def test_with_any_and_exists_ids_are_compared_with_the_last_events(
     assert head(store) == 3
 
 
-def test_with_any_an_older_repeat_is_stored_again(store: Any) -> None:
+def test_without_an_expected_version_a_repeat_of_older_events_is_stored_again(store: Any) -> None:
     mine = new_events(2, "Mine")
     store.append("s", mine)
     store.append("s", one("Later"))
@@ -139,7 +139,7 @@ def test_with_any_an_older_repeat_is_stored_again(store: Any) -> None:
     assert (again.duplicate, again.first_version, again.version) == (False, 3, 4)
 
 
-def test_a_repeat_that_revived_a_deleted_stream_is_recognised(store: Any) -> None:
+def test_a_repeat_of_the_first_append_after_a_deletion_is_a_duplicate(store: Any) -> None:
     store.append("s", new_events(2))
     store.delete_stream("s")
     event = one("Back")
@@ -173,14 +173,14 @@ def test_outcome_returns_the_results_of_append_many(store: Any) -> None:
     assert told.position == result.position
 
 
-def test_outcome_of_a_refusal_is_not_applied(store: Any) -> None:
+def test_outcome_reports_a_refused_command_as_not_applied(store: Any) -> None:
     command = uuid4()
     with pytest.raises(pyesdb.WrongExpectedVersion):
         store.append("s", one(), expected=EXISTS, command_id=command)
     assert store.outcome(command) == "not applied"
 
 
-def test_outcome_knows_no_name_of_an_erased_stream(store: Any) -> None:
+def test_outcome_omits_the_name_of_an_erased_stream(store: Any) -> None:
     """It returns everything else, and the name again once the stream is restored."""
     one_stream, two_streams, events = uuid4(), uuid4(), new_events(2)
     store.append("gone", events, command_id=one_stream)
@@ -234,7 +234,7 @@ def test_a_command_is_always_recognized_within_the_dedup_window(clock: Any, db: 
     assert store.append("s", event, command_id=command).duplicate is True
 
 
-def test_a_command_id_belongs_to_its_store(db: Any) -> None:
+def test_command_ids_are_scoped_to_one_store(db: Any) -> None:
     a, b, command, event = db.create_store("a"), db.create_store("b"), uuid4(), one()
     a.append("s", event, command_id=command)
     assert b.outcome(command) is None

@@ -11,7 +11,7 @@ from pyesdb import NewEvent
 
 
 @pytest.mark.parametrize("last", ["write", "read", "read in another process"])
-def test_no_log_is_left_after_close(data_dir: Path, last: str) -> None:
+def test_the_wal_is_empty_after_close(data_dir: Path, last: str) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("a")
         for _ in range(10):

@@ -383,7 +383,7 @@ def opened(db: Any, store: Any, cls: type) -> Any:
 
 
 @pytest.mark.parametrize("kind", COMES_BACK)
-def test_an_object_comes_back_equal(db: Any, own_store: Any, kind: str) -> None:
+def test_an_appended_object_is_read_back_equal(db: Any, own_store: Any, kind: str) -> None:
     given = COMES_BACK[kind]
     typed = opened(db, own_store, type(given))
     typed.append("s", [given, NewEvent("E", given)])
@@ -405,7 +405,9 @@ def test_an_object_with_the_same_content_is_accepted_although_it_is_unequal(
 
 
 @pytest.mark.parametrize("kind", TOOK_ITS_TYPE)
-def test_a_value_comes_back_in_the_type_of_its_field(db: Any, own_store: Any, kind: str) -> None:
+def test_a_value_is_read_back_with_the_type_of_its_field(
+    db: Any, own_store: Any, kind: str
+) -> None:
     given, name, expected = TOOK_ITS_TYPE[kind]
     typed = opened(db, own_store, type(given))
     typed.append("s", [given, NewEvent("E", given)])
@@ -421,7 +423,7 @@ def test_values_without_equality_are_compared_by_their_attributes(db: Any, own_s
 
 
 @pytest.mark.parametrize("data", [msgspec.Raw(b'{"count":1}'), OrderedDict(count=1), Line("a")])
-def test_plain_data_of_a_registered_type_only_has_to_decode(
+def test_plain_data_for_a_registered_type_is_accepted_if_it_decodes(
     db: Any, own_store: Any, data: Any
 ) -> None:
     types = EventTypes()
@@ -433,7 +435,7 @@ def test_plain_data_of_a_registered_type_only_has_to_decode(
 
 @pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
 @pytest.mark.parametrize("kind", REFUSED)
-def test_an_object_that_would_not_come_back_is_refused(db: Any, own_store: Any, kind: str) -> None:
+def test_an_object_that_would_not_round_trip_is_refused(db: Any, own_store: Any, kind: str) -> None:
     given, said = REFUSED[kind]
     typed = opened(db, own_store, type(given))
     for event in (lambda: given, lambda: NewEvent("E", given)):
@@ -528,7 +530,7 @@ def test_upcasters_keep_every_digit(db: Any, own_store: Any) -> None:
     )
 
 
-def test_upcasters_may_hand_numbers_to_libraries(db: Any, own_store: Any) -> None:
+def test_an_upcaster_can_pass_decoded_numbers_to_msgspec(db: Any, own_store: Any) -> None:
     data = b'{"ratio":1.23456789012345678901}'
     own_store.append("s", NewEvent("E", data, content_type="application/json"))
     types = EventTypes()

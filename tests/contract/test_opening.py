@@ -32,12 +32,12 @@ def test_an_empty_variable_names_no_target(monkeypatch: pytest.MonkeyPatch, name
 
 
 @pytest.mark.parametrize("kind", [str, Path, os.fspath])
-def test_a_path_is_text_or_path(open_db: Any, data_dir: Path, kind: Any) -> None:
+def test_the_target_may_be_a_string_or_a_path(open_db: Any, data_dir: Path, kind: Any) -> None:
     open_db(kind(data_dir)).store().append("s", one())
     assert data_dir.is_dir()
 
 
-def test_a_relative_path_is_below_the_working_directory(
+def test_a_relative_path_is_resolved_against_the_working_directory_at_open(
     open_db: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -112,7 +112,7 @@ def test_opening_without_any_target_fails(open_db: Any) -> None:
         "pyesdb://u:hun\nhunter2@",
     ],
 )
-def test_another_scheme_is_an_invalid_target_never_a_directory(
+def test_an_unknown_url_scheme_is_refused_and_creates_no_directory(
     open_db: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -140,7 +140,7 @@ def test_a_bad_target_raises_invalid_target(open_db: Any, target: Any) -> None:
     assert len(str(caught.value)) > 20
 
 
-def test_create_false_needs_a_database(open_db: Any, data_dir: Path) -> None:
+def test_open_with_create_false_fails_for_a_missing_database(open_db: Any, data_dir: Path) -> None:
     with pytest.raises(pyesdb.DatabaseNotFound) as caught:
         open_db(data_dir, create=False)
     assert str(data_dir) in str(caught.value)
@@ -158,7 +158,7 @@ def test_a_directory_with_foreign_files_is_left_alone(open_db: Any, data_dir: Pa
     assert [p.name for p in data_dir.iterdir()] == ["thesis.txt"]
 
 
-def test_a_file_is_not_a_database(open_db: Any, tmp_path: Path) -> None:
+def test_a_regular_file_is_refused_as_a_database(open_db: Any, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("precious")
     for target in (tmp_path / "file", tmp_path / "file" / "below"):
         with pytest.raises((pyesdb.NotADatabase, pyesdb.InvalidTarget)) as caught:
@@ -167,7 +167,9 @@ def test_a_file_is_not_a_database(open_db: Any, tmp_path: Path) -> None:
     assert (tmp_path / "file").read_text() == "precious"
 
 
-def test_a_link_to_a_directory_is_that_directory(open_db: Any, tmp_path: Path) -> None:
+def test_a_symbolic_link_opens_the_same_database_as_its_target(
+    open_db: Any, tmp_path: Path
+) -> None:
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to("real")
     one_db, two = open_db(tmp_path / "real"), open_db(tmp_path / "link")
@@ -247,7 +249,7 @@ def forgetful(face: Any) -> Any:
     return face
 
 
-def test_a_forgotten_close_is_a_resource_warning_never_damage(
+def test_a_forgotten_close_emits_a_resource_warning_and_damages_nothing(
     forgetful: Any, data_dir: Path
 ) -> None:
     db = forgetful.open(data_dir, durability="os")
@@ -289,7 +291,9 @@ def test_a_read_keeps_its_database_open(forgetful: Any, data_dir: Path, use: str
         del events
 
 
-def test_defaults_of_open_are_written_into_created_stores(open_db: Any, data_dir: Path) -> None:
+def test_the_durability_and_timeout_of_open_are_stored_in_new_stores(
+    open_db: Any, data_dir: Path
+) -> None:
     db = open_db(data_dir, durability="os", timeout=7)
     db.create_store("a")
     db.close()
@@ -315,7 +319,9 @@ def test_an_unknown_durability_is_refused(open_db: Any, data_dir: Path, durabili
 
 
 @pytest.mark.parametrize("timeout", [0, -1, 121, 15_000, float("nan"), float("inf"), True, "15"])
-def test_a_timeout_is_seconds_up_to_120(open_db: Any, data_dir: Path, timeout: Any) -> None:
+def test_the_timeout_must_be_at_most_120_seconds(
+    open_db: Any, data_dir: Path, timeout: Any
+) -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         open_db(data_dir, timeout=timeout)
     assert "timeout" in str(caught.value)

@@ -52,7 +52,9 @@ def test_an_outage_parks_nothing(own_store: Any, consumer: Any, error: Exception
     assert sorted(handled) == [("a", 0), ("a", 1), ("b", 0)]
 
 
-def test_an_event_that_fails_on_its_own_is_parked(own_store: Any, consumer: Any) -> None:
+def test_an_event_whose_handler_fails_without_an_outage_is_parked(
+    own_store: Any, consumer: Any
+) -> None:
     for _ in range(22):
         failed(consumer, ValueError("no number"))
     consumer.flush()
@@ -150,6 +152,6 @@ BROKER_ERRORS = {
 
 
 @pytest.mark.parametrize("case", BROKER_ERRORS)
-def test_a_broker_that_is_down_differs_from_a_bad_message(case: str) -> None:
+def test_broker_outages_are_distinguished_from_bad_messages(case: str) -> None:
     error, expected = BROKER_ERRORS[case]
     assert is_outage(error) is expected

@@ -48,7 +48,7 @@ def test_after_max_retries_an_event_parks_with_its_stream_and_others_continue(st
 
 
 @pytest.mark.parametrize("settings", [{"on_poison": "park_event"}, {"order": "none"}], ids=str)
-def test_an_event_can_be_parked_without_its_stream(
+def test_an_event_can_be_parked_without_blocking_its_stream(
     own_store: Any, settings: dict[str, Any]
 ) -> None:
     filled(own_store, max_retries=0, **settings)
@@ -57,7 +57,7 @@ def test_an_event_can_be_parked_without_its_stream(
     assert [parked.event.position for parked in own_store.parked("sub")] == [1]
 
 
-def test_replayed_events_come_from_attempt_1_in_order(store: Any) -> None:
+def test_replayed_events_are_delivered_in_order_starting_at_attempt_1(store: Any) -> None:
     filled(store, max_retries=0)
     with store.consume("sub") as consumer:
         poisoned(consumer, 1)

@@ -41,7 +41,7 @@ def test_state_of_a_truncated_stream_starts_from_its_snapshot(store: Any) -> Non
     assert store.state(SEATS, "s") == pyesdb.CurrentState(Seats([0, 1, 2]), 2)
 
 
-def test_each_event_and_name_has_its_own_effect_id(store: Any) -> None:
+def test_the_effect_id_differs_for_each_event_and_each_name(store: Any) -> None:
     constant = NewEvent("Paid")
     store.append("a", constant)
     store.append("b", constant)
@@ -82,7 +82,9 @@ def cause(own_store: Any) -> pyesdb.RecordedEvent:
     return own_store.read("cause").first()
 
 
-def test_a_repeated_append_may_create_its_events_again(own_store: Any, cause: Any) -> None:
+def test_a_repeated_append_with_an_effect_id_is_a_duplicate_even_with_new_event_objects(
+    own_store: Any, cause: Any
+) -> None:
     store, own_id = own_store, uuid4()
     for is_repeated in (False, True):
         pickled = pickle.loads(pickle.dumps(cause.effect_id("pickled")))
@@ -101,7 +103,7 @@ def test_a_repeated_append_may_create_its_events_again(own_store: Any, cause: An
         store.append(None, sold(99), command_id=cause.effect_id("no stream"))
 
 
-def test_other_command_ids_leave_event_ids_alone(own_store: Any) -> None:
+def test_an_ordinary_command_id_does_not_change_event_ids(own_store: Any) -> None:
     for command_id in (uuid4(), UUID("01900000-0000-8000-8000-000000000001")):
         event = sold(0)
         own_store.append("s", event, command_id=command_id)

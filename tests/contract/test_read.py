@@ -38,14 +38,14 @@ RANGES = [
 
 
 @pytest.mark.parametrize(("asked", "given"), RANGES)
-def test_ranges_are_inclusive_and_backwards_is_the_same_set_reversed(
+def test_version_ranges_are_inclusive_in_both_directions(
     ten: Any, asked: dict[str, int], given: list[int]
 ) -> None:
     assert versions(ten.read("s", **asked)) == given
     assert versions(ten.read("s", **asked, backwards=True)) == given[::-1]
 
 
-def test_limit_counts_from_the_start_of_the_direction(ten: Any) -> None:
+def test_limit_counts_from_the_first_event_in_the_read_direction(ten: Any) -> None:
     assert versions(ten.read("s", limit=3)) == [0, 1, 2]
     assert versions(ten.read("s", limit=3, backwards=True)) == [9, 8, 7]
     assert versions(ten.read("s", from_version=8, limit=5)) == [8, 9]
@@ -88,7 +88,7 @@ def test_the_end_is_fixed_when_the_read_starts(store: Any) -> None:
     assert seen == 10
 
 
-def test_the_end_stays_fixed_over_many_pages(own_store: Any) -> None:
+def test_a_read_of_many_pages_excludes_events_appended_after_it_started(own_store: Any) -> None:
     own_store.append("s", [one(data="x" * 2000) for _ in range(2000)])
     read = own_store.read("s")
     first = next(read)
@@ -102,7 +102,7 @@ def test_the_end_stays_fixed_over_many_pages(own_store: Any) -> None:
     assert (first.position, len(every.to_list())) == (1, 2499)
 
 
-def test_a_long_stream_is_complete_and_in_order_both_ways(own_store: Any) -> None:
+def test_a_long_stream_is_read_completely_and_in_order_in_both_directions(own_store: Any) -> None:
     for n in range(3):
         own_store.append("s", new_events(3000))
         own_store.append(f"noise-{n}", new_events(50))
@@ -120,7 +120,7 @@ def test_version_is_the_streams_version_when_the_read_started(store: Any) -> Non
     assert store.read("s", from_version=2, to_version=2).version == 3
 
 
-def test_head_is_the_stores_head_or_the_last_event_of_a_limited_read(store: Any) -> None:
+def test_head_is_the_end_of_the_store_unless_a_limit_cuts_the_read_short(store: Any) -> None:
     store.append("s", new_events(3))
     store.append("t", new_events(2))
     with store.read("s") as whole:
@@ -134,7 +134,9 @@ def test_head_is_the_stores_head_or_the_last_event_of_a_limited_read(store: Any)
         assert uncut.head == 5
 
 
-def test_the_head_of_a_read_of_the_past_is_its_end_position(clock: Any, own_store: Any) -> None:
+def test_the_head_of_a_historical_read_is_the_position_where_it_ends(
+    clock: Any, own_store: Any
+) -> None:
     store = own_store
     for _ in range(3):
         store.append("s", one())
@@ -156,7 +158,7 @@ def test_the_head_of_a_read_of_the_past_is_its_end_position(clock: Any, own_stor
 
 
 @pytest.mark.parametrize("past", [{"as_of": 1}, {"to_version": 0}])
-def test_a_condition_from_a_read_of_the_past_sees_later_events(
+def test_a_condition_on_the_head_of_a_historical_read_detects_later_events(
     store: Any, past: dict[str, int]
 ) -> None:
     store.append("s", one())
@@ -259,7 +261,7 @@ def test_linearizable_and_local_reads_are_equal_in_an_embedded_database(ten: Any
         assert len(ten.read_all(consistency=consistency).to_list()) == 20
 
 
-def test_a_read_may_outlive_many_others(ten: Any) -> None:
+def test_many_reads_can_be_open_at_once(ten: Any) -> None:
     reads = [ten.read("s") for _ in range(40)]
     for n in range(10):
         assert {next(read).version for read in reads} == {n}

@@ -44,14 +44,14 @@ RANGES = [
 
 
 @pytest.mark.parametrize(("asked", "given"), RANGES)
-def test_positions_lie_between_after_and_before_both_excluded(
+def test_after_and_before_are_exclusive_bounds(
     twelve: Any, asked: dict[str, int], given: range
 ) -> None:
     assert positions(twelve.read_all(**asked)) == list(given)
     assert positions(twelve.read_all(**asked, backwards=True)) == list(given)[::-1]
 
 
-def test_limit_counts_from_the_start_of_the_direction(twelve: Any) -> None:
+def test_limit_counts_from_the_first_event_in_the_read_direction(twelve: Any) -> None:
     assert positions(twelve.read_all(limit=2)) == [1, 2]
     assert positions(twelve.read_all(limit=2, backwards=True)) == [12, 11]
     assert positions(twelve.read_all(after=4, limit=3)) == [5, 6, 7]
@@ -65,7 +65,7 @@ def test_limit_counts_selected_events(twelve: Any) -> None:
     assert positions(twelve.read_all(select=chosen, after=1, before=10)) == [4, 7]
 
 
-def test_head_is_the_end_of_the_store_or_of_a_limited_read(store: Any) -> None:
+def test_head_is_the_end_of_the_store_or_the_last_event_of_a_limited_read(store: Any) -> None:
     twelve = fill(store)
     with twelve.read_all() as events:
         twelve.append("later", one())
@@ -84,7 +84,7 @@ def test_an_empty_store_has_head_zero(store: Any) -> None:
         assert events.head == 0
 
 
-def test_after_head_continues_without_gap_or_repeat(store: Any) -> None:
+def test_reading_after_the_previous_head_has_no_gaps_or_duplicates(store: Any) -> None:
     seen, cursor = [], 0
     for n in range(5):
         store.append(f"s{n}", new_events(n + 1))
@@ -104,14 +104,14 @@ def test_paging_by_limit_and_head_sees_every_selected_event_once(twelve: Any) ->
     assert seen == [2, 5, 8, 11]
 
 
-def test_many_pages_are_complete_both_ways(own_store: Any) -> None:
+def test_a_read_of_many_pages_is_complete_in_both_directions(own_store: Any) -> None:
     for n in range(6):
         own_store.append(f"s{n % 2}", new_events(1500))
     assert positions(own_store.read_all().to_list()) == list(range(1, 9001))
     assert positions(own_store.read_all(backwards=True).to_list()) == list(range(9000, 0, -1))
 
 
-def test_big_events_are_complete_too(own_store: Any) -> None:
+def test_a_read_of_large_events_is_complete(own_store: Any) -> None:
     for n in range(12):
         own_store.append("s", one(data=bytes([n]) * 900_000))
     assert [e.data[:1] for e in own_store.read_all()] == [bytes([n]) for n in range(12)]

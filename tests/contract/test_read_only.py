@@ -192,7 +192,7 @@ def test_a_read_only_backup_fails_if_a_writer_opens_the_store_meanwhile(
         assert not (tmp_path / "a").exists()
 
 
-def test_the_error_for_a_log_that_a_crash_left_empty_has_a_remedy(
+def test_the_error_for_a_wal_that_a_crash_left_empty_has_a_remedy(
     open_db: Any, filled: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The process was killed after it wrote the log's header; the log's index still exists."""

@@ -38,7 +38,7 @@ def test_events_that_are_removed_meanwhile_are_left_out(overtaken: Any) -> None:
     assert overtaken.verify().ok
 
 
-def test_a_revived_stream_has_its_name(overtaken: Any) -> None:
+def test_events_appended_to_a_scavenged_stream_are_read_with_its_name(overtaken: Any) -> None:
     assert len(overtaken.read_all().to_list()) == 1
     overtaken.append("gone", [NewEvent("Last"), NewEvent("First")])
     seen = [(e.stream, e.type, e.version) for e in overtaken.read_all()]
@@ -46,7 +46,7 @@ def test_a_revived_stream_has_its_name(overtaken: Any) -> None:
 
 
 @pytest.mark.usefixtures("unrecorded")  # the test damages the file, which no replay repeats
-def test_an_event_without_a_name_is_reported_as_damage(db: Any) -> None:
+def test_an_event_whose_type_name_is_missing_is_reported_as_damage(db: Any) -> None:
     store = db.create_store("shop")
     store.append("s", NewEvent("E"))
     runtime = store._store().runtime

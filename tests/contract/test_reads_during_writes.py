@@ -70,7 +70,9 @@ def test_a_short_stream_and_the_newest_events_take_one_statement(
     assert asked == ["stream_from", "stream_from", "stream_to"]
 
 
-def test_the_names_of_types_that_others_added_are_learned(own_store: Any) -> None:
+def test_a_read_resolves_event_types_that_were_added_after_the_previous_read(
+    own_store: Any,
+) -> None:
     own_store.append("s", one("First"))
     assert [e.type for e in own_store.read("s")] == ["First"]
     own_store.append("s", one("Second"))
@@ -91,7 +93,7 @@ def test_a_read_that_exactly_fills_a_page_is_complete(own_store: Any, count: int
         assert versions(newest) == list(range(count - 1, max(-1, count - 65), -1))
 
 
-def test_events_appended_during_the_first_page_belong_to_the_read(
+def test_a_read_includes_events_appended_while_its_first_page_is_fetched(
     own_store: Any, behind: Meanwhile
 ) -> None:
     own_store.append("s", new_events(64))

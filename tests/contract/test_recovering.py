@@ -30,7 +30,7 @@ def reason_of_refusal(store: Any) -> str:
     return caught.value.reason
 
 
-def test_the_same_events_return_and_count_once(shop: Any) -> None:
+def test_a_recovery_restores_the_same_events_without_duplicates(shop: Any) -> None:
     shop.set_stream_metadata("s", custom={"owner": "ada"})
     events, stats = list(shop.read("s")), shop.stats()
     shop.delete_stream("s")
@@ -57,7 +57,7 @@ def test_the_same_events_return_and_count_once(shop: Any) -> None:
     assert shop.verify().ok
 
 
-def test_only_the_last_change_is_undone(shop: Any) -> None:
+def test_a_recovery_undoes_only_the_last_deletion_or_truncation(shop: Any) -> None:
     assert reason_of_refusal(shop) == "unrecorded"
     shop.truncate_stream("s", before_version=1)
     shop.set_stream_metadata("s", before_version=3)
@@ -77,7 +77,7 @@ def test_events_from_before_an_earlier_deletion_stay_hidden(shop: Any) -> None:
     assert versions(shop) == [4]
 
 
-def test_retention_applies_again(shop: Any) -> None:
+def test_retention_applies_to_recovered_events(shop: Any) -> None:
     shop.delete_stream("s")
     shop.set_stream_metadata("s", max_count=3, missing_ok=True)
     assert shop.recover_stream("s") == RecoveryResult("s", 3, 1, 0, 1, 0, False)
@@ -107,7 +107,7 @@ def test_a_subscription_gets_no_event_twice(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("before_version", [2, 4])
-def test_a_state_without_the_truncated_events_is_not_loaded_again(
+def test_a_recovery_drops_snapshots_that_lack_the_truncated_events(
     shop: Any, before_version: int
 ) -> None:
     counter = pyesdb.Decider(initial=int, evolve=lambda count, _: count + 1)
@@ -126,13 +126,13 @@ def test_the_refusal_explains_that_retention_has_hidden_the_events(shop: Any) ->
     assert len(shop.read_all(select=select.stream("s")).to_list()) == 4
 
 
-def test_the_mark_of_a_kurrent_truncation_is_dropped(shop: Any) -> None:
+def test_a_recovery_removes_the_kurrentdb_truncation_marker(shop: Any) -> None:
     shop.set_stream_metadata("s", custom={"$tb": 3, "owner": "ada"}, before_version=3)
     shop.recover_stream("s")
     assert shop.stream_info("s").custom == {"owner": "ada"}
 
 
-def test_the_audit_has_each_recovery_without_the_name(db: Any, shop: Any) -> None:
+def test_the_audit_records_each_recovery_without_the_stream_name(db: Any, shop: Any) -> None:
     shop.append(MARKER, [NewEvent("Moved"), NewEvent("Moved")])
     shop.delete_stream(MARKER)
     shop.recover_stream(MARKER)
@@ -158,7 +158,7 @@ def test_impossible_recoveries_are_refused(db: Any, shop: Any) -> None:
         shop.recover_stream("s")
 
 
-def test_a_copy_can_recover_its_own_events(db: Any, shop: Any) -> None:
+def test_a_deleted_stream_can_be_recovered_in_a_copy_of_the_store(db: Any, shop: Any) -> None:
     shop.append("later", NewEvent("Booked"))
     shop.truncate_stream("later", before_version=1)
     shop.delete_stream("s")

@@ -132,7 +132,7 @@ def test_a_recovery_survives_reopening(open_db: Any, data_dir: Path) -> None:
     assert again.recover_store("c").version("s") == 0
 
 
-def test_settings_template_and_frozen_are_kept(db: Any) -> None:
+def test_a_recovered_store_keeps_its_settings_template_and_frozen_state(db: Any) -> None:
     db.save_template("small", max_events=2)
     db.create_store("a", template="small", timeout=7).append("s", one())
     db.update_store("a", description="updated")
@@ -229,7 +229,9 @@ def test_an_older_store_is_recovered_under_its_own_id(db: Any) -> None:
     assert types(db.recover_store("b", as_="a").read_all()) == ["Second"]
 
 
-def test_recovering_under_an_id_keeps_the_trash_of_that_id(db: Any) -> None:
+def test_recovering_under_another_id_keeps_the_removed_store_with_that_id_in_the_trash(
+    db: Any,
+) -> None:
     kept = made(db, "b", "Kept")
     made(db, "a", "Moved")
     assert types(db.recover_store("a", as_="b").read_all()) == ["Moved"]
@@ -377,7 +379,7 @@ def test_a_removed_store_is_erased_exactly_when_it_expires(
     assert life(db, "b")[-1] == "StoreErased"
 
 
-def test_a_recovered_store_is_not_erased_at_its_old_time(clock: Any, db: Any) -> None:
+def test_a_recovered_store_is_not_erased_at_its_former_trash_expiry(clock: Any, db: Any) -> None:
     made(db, trash_keep=60)
     store = db.recover_store("a")
     clock.move(hours=1)

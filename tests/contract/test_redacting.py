@@ -35,7 +35,7 @@ def fill_and_scavenge(shop: Any) -> None:
     shop.scavenge()  # the append has lost its first event, and the file is clean
 
 
-def test_only_the_values_change(shop: Any) -> None:
+def test_a_redaction_changes_only_the_given_values(shop: Any) -> None:
     fill_and_scavenge(shop)
     before = list(shop.read_all())
 
@@ -122,7 +122,7 @@ def test_the_whole_data_of_one_event_can_be_replaced(shop: Any) -> None:
     assert (event.data, event.content_type, event.redacted) == (b"", "image/png", ("data",))
 
 
-def test_a_repeated_append_brings_nothing_back(shop: Any) -> None:
+def test_a_repeated_append_does_not_restore_redacted_values(shop: Any) -> None:
     event, command_id = invoice(id=uuid.uuid4()), uuid.uuid4()
     shop.append("a", event, command_id=command_id)
     shop.redact(ADA, **MASK)
@@ -142,7 +142,9 @@ def test_snapshots_that_cover_a_changed_event_are_dropped(shop: Any) -> None:
 
 
 @pytest.mark.parametrize("keep", [True, False])
-def test_a_snapshot_that_is_the_only_state_is_never_dropped(shop: Any, keep: bool) -> None:
+def test_a_redaction_never_drops_a_snapshot_that_cannot_be_rebuilt_from_events(
+    shop: Any, keep: bool
+) -> None:
     shop.append("earlier", [invoice() for _ in range(70)])  # more than one step
     shop.append("a", [invoice("bob"), invoice()])
     shop.truncate_stream("a", before_version=1)
@@ -156,7 +158,7 @@ def test_a_snapshot_that_is_the_only_state_is_never_dropped(shop: Any, keep: boo
     assert (result.events, result.snapshots_kept, shop.list_snapshots()) == (71, 1, [snapshot])
 
 
-def test_the_result_warns_of_near_misses(shop: Any) -> None:
+def test_the_result_warns_of_events_and_paths_that_nearly_match(shop: Any) -> None:
     shop.append("a", [NewEvent("Issued", {"id": id_, "email": MARKER}) for id_ in (7, "7")])
     result = shop.redact(select.payload({"id": 7}), data={"email": "", "$.id": 0}, reason="7")
     skipped, absent = result.warnings
@@ -167,7 +169,7 @@ def test_the_result_warns_of_near_misses(shop: Any) -> None:
 @pytest.mark.parametrize(
     "new", [{"data": {"customer.email": "***"}}, {"data": {"customer": None}}, {"whole_data": {}}]
 )
-def test_the_result_warns_of_a_value_that_stays_in_a_name(
+def test_the_result_warns_if_a_redacted_value_remains_in_a_tag_or_stream_name(
     shop: Any, new: dict[str, Any], dry_run: bool
 ) -> None:
     shop.append("a", invoice("ada", tags=["email", "in:canada"]))

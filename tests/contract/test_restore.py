@@ -72,7 +72,9 @@ def test_a_restored_store_equals_the_backed_up_store(db: Any, target: Path, data
     assert [e.type for e in db.audit(store_id="tenant")][-2:] == ["StoreCreated", "StoreReady"]
 
 
-def test_nothing_is_overwritten(db: Any, target: Path, data_dir: Path) -> None:
+def test_a_restore_does_not_overwrite_an_existing_store(
+    db: Any, target: Path, data_dir: Path
+) -> None:
     store = db.store()
     store.append("s", new_events(2))
     db.backup_store("default", target)
@@ -135,7 +137,9 @@ def test_a_restored_store_keeps_its_frozen_state_and_its_template(
         assert there.info().template is None
 
 
-def test_the_seal_of_a_removal_is_lifted(db: Any, target: Path, data_dir: Path) -> None:
+def test_a_backup_taken_during_a_removal_restores_to_a_writable_store(
+    db: Any, target: Path, data_dir: Path
+) -> None:
     """A backup that is taken while its store is being removed restores to one that runs."""
     db.create_store("tenant").append("s", new_events(1))
     path = data_dir / "stores" / "tenant" / "store.db"
@@ -263,7 +267,7 @@ def test_a_backup_taken_under_full_write_load_restores(
     assert len(kept) <= heads[0] < heads[-1]
 
 
-def test_concurrent_restores_of_one_id_have_one_winner(
+def test_only_one_of_concurrent_restores_to_the_same_id_succeeds(
     db: Any, target: Path, data_dir: Path
 ) -> None:
     db.store().append("s", new_events(3))

@@ -104,7 +104,7 @@ def test_a_fully_expired_stream_is_empty_not_missing(clock: Any, own_store: Any)
     assert versions(own_store.read("s")) == [2]
 
 
-def test_the_time_given_by_the_writer_expires_nothing(clock: Any, own_store: Any) -> None:
+def test_max_age_ignores_the_event_time_set_by_the_writer(clock: Any, own_store: Any) -> None:
     long_ago = clock.now - timedelta(days=400)
     own_store.append("s", one(time=long_ago))
     own_store.set_stream_metadata("s", max_age=3600)

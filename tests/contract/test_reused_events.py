@@ -87,7 +87,7 @@ def test_a_reused_event_object_keeps_its_id_in_another_stream(own_store: Any) ->
     assert len(set(found)) == 3
 
 
-def test_an_event_object_can_be_reused_in_more_streams_than_are_remembered(
+def test_an_event_object_can_be_reused_in_more_streams_than_the_id_cache_holds(
     own_store: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.model.event_ids._PLACES_MAX", 3)
@@ -129,7 +129,9 @@ def test_a_guarded_append_keeps_the_ids_of_reused_events(own_store: Any, guard: 
     assert own_store.version("s") == 1
 
 
-def test_one_guarded_part_keeps_the_ids_of_an_append_many(own_store: Any) -> None:
+def test_append_many_with_one_expected_version_keeps_the_ids_of_all_reused_events(
+    own_store: Any,
+) -> None:
     event, tick = one(), one("Tick")
     for duplicate in (False, True):
         appends = [Append("a", event, expected=NO_STREAM), Append("b", tick)]

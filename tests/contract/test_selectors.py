@@ -133,13 +133,13 @@ def test_payload_skips_events_that_are_not_json(store: Any) -> None:
     assert positions(store.read_all(select=S.payload({"n": 1}))) == [3]
 
 
-def test_a_selector_is_a_value() -> None:
+def test_selectors_are_compared_by_value() -> None:
     assert S.tags("a", "b") == S.tags("a", "b")
     assert S.event_type("A") != S.event_type("B")
     assert "Paid" in repr(S.event_type("Paid"))
 
 
-def test_combining_leaves_the_parts_alone(filled: Any) -> None:
+def test_combining_selectors_does_not_modify_them(filled: Any) -> None:
     paid, eu = S.event_type("Paid"), S.tags("eu")
     _ = paid & eu, paid | eu
     assert positions(filled.read_all(select=paid)) == [2, 5]

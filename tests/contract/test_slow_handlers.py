@@ -38,7 +38,7 @@ def test_acknowledgements_are_stored_while_a_handler_runs(sub: Any) -> None:
         until(lambda: sub.subscription_info("sub").parked == 1)
 
 
-def test_the_timer_has_no_thread_when_no_acks_are_pending(
+def test_the_timer_thread_stops_when_no_acks_are_pending(
     sub: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(background, "TIMER_MAX_S", 0.05)
@@ -67,7 +67,7 @@ def test_an_ack_that_could_not_be_stored_is_resent(
         until(lambda: store.subscription_info("sub").in_flight == 0)
 
 
-def test_events_that_a_slow_handler_never_saw_move_to_others_without_an_attempt(
+def test_buffered_events_of_a_slow_consumer_go_to_another_without_counting_an_attempt(
     sub: Any,
     later: Any,  # noqa: F811
 ) -> None:

@@ -195,7 +195,7 @@ def kept(db: Any, own_store: Any) -> Any:
     return store
 
 
-def test_registering_an_unused_type_keeps_the_snapshot_of_removed_events(
+def test_registering_an_unused_type_keeps_a_snapshot_valid(
     db: Any, kept: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     @dataclass
@@ -208,7 +208,7 @@ def test_registering_an_unused_type_keeps_the_snapshot_of_removed_events(
     assert "gone" not in caplog.text
 
 
-def test_a_state_whose_first_events_are_gone_logs_a_warning(
+def test_loading_a_state_without_its_first_events_logs_a_warning(
     db: Any, kept: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     gone(kept)
@@ -257,7 +257,7 @@ def test_an_old_format_snapshot_is_not_used_while_its_events_exist(kept: Any, fo
     assert len(kept.list_snapshots(stream="a")) == 2
 
 
-def test_an_old_format_snapshot_replaces_events_that_are_gone(
+def test_an_old_format_snapshot_is_used_when_its_events_are_gone(
     kept: Any, former: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     gone(kept)

@@ -35,7 +35,7 @@ def test_a_snapshot_is_kept_by_source_stream_and_version(five: Any) -> None:
     assert read.created == made.created
 
 
-def test_bytes_are_kept_as_they_are(five: Any) -> None:
+def test_bytes_are_stored_unchanged_in_a_snapshot(five: Any) -> None:
     five.record_snapshot("Order", "s", 1, b"\x00\xff")
     assert five.read_snapshot("Order", "s").data == b"\x00\xff"
 
@@ -47,7 +47,7 @@ def test_without_version_the_latest_is_read(five: Any) -> None:
     assert five.read_snapshot("Order", "s", 2).json() == {"at": 2}
 
 
-def test_sources_do_not_see_each_other(five: Any) -> None:
+def test_snapshots_of_different_sources_are_independent(five: Any) -> None:
     five.record_snapshot("Order.v1", "s", 1, {"v": 1})
     five.record_snapshot("Order.v2", "s", 1, {"v": 2})
     assert five.read_snapshot("Order.v1", "s").json() == {"v": 1}
@@ -62,7 +62,7 @@ def test_reading_a_missing_snapshot_is_reported(five: Any, key: tuple[Any, ...])
         five.read_snapshot(*key)
 
 
-def test_same_key_and_content_is_a_no_op(five: Any) -> None:
+def test_recording_an_identical_snapshot_again_changes_nothing(five: Any) -> None:
     first = five.record_snapshot("Order", "s", 2, {"total": 3}, {"by": "me"})
     again = five.record_snapshot("Order", "s", 2, {"total": 3}, {"by": "me"})
     assert again.created == first.created
@@ -70,7 +70,9 @@ def test_same_key_and_content_is_a_no_op(five: Any) -> None:
 
 
 @pytest.mark.parametrize("other", [({"total": 4}, {"by": "me"}), ({"total": 3}, {"by": "you"})])
-def test_same_key_and_other_content_is_a_conflict(five: Any, other: tuple[Any, Any]) -> None:
+def test_recording_other_content_for_the_same_snapshot_is_a_conflict(
+    five: Any, other: tuple[Any, Any]
+) -> None:
     five.record_snapshot("Order", "s", 2, {"total": 3}, {"by": "me"})
     with pytest.raises(pyesdb.SnapshotConflict) as caught:
         five.record_snapshot("Order", "s", 2, *other)
@@ -192,7 +194,7 @@ def test_load_leaves_out_a_snapshot_whose_next_events_are_hidden(five: Any) -> N
     assert five.read_snapshot("A", "s", 1).json() == {"x": 1}, "it is there for who asks for it"
 
 
-def test_load_of_a_missing_stream_is_a_new_aggregate(store: Any) -> None:
+def test_load_of_a_missing_stream_returns_no_snapshot_and_no_events(store: Any) -> None:
     for source in (None, "A"):
         loaded = store.load("new", source=source)
         assert loaded.snapshot is None
@@ -234,7 +236,7 @@ def test_a_bad_snapshot_is_refused(own_store: Any, bad: tuple[Any, ...]) -> None
     assert own_store.list_snapshots() == []
 
 
-def test_a_huge_snapshot_is_refused_by_name(five: Any) -> None:
+def test_a_snapshot_over_the_size_limit_is_refused(five: Any) -> None:
     with pytest.raises(pyesdb.LimitExceeded) as caught:
         five.record_snapshot("A", "s", 1, b"x" * (5 << 20))
     assert caught.value.value > caught.value.limit

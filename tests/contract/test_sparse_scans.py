@@ -37,7 +37,7 @@ def wide(kept_store: Any) -> Any:
 
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.parametrize("case", SPARSE)
-def test_a_sparse_scan_runs_in_spans_and_finds_all_events(
+def test_a_sparse_selector_finds_all_events_over_several_scan_ranges(
     wide: Any, case: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read, "SPAN", 30)

@@ -36,7 +36,7 @@ def test_a_refusal_is_typed_and_the_store_stays_usable(store: Any) -> None:
 
 
 @pytest.mark.slow
-def test_the_largest_result_arrives(store: Any) -> None:
+def test_a_result_over_the_size_limit_is_returned_truncated(store: Any) -> None:
     store.append("a", [NewEvent("E", bytes(1_000_000)) for _ in range(3)])
     found = store.sql("SELECT e.data FROM events e, events")
     assert (found.rows, found.truncated) == ([(bytes(1_000_000),)] * 4, True)

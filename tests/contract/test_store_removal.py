@@ -87,7 +87,7 @@ def test_an_old_handle_stays_removed_when_the_id_is_taken_again(db: Any) -> None
     assert db.store("a").append("s", one()).version == 0
 
 
-def test_the_data_of_a_removed_store_is_kept_aside(db: Any, data_dir: Path) -> None:
+def test_the_files_of_a_removed_store_are_moved_and_not_deleted(db: Any, data_dir: Path) -> None:
     db.create_store("a").append("s", one("Precious"))
     # In a cluster, this is on the node that removes the store. The store's settings would name the
     # folder on its home, which may follow a moment later.
@@ -99,7 +99,7 @@ def test_the_data_of_a_removed_store_is_kept_aside(db: Any, data_dir: Path) -> N
     assert files <= kept
 
 
-def test_purge_erases_now(db: Any, data_dir: Path) -> None:
+def test_purge_erases_the_data_immediately(db: Any, data_dir: Path) -> None:
     db.create_store("a").append("s", one(data="find-me-" * 20))
     db.remove_store("a", purge=True)
     assert output_of(FIND, str(data_dir), "find-me-find-me") == ""
@@ -145,7 +145,7 @@ def test_the_system_store_takes_no_events_of_users(db: Any) -> None:
     assert db.create_store("still-works").append("s", one()).version == 0
 
 
-def test_other_stores_do_not_notice_a_removal(db: Any) -> None:
+def test_a_removal_does_not_affect_other_stores(db: Any) -> None:
     a, b = db.create_store("a"), db.create_store("b")
     a.append("s", one())
     b.append("s", one())
@@ -183,7 +183,9 @@ def test_damage_to_one_store_affects_no_other(open_db: Any, data_dir: Path) -> N
     assert again.store("good").version("s") == 5
 
 
-def test_missing_data_is_a_failure_never_a_new_empty_store(open_db: Any, data_dir: Path) -> None:
+def test_a_store_whose_files_are_missing_fails_and_is_not_recreated_empty(
+    open_db: Any, data_dir: Path
+) -> None:
     db = open_db(data_dir, durability="os")
     db.create_store("a").append("s", one())
     place = Path(db.get_store_config("a").data_dir)

@@ -155,7 +155,7 @@ NEAREST = {
 
 
 @pytest.mark.parametrize("id", NEAREST, ids=lambda id: ascii(id)[:20])
-def test_an_illegal_store_id_is_refused_and_the_nearest_proposed(
+def test_the_error_for_an_invalid_store_id_suggests_a_valid_one(
     db: Any, data_dir: Path, id: str
 ) -> None:
     before = set(data_dir.rglob("*"))
@@ -169,7 +169,7 @@ def test_an_illegal_store_id_is_refused_and_the_nearest_proposed(
     assert list(db.list_stores()) == ["default"]
 
 
-def test_a_proposed_id_is_itself_legal(db: Any) -> None:
+def test_a_suggested_store_id_is_valid(db: Any) -> None:
     import re
 
     for id in ("Tenant Acme", "1st", "_a", "con", "zoë", "A" * 80):
@@ -196,7 +196,7 @@ def test_a_store_id_is_text(db: Any, id: Any) -> None:
     ],
 )
 @pytest.mark.parametrize("id", ["../default", "NO", "a\x00", "x" * 1000])
-def test_an_illegal_id_is_never_a_path(db: Any, call: Any, id: str) -> None:
+def test_an_invalid_store_id_is_never_used_as_a_path(db: Any, call: Any, id: str) -> None:
     with pytest.raises((pyesdb.InvalidStoreId, pyesdb.StoreNotFound)):
         call(db, id)
 
@@ -221,7 +221,7 @@ def test_the_error_for_an_unknown_setting_suggests_the_nearest(
     assert "a" not in db.list_stores()
 
 
-def test_data_dir_is_refused(db: Any, tmp_path: Path) -> None:
+def test_the_data_dir_setting_cannot_be_set_for_a_store(db: Any, tmp_path: Path) -> None:
     with pytest.raises(pyesdb.InvalidConfig) as caught:
         db.create_store("a", data_dir=str(tmp_path / "elsewhere"))
     assert "data_dir" in str(caught.value)

@@ -83,7 +83,7 @@ def test_streams_without_events_count_for_the_quota(db: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_copy_of_the_past_has_the_streams_that_existed_then(db: Any, tmp_path: Any) -> None:
+def test_a_copy_up_to_a_position_has_the_streams_that_existed_then(db: Any, tmp_path: Any) -> None:
     store = db.create_store("source")
     store.set_stream_metadata("early", custom={"a": 1}, missing_ok=True)
     store.tombstone_stream("blocked", missing_ok=True)

@@ -54,7 +54,7 @@ def test_replacing_keeps_the_position_and_all_unacknowledged_events(
     assert conflict(db.store("restored"), "old") == "new"
 
 
-def test_previous_names_are_retired_until_the_subscription_is_removed(own_store: Any) -> None:
+def test_replaced_names_cannot_be_reused_until_the_subscription_is_removed(own_store: Any) -> None:
     own_store.save_subscription("second", WIDE, replaces="first")  # this store never had "first"
     assert conflict(own_store, "first") == "second"
     assert conflict(own_store, "first", replaces="second") == "second"
@@ -67,7 +67,7 @@ def test_previous_names_are_retired_until_the_subscription_is_removed(own_store:
     assert own_store.save_subscription("first", NARROW).position == 0
 
 
-def test_two_subscriptions_are_not_merged(own_store: Any) -> None:
+def test_an_existing_subscription_cannot_replace_another_one(own_store: Any) -> None:
     infos = [own_store.save_subscription(name, NARROW) for name in "ab"]
     assert conflict(own_store, "a", replaces="b") is None
     assert conflict(own_store, "c", replaces=["a", "b"]) is None

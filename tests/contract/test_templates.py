@@ -30,7 +30,9 @@ def template_events(db: Any) -> list[str]:
 # -- layers
 
 
-def test_every_layer_wins_over_those_below(open_db: Any, data_dir: Path) -> None:
+def test_store_settings_override_template_server_and_default_settings(
+    open_db: Any, data_dir: Path
+) -> None:
     config = {"max_events": 1, "max_streams": 1, "max_count": 1, "durability": "os"}
     db = open_db(data_dir, config=config)
     db.save_template("t", max_streams=2, max_count=2)
@@ -96,7 +98,7 @@ def test_a_change_reaches_open_stores_at_once(db: Any) -> None:
         assert full(store)
 
 
-def test_a_change_opens_no_file_and_reaches_closed_stores_before_their_next_command(
+def test_a_template_change_reaches_closed_stores_at_their_next_command(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db.save_template("t", max_events=1, indexed_payload=[])
@@ -183,7 +185,7 @@ def test_a_failing_store_does_not_keep_a_change_from_the_others(
 # -- removal
 
 
-def test_a_removed_template_stays_on_its_stores_and_is_refused_for_new_ones(
+def test_a_removed_template_still_applies_to_its_stores_and_is_refused_for_new_ones(
     open_db: Any, data_dir: Path
 ) -> None:
     db = open_db(data_dir, durability="os")
@@ -220,7 +222,7 @@ def test_removing_a_missing_template_is_refused(db: Any) -> None:
 
 
 @pytest.mark.parametrize("bad", ["A", "", "a b", "$t", "../t", "x" * 64, 5, None, b"t", ["t"]])
-def test_names_are_spelt_like_store_ids(db: Any, bad: Any) -> None:
+def test_template_names_follow_the_rules_for_store_ids(db: Any, bad: Any) -> None:
     for call in (db.save_template, db.remove_template):
         with pytest.raises(pyesdb.InvalidConfig):
             call(bad)
@@ -268,7 +270,7 @@ def test_returned_settings_are_a_copy(db: Any) -> None:
     assert db.get_store_config("a").tags == ("eu",)
 
 
-def test_saving_the_same_again_is_not_written(db: Any) -> None:
+def test_saving_an_unchanged_template_writes_nothing(db: Any) -> None:
     for _ in range(3):
         db.save_template("t", max_events=1, tags=["eu"])
     assert template_events(db) == ["TemplateSaved"]

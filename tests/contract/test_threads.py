@@ -73,7 +73,7 @@ def test_a_condition_is_checked_inside_the_commit(own_store: Any) -> None:
     assert sum(together(24, work)) == 1
 
 
-def test_tracking_lets_one_of_many_through(own_store: Any) -> None:
+def test_only_one_of_many_appends_with_the_same_tracking_position_succeeds(own_store: Any) -> None:
     def work(n: int) -> bool:
         try:
             own_store.append("s", one(), tracking=("source", 1))
@@ -96,7 +96,9 @@ def test_a_refusal_does_not_affect_other_calls_of_its_batch(own_store: Any) -> N
     assert sorted(r.position for r in results if r) == list(range(1, 21))
 
 
-def test_one_command_id_with_many_contents_has_one_success(own_store: Any) -> None:
+def test_only_one_of_many_appends_with_one_command_id_and_different_contents_succeeds(
+    own_store: Any,
+) -> None:
     command = uuid4()
 
     def work(n: int) -> Any:

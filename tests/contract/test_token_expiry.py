@@ -67,7 +67,7 @@ def test_a_lifetime_counts_from_now(tokens: Tokens, lifetime: Any) -> None:
 @pytest.mark.parametrize(
     "time", [LATER.astimezone(timezone(timedelta(hours=-7))), datetime.max.replace(tzinfo=UTC)]
 )
-def test_a_time_is_kept_exactly(tokens: Tokens, time: datetime) -> None:
+def test_an_expiry_time_is_stored_exactly(tokens: Tokens, time: datetime) -> None:
     tokens.add(time)
     assert (tokens.expires(), tokens.expires().utcoffset()) == (time, timedelta(0))
 
@@ -83,7 +83,7 @@ def test_a_rotation_keeps_the_expiry_unless_it_sets_another(tokens: Tokens) -> N
     assert tokens.expires() == LATER
 
 
-def test_a_name_that_is_added_again_has_no_previous_expiry(tokens: Tokens) -> None:
+def test_a_token_that_is_removed_and_added_again_loses_its_previous_expiry(tokens: Tokens) -> None:
     tokens.add(LATER)
     tokens.call("remove_token", "shop")
     tokens.add(None)

@@ -48,7 +48,7 @@ def test_append_many_carries_a_token(store: Any) -> None:
     assert store.append_many([Append("b", one())]).token > before
 
 
-def test_at_least_takes_a_token_or_a_position(store: Any) -> None:
+def test_the_at_least_argument_takes_a_token_or_a_position(store: Any) -> None:
     result = store.append("s", one())
     for mark in (result.token, result.position, Token.parse(str(result.token))):
         assert len(store.read("s", at_least=mark).to_list()) == 1
@@ -95,7 +95,7 @@ def test_a_token_that_is_not_a_string_raises_a_typed_error(kind: Any, bad: Any) 
 
 
 @pytest.mark.parametrize("bad", ["1-1", True, -1, 1.5])
-def test_at_least_refuses_other_types(store: Any, bad: Any) -> None:
+def test_the_at_least_argument_refuses_other_types(store: Any, bad: Any) -> None:
     store.append("s", one())
     with pytest.raises(pyesdb.RequestError) as caught:
         store.read("s", at_least=bad)

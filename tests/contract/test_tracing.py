@@ -64,7 +64,9 @@ def test_one_trace_leads_from_the_request_to_the_read_model(
         assert served == {tuple(path[:2]), tuple(path[:4])}
 
 
-def test_calls_are_spans_and_store_nothing_by_default(db: Any, face: Any, traces: Traces) -> None:
+def test_calls_create_spans_and_store_no_traceparent_by_default(
+    db: Any, face: Any, traces: Traces
+) -> None:
     with traces.span() as request:
         store = db.create_store("shop")
         store.append("s", NewEvent("E"))
@@ -106,7 +108,7 @@ def test_a_retry_under_another_span_is_a_duplicate(db: Any, shop: Any, traces: T
     assert shop.verify().ok
 
 
-def test_a_retry_after_a_redaction_brings_nothing_back(db: Any) -> None:
+def test_a_retry_does_not_restore_redacted_values(db: Any) -> None:
     shop = db.create_store("shop", record_traceparent=True, allow_redaction=True)
     for stream, metadata in {"a": None, "b": {"traceparent": "***"}}.items():
         event = NewEvent("E", {"name": "Ada"}, id=uuid4())
@@ -115,7 +117,7 @@ def test_a_retry_after_a_redaction_brings_nothing_back(db: Any) -> None:
         assert shop.append(stream, event).duplicate
 
 
-def test_a_traceparent_replaces_no_value_and_exceeds_no_limit(db: Any) -> None:
+def test_a_traceparent_is_not_added_if_one_exists_or_the_event_would_be_too_large(db: Any) -> None:
     shop = db.create_store("shop", record_traceparent=True, max_event_bytes=200)
     shop.append("s", NewEvent("E", metadata={"traceparent": PARENT}))
     shop.append("s", NewEvent("E", bytes(160)))

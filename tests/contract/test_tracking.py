@@ -50,7 +50,7 @@ def test_a_refused_append_does_not_move_tracking(store: Any) -> None:
     assert store.append("s", one(), tracking=("orders", 2)).version == 1
 
 
-def test_append_many_tracks_once_for_all(store: Any) -> None:
+def test_append_many_records_one_tracking_position_for_all_its_appends(store: Any) -> None:
     both = [Append("a", one()), Append("b", one())]
     store.append_many(both, tracking=("orders", 3))
     assert store.tracked("orders") == 3

@@ -44,7 +44,7 @@ PLACED = OBJECTS["dataclass"]
 
 
 @pytest.mark.parametrize("kind", OBJECTS)
-def test_an_object_comes_back_equal(shop: Any, kind: str) -> None:
+def test_an_appended_object_is_read_back_equal(shop: Any, kind: str) -> None:
     stored = OBJECTS[kind]
     shop.append("order-1", stored)
     event = shop.read("order-1").first()
@@ -76,11 +76,11 @@ def test_one_call_mixes_objects_and_new_events_in_order(shop: Any) -> None:
     assert [event.body for event in events] == [PLACED, None, OrderPaid("card")]
 
 
-def test_a_model_that_is_iterable_is_one_event(shop: Any) -> None:
+def test_an_iterable_model_is_appended_as_one_event(shop: Any) -> None:
     assert shop.append("order-1", OrderRated(stars=1)).count == 1
 
 
-def test_every_read_returns_bodies(shop: Any) -> None:
+def test_every_kind_of_read_returns_decoded_bodies(shop: Any) -> None:
     shop.append("order-1", [PLACED, OrderPaid("card")])
     paid = select.event_type("OrderPaid")
     for events in (
@@ -95,7 +95,7 @@ def test_every_read_returns_bodies(shop: Any) -> None:
         assert follower.get(timeout=60).body == OrderPaid("card")
 
 
-def test_consumers_get_bodies(shop: Any) -> None:
+def test_consumers_get_decoded_bodies(shop: Any) -> None:
     shop.append("order-1", [PLACED, OrderPaid("card")])
     shop.save_subscription("billing", select.event_type("OrderPaid"), max_retries=1)
     with shop.consume("billing") as consumer:
@@ -118,7 +118,9 @@ def test_append_many_takes_objects(shop: Any) -> None:
     assert [event.body for event in shop.read_all()] == [PLACED, OrderPaid("card"), None]
 
 
-def test_a_new_event_made_of_an_object_gets_its_version_and_keeps_its_metadata(paid: Any) -> None:
+def test_a_new_event_with_an_object_as_data_gets_its_schema_version_and_keeps_metadata(
+    paid: Any,
+) -> None:
     paid.append(
         "s", NewEvent("Paid", Renamed(5, "EUR"), tags=["a"], metadata={"correlation_id": "c"})
     )
@@ -128,7 +130,7 @@ def test_a_new_event_made_of_an_object_gets_its_version_and_keeps_its_metadata(p
     assert dict(event.metadata) == {"correlation_id": "c", "schema_version": 3}
 
 
-def test_the_cause_of_a_typed_event_is_stored_with_its_version(paid: Any) -> None:
+def test_caused_by_keeps_the_schema_version_of_a_typed_event(paid: Any) -> None:
     paid.append("s", NewEvent("Cause"))
     cause = paid.read("s").first()
     paid.append("s", NewEvent("Paid", Renamed(5, "EUR")).caused_by(cause))
@@ -212,7 +214,7 @@ def test_an_upcaster_that_forgets_to_return_is_named(db: Any, own_store: Any) ->
         _ = of_types(db, own_store, types).read("s").first().body
 
 
-def test_an_event_of_newer_code_is_refused_not_guessed(own_store: Any, paid: Any) -> None:
+def test_an_event_with_a_newer_schema_version_raises_an_error(own_store: Any, paid: Any) -> None:
     data = {"cents": 5, "currency": "EUR", "fee": 1}
     own_store.append("s", NewEvent("Paid", data, metadata={"schema_version": 4}))
     with pytest.raises(pyesdb.InvalidEvent, match="newer code wrote it") as caught:
@@ -290,14 +292,14 @@ UNCLEAR: dict[str, tuple[NewEvent, str]] = {
 
 
 @pytest.mark.parametrize("case", UNCLEAR)
-def test_a_new_event_of_unclear_version_is_refused(paid: Any, case: str) -> None:
+def test_a_new_event_with_an_ambiguous_schema_version_is_refused(paid: Any, case: str) -> None:
     event, said = UNCLEAR[case]
     with pytest.raises(pyesdb.InvalidEvent, match=said):
         paid.append("s", event)
     assert everything(paid) == []
 
 
-def test_only_a_top_level_schema_version_counts(own_store: Any, paid: Any) -> None:
+def test_a_nested_schema_version_in_metadata_is_ignored(own_store: Any, paid: Any) -> None:
     inside = NewEvent("Paid", {"amount": 2}, metadata={"copied": {"schema_version": 3}})
     with pytest.raises(pyesdb.InvalidEvent, match="has no schema_version"):
         paid.append("s", inside)
@@ -361,7 +363,7 @@ def test_other_objects_under_the_same_command_id_are_a_mismatch(shop: Any) -> No
 # --- copies
 
 
-def test_an_event_with_types_equals_the_same_without(own_store: Any, shop: Any) -> None:
+def test_a_typed_event_equals_the_same_event_read_without_types(own_store: Any, shop: Any) -> None:
     shop.append("s", OrderPaid("card"))
     typed, plain = shop.read("s").first(), own_store.read("s").first()
     assert typed == plain
@@ -382,7 +384,9 @@ def test_a_copy_of_an_event_has_its_body(paid: Any, own_store: Any, copied: Any)
     assert copied(twin).body == Renamed(700, "CHF")
 
 
-def test_an_event_whose_types_cannot_be_pickled_is_pickled_without(db: Any, own_store: Any) -> None:
+def test_an_event_is_pickled_without_its_types_if_they_cannot_be_pickled(
+    db: Any, own_store: Any
+) -> None:
     types = EventTypes()
     types.add(Renamed, name="Paid", version=2)
     types.upcast("Paid", from_version=1)(lambda data: {"cents": 1, "currency": "CHF"})
@@ -421,7 +425,9 @@ def test_bodies_can_be_read_in_another_process(paid: Any, own_store: Any) -> Non
     assert output_of(code, event) == "Renamed(cents=700, currency='CHF')"
 
 
-def test_types_belong_to_the_handle_not_to_the_store(db: Any, own_store: Any, shop: Any) -> None:
+def test_event_types_are_fixed_per_handle_when_it_is_created(
+    db: Any, own_store: Any, shop: Any
+) -> None:
     late = shop_types()
     handle = of_types(db, own_store, late)
     late.add(Stranger)
@@ -432,7 +438,7 @@ def test_types_belong_to_the_handle_not_to_the_store(db: Any, own_store: Any, sh
     assert [event.body for event in of_types(db, own_store, late).read("s")] == [Stranger(1)]
 
 
-def test_pydantic_reads_names_and_aliases(own_store: Any, shop: Any) -> None:
+def test_pydantic_models_are_decoded_by_field_name_or_alias(own_store: Any, shop: Any) -> None:
     own_store.append("s", [
         NewEvent("OrderRated", {"stars": 2}), NewEvent("OrderRated", {"numberOfStars": 3}),
     ])  # fmt: skip

@@ -213,7 +213,7 @@ def test_durability_applies_from_the_next_commit(data_dir: Path) -> None:
             assert versions(store.read("s")) == list(range(n + 1))
 
 
-def test_the_timeout_is_the_deadline_of_the_next_call(data_dir: Path) -> None:
+def test_a_changed_timeout_applies_to_the_next_call(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.create_store("a")
         store.append("s", one())
@@ -351,7 +351,9 @@ def test_two_processes_change_different_settings(data_dir: Path) -> None:
         assert say("store.append('s', one())") == "LimitExceeded"
 
 
-def test_the_last_of_concurrent_updates_freezes_and_thaws_wins(data_dir: Path) -> None:
+def test_concurrent_updates_freezes_and_thaws_end_in_the_state_of_the_last_one(
+    data_dir: Path,
+) -> None:
     with pyesdb.open(data_dir, durability="os") as db, ThreadPoolExecutor(6) as pool:
         store = db.create_store("a")
         store.append("s", one())

@@ -42,7 +42,7 @@ def test_store_stats_equal_the_stats_of_the_store_handle(db: Any) -> None:
         db.store_stats("never")
 
 
-def test_verify_adds_no_entry(store: Any) -> None:
+def test_verify_writes_nothing(store: Any) -> None:
     first = store.verify()
     assert store.verify() == first
 

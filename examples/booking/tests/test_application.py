@@ -47,7 +47,9 @@ def pay(hall: TestClient, customer: str) -> None:
     hall.post("/payments", json=webhook).raise_for_status()
 
 
-def test_a_paid_place_is_kept(bern: TestClient, pyesdb_clock: FrozenClock, capsys: Output) -> None:
+def test_a_paid_place_stays_booked_after_the_payment_deadline(
+    bern: TestClient, pyesdb_clock: FrozenClock, capsys: Output
+) -> None:
     ada = register(bern, "ada")
     assert book(bern, ada) == "reserved"
     pay(bern, ada)
@@ -59,7 +61,7 @@ def test_a_paid_place_is_kept(bern: TestClient, pyesdb_clock: FrozenClock, capsy
     assert capsys.readouterr().out.count("Thank you") == 1
 
 
-def test_an_unpaid_place_is_passed_on_and_a_late_payment_refunded(
+def test_an_unpaid_place_goes_to_the_next_customer_and_a_late_payment_is_refunded(
     bern: TestClient, pyesdb_clock: FrozenClock, capsys: Output
 ) -> None:
     ada, bob = register(bern, "ada"), register(bern, "bob")
@@ -83,7 +85,7 @@ def test_an_erased_customer_gets_no_mail(bern: TestClient, capsys: Output) -> No
     assert book(bern, ada) == "The customer is not registered."
 
 
-def test_a_hall_that_opens_again_has_no_courses(bern: TestClient) -> None:
+def test_a_hall_that_is_deleted_and_created_again_has_no_courses(bern: TestClient) -> None:
     worker.run_until_idle()
     for method in "DELETE", "DELETE", "PUT":
         bern.request(method, "http://testserver/halls/bern").raise_for_status()
@@ -91,7 +93,7 @@ def test_a_hall_that_opens_again_has_no_courses(bern: TestClient) -> None:
     assert bern.get("/places").json() == {}
 
 
-def test_an_erased_customers_payment_stays_without_the_name(bern: TestClient) -> None:
+def test_erasing_a_customer_keeps_the_payment_and_redacts_the_payer(bern: TestClient) -> None:
     ada = register(bern, "ada")
     book(bern, ada)
     pay(bern, ada)

@@ -29,7 +29,7 @@ def test_a_course_must_be_scheduled_first() -> None:
     given(courses).when(pay("ada", "payment-1")).raises(Refused, match="not scheduled")
 
 
-def test_the_places_fill_up_and_then_the_waiting_list() -> None:
+def test_bookings_fill_the_places_first_and_then_the_waiting_list() -> None:
     given(courses, SCHEDULED).when(book("ada")).then(ADA_RESERVED)
     given(courses, SCHEDULED, ADA_RESERVED, ADA_PAID).when(book("bob")).then(BOB_WAITS)
     full = given(courses, SCHEDULED, ADA_RESERVED, BOB_WAITS, EVE_WAITS)
@@ -57,11 +57,11 @@ def test_an_unpaid_place_goes_to_the_first_on_the_waiting_list() -> None:
     full.when(release("ada")).then(ADA_RELEASED, PlaceReserved("lead", "bob"))
 
 
-def test_a_paid_place_is_kept() -> None:
+def test_releasing_a_paid_place_does_nothing() -> None:
     given(courses, SCHEDULED, ADA_RESERVED, ADA_PAID).when(release("ada")).then_nothing()
 
 
-def test_a_release_is_final() -> None:
+def test_a_released_place_cannot_be_booked_or_released_again() -> None:
     released = SCHEDULED, ADA_RESERVED, ADA_RELEASED
     given(courses, *released).when(release("ada")).then_nothing()
     given(courses, *released).when(book("ada")).raises(Refused, match="run out")

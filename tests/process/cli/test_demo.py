@@ -170,13 +170,17 @@ def test_a_mismatch_is_reported_and_exits_1(
     assert "MISMATCH" in told.out
 
 
-def test_departures_before_a_moment_are_compared(ran: Ran, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_demo_fails_if_the_departures_before_a_given_time_do_not_match(
+    ran: Ran, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(independent_count, "count_departures_before", lambda *_: Counter())
     monkeypatch.setattr(story, "STEPS", (load_a_year.count_everything, look_back.world_as_of))
     assert [step["ok"] for step in steps(ran.data, ran.sample, code=1)] == [True, False, False]
 
 
-def test_an_event_too_many_is_a_mismatch(ran: Ran, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_extra_event_is_reported_as_a_mismatch(
+    ran: Ran, monkeypatch: pytest.MonkeyPatch
+) -> None:
     copy = ran.data.with_name("copy")
     shutil.copytree(ran.data, copy)
     with pyesdb.open(copy) as db:
@@ -187,7 +191,7 @@ def test_an_event_too_many_is_a_mismatch(ran: Ran, monkeypatch: pytest.MonkeyPat
     assert "UA" in found[0]["wrong"]
 
 
-def test_an_event_too_few_is_a_mismatch(
+def test_a_missing_event_is_reported_as_a_mismatch(
     sample: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The loaders are not started again after the kill."""
@@ -240,7 +244,7 @@ def test_without_a_directory_no_files_remain(
     assert "MISMATCH" not in answer.out
 
 
-def test_keep_keeps_the_directory(
+def test_the_keep_option_keeps_the_directory(
     sample: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
@@ -266,7 +270,7 @@ def test_a_directory_with_foreign_files_is_left_alone(shell: Shell, sample: Path
     assert len(shell("read", "--all", "--json").lines) == 1
 
 
-def test_the_demo_of_another_source_is_left_alone(ran: Ran, tmp_path: Path) -> None:
+def test_a_demo_directory_from_another_source_is_refused(ran: Ran, tmp_path: Path) -> None:
     other = tmp_path / "other.csv"
     other.write_bytes(b"".join(ran.sample.read_bytes().splitlines(keepends=True)[:50]))
     assert "another directory" in Shell(ran.data)("demo", "--source", str(other), code=2).err

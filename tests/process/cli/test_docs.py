@@ -74,7 +74,7 @@ def test_the_blocks_of_a_page_print_the_documented_output(
         assert re.fullmatch(pattern(expected), printed, re.DOTALL), f"{block}\nprinted:\n{printed}"
 
 
-def test_every_command_is_shown(tmp_path: Path) -> None:
+def test_every_command_appears_in_a_documented_example(tmp_path: Path) -> None:
     """A command that no executed block runs is one that nobody has seen work here."""
     from pyesdb.cli import main
     from tests.support.cli.command_tree import commands

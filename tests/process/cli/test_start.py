@@ -70,7 +70,7 @@ def imported(folder: Path, package: str = "") -> set[str]:
     ],
     ids=["help", "append", "script"],
 )
-def test_a_quick_program_imports_few_modules(
+def test_a_short_program_imports_few_modules(
     program: str, words: list[str], modules_max: int, unwanted: tuple[str, ...], tmp_path: Path
 ) -> None:
     """Each module of the package costs a start about half a millisecond."""
@@ -89,7 +89,7 @@ def test_a_quick_program_imports_few_modules(
     ],
     ids=["own process", "application", "embedded"],
 )
-def test_only_a_process_without_an_application_skips_its_last_collections(
+def test_garbage_collection_is_frozen_only_in_a_process_without_an_application(
     program: str, words: list[str], is_frozen: bool, tmp_path: Path
 ) -> None:
     (tmp_path / "shop.py").write_text(
@@ -110,7 +110,7 @@ def test_only_a_process_without_an_application_skips_its_last_collections(
     assert run(tmp_path, dedent(report) + program, *words).endswith(f"True {is_frozen}\n")
 
 
-def test_the_help_lists_the_commands_as_they_describe_themselves() -> None:
+def test_the_command_table_matches_the_help_of_each_command() -> None:
     assert [command.name for command in main.commands.values()] == list(command_table.TABLE)
     context, lists = click.Context(main), list[str]()
     for group in main, click.Group(commands=dict(main.commands)):
@@ -222,7 +222,7 @@ def test_a_worker_imports_no_module_of_the_package_after_its_start(tmp_path: Pat
 
 @pytest.mark.slow
 @pytest.mark.skipif(find_spec("resource") is None, reason="needs a limit of descriptors")
-def test_a_late_import_without_descriptors_raises_unavailable_and_works_later(
+def test_a_lazy_import_without_free_descriptors_raises_unavailable_and_works_later(
     tmp_path: Path,
 ) -> None:
     program = """
@@ -247,7 +247,7 @@ def test_a_late_import_without_descriptors_raises_unavailable_and_works_later(
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
-def test_a_fork_waits_for_a_late_import(tmp_path: Path) -> None:
+def test_a_fork_waits_for_a_lazy_import(tmp_path: Path) -> None:
     program = """
         import os, sys, threading, pyesdb
         is_importing, is_forking = threading.Event(), threading.Event()
@@ -273,7 +273,7 @@ def test_a_fork_waits_for_a_late_import(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_late_import_works_at_exit(tmp_path: Path) -> None:
+def test_a_lazy_import_works_at_exit(tmp_path: Path) -> None:
     program = """
         import atexit, pyesdb
         db = pyesdb.open("data")

@@ -35,7 +35,7 @@ def at_a_terminal(*words: str, keys: str) -> tuple[int, str]:
         os.close(terminal)
 
 
-def test_a_person_is_asked_before_a_store_is_erased(shell: Shell) -> None:
+def test_a_terminal_prompts_for_confirmation_before_a_store_is_erased(shell: Shell) -> None:
     shell("store", "create", "acme", "--durability", "os")
     words = ("store", "remove", "acme", "--purge", "--data", str(shell.data))
     code, text = at_a_terminal(*words, keys="n\n")
@@ -132,7 +132,7 @@ def test_a_pipe_gets_a_plain_table(capsys: pytest.CaptureFixture[str]) -> None:
     ]
 
 
-def test_settings_are_spelled_as_they_are_given() -> None:
+def test_settings_are_printed_in_the_form_that_options_accept() -> None:
     spelled = [formats.setting("max_age", 2592000.0), formats.setting("timeout", 1.5)]
     assert spelled == ["30d", "1.5s"]
     assert formats.setting("max_events", None) == "none"

@@ -186,7 +186,7 @@ def leaves(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[str]:
         yield " ".join(path)
 
 
-def test_every_command_is_listed_here() -> None:
+def test_these_tests_cover_every_command() -> None:
     listed = [*LINES, *ELSEWHERE]
     for command in {*leaves(main), *ANSWERS}:
         assert any(f"{line} ".startswith(f"{command} ") for line in listed), command
@@ -213,7 +213,7 @@ def test_commands_for_files_refuse_the_server_of_the_environment(
     assert (answer.code, "PYESDB_URL names a server" in answer.err) == (2, True)
 
 
-def test_targets_have_an_order_of_precedence(
+def test_options_take_precedence_over_the_url_and_data_dir_variables(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, server: Serving
 ) -> None:
     for name in ("one", "two"):

@@ -89,7 +89,9 @@ def test_a_template_is_saved_used_and_removed(
     assert "trial" not in db.templates()
 
 
-def test_only_administrators_administer(server: HttpServer, db: pyesdb.Database) -> None:
+def test_admin_pages_refuse_a_token_without_the_admin_right(
+    server: HttpServer, db: pyesdb.Database
+) -> None:
     token = operations.add_token(db, "manager", stores=["*"], may=["manage"])
     db.save_template("kept")
     before = operations.tokens(db), db.templates()
@@ -124,7 +126,7 @@ def test_the_reference_has_every_route(admin: Browser) -> None:
 
 
 @pytest.mark.slow
-def test_the_api_understands_each_curl_line(tmp_path: Path) -> None:
+def test_each_curl_example_is_a_valid_api_request(tmp_path: Path) -> None:
     """An example may name something that does not exist, but it must be a valid request."""
     with http_server(tmp_path) as server, browser(server.port, server.token) as admin:
         refused: list[str] = []

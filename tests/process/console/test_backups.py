@@ -40,7 +40,9 @@ def test_without_a_bucket_the_tab_names_the_setting(admin: Browser, store: pyesd
     assert "Restore…" not in page.text
 
 
-def test_the_first_time_shown_restores_a_deleted_stream(site: Site, operator: Browser) -> None:
+def test_restoring_to_the_earliest_listed_time_brings_back_a_deleted_stream(
+    site: Site, operator: Browser
+) -> None:
     site.write("acme", "second")
     site.db.store("acme").delete_stream("first")
     page = operator.get(TAB)
@@ -51,7 +53,7 @@ def test_the_first_time_shown_restores_a_deleted_stream(site: Site, operator: Br
     assert texts_in(site.db.store("acme")) == ["second"]
 
 
-def test_workers_do_not_repeat_the_deadlines_of_a_restored_store(
+def test_a_restored_store_is_frozen_so_that_workers_do_not_repeat_delayed_events(
     site: Site, operator: Browser
 ) -> None:
     charged: list[str] = []
@@ -68,7 +70,7 @@ def test_workers_do_not_repeat_the_deadlines_of_a_restored_store(
     assert {"acme-before", "acme-copy"} < set(site.db.list_stores())
 
 
-def test_wrong_values_restore_nothing(site: Site, operator: Browser) -> None:
+def test_invalid_form_values_restore_nothing(site: Site, operator: Browser) -> None:
     for values, cause in (
         ({"at": "yesterday"}, "Invalid time"),
         ({"at": "1402"}, "Invalid time"),
@@ -93,7 +95,7 @@ def test_a_restore_warns_of_a_later_redaction(site: Site, operator: Browser) -> 
     assert "Redact them again" in page.one(".sheet").one(".banner").text
 
 
-def test_a_gap_splits_the_window(site: Site, operator: Browser) -> None:
+def test_a_gap_splits_the_backup_window_in_two(site: Site, operator: Browser) -> None:
     site.write("acme", "second", ship=False)
     journal.clear(site.data / "stores" / "acme")
     site.write("acme", "third")
@@ -134,7 +136,7 @@ def test_the_metrics_show_the_lag(site: Site, port: int) -> None:
     assert {"pyesdb_backup_lag_seconds 10.0", "pyesdb_backup_failing 1.0"} <= set(lines)
 
 
-def test_a_tenant_sees_its_window_but_not_the_bucket(site: Site, port: int) -> None:
+def test_a_tenant_sees_its_backup_window_but_not_the_bucket(site: Site, port: int) -> None:
     with browser(port, operations.add_token(site.db, "a", stores=["acme"], may=["manage"])) as user:
         page = user.get(TAB)
         assert page.all("#window")
@@ -165,14 +167,14 @@ def test_an_erasure_names_the_previous_bucket(site: Site, operator: Browser) -> 
     assert f"backup erase acme --from {former}" in page.one(".sheet").one(".banner").text
 
 
-def test_pages_warn_of_a_shrinking_window(site: Site, operator: Browser) -> None:
+def test_pages_warn_that_the_backup_window_will_shrink(site: Site, operator: Browser) -> None:
     site.shipper.close()
     operations.ship(site.db, site.url, window=3)
     for address in "/", "/server", TAB:
         assert "window shrinks to 3s" in operator.get(address).one(".attention").text
 
 
-def test_pages_and_metrics_turn_red_without_a_shipper(
+def test_pages_and_metrics_report_a_failure_when_no_shipper_runs(
     site: Site, operator: Browser, port: int
 ) -> None:
     site.shipper.close()
@@ -187,7 +189,7 @@ def test_pages_and_metrics_turn_red_without_a_shipper(
 
 
 @pytest.mark.slow
-def test_each_form_reads_a_time_as_it_was_meant(site: Site, operator: Browser) -> None:
+def test_each_form_parses_time_formats_correctly(site: Site, operator: Browser) -> None:
     """The times are before the window, and have passed, so the refusals show how each was read."""
     table = spelled_times.WITH_ZONE | spelled_times.WITHOUT_ZONE | spelled_times.REFUSED
     for text, right in table.items():

@@ -172,7 +172,7 @@ def test_the_console_works_without_javascript(
         visit(user, server.token, db, "no-scripts", axe=False)  # axe-core is a script, too
 
 
-def test_the_console_works_on_a_dark_phone_under_a_prefix(
+def test_the_console_works_on_a_phone_in_dark_mode_under_a_path_prefix(
     browser: Browser, server: HttpServer, db: pyesdb.Database
 ) -> None:
     class Proxy(BaseHTTPRequestHandler):
@@ -245,7 +245,7 @@ def test_a_lost_connection_is_shown_and_resumed(user: Tab, store: pyesdb.Store) 
     user.faults[:] = [fault for fault in user.faults if "ERR_CONNECTION_RESET" not in fault]
 
 
-def test_a_live_update_spares_an_open_form(
+def test_a_live_update_does_not_close_an_open_form(
     user: Tab, db: pyesdb.Database, store: pyesdb.Store
 ) -> None:
     user.open(f"/stores/{store.id}")
@@ -392,7 +392,7 @@ def test_every_page_is_accessible_and_fits_the_window(
     assert not found, "\n".join(found)
 
 
-def test_a_tab_notices_faults(user: Tab) -> None:
+def test_the_test_browser_detects_script_errors_and_policy_violations(user: Tab) -> None:
     """The other tests rely on this."""
     user.open("/trash")
     user.page.evaluate("""() => {
@@ -482,7 +482,7 @@ def other_port(root: str, store: pyesdb.Store, tmp_path: Path) -> Iterator[int]:
         yield port
 
 
-def test_a_page_of_another_origin_changes_nothing(
+def test_a_page_of_another_origin_cannot_change_data(
     user: Tab, db: pyesdb.Database, store: pyesdb.Store, other_port: int
 ) -> None:
     """Another port is the same site, so the browser sends the session's cookie."""

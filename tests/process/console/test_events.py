@@ -48,7 +48,9 @@ def test_a_created_store_is_listed_with_its_statistics(admin: Browser, db: pyesd
     assert [row.one("a").text for row in page.all("[data-row]")] == ["shop-b", "shop-a"]
 
 
-def test_an_append_keeps_its_text_and_is_stored_once(admin: Browser, store: pyesdb.Store) -> None:
+def test_the_append_form_keeps_the_json_text_and_stores_the_event_once(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     data = '{"price": 1.10,\n "big": 12345678901234567890123}'
     form = admin.get(f"/stores/{store.id}/append")
     values = {"stream": "a/b #1?", "type": "T", "tags": "x y\r\nz", "metadata": '{"m": 2.50}'}
@@ -65,7 +67,9 @@ def test_an_append_keeps_its_text_and_is_stored_once(admin: Browser, store: pyes
     assert [event.data for event in store.read("a/b #1?")] == [data.encode()] * 2
 
 
-def test_an_append_takes_a_byte_order_mark_and_null(admin: Browser, store: pyesdb.Store) -> None:
+def test_the_append_form_accepts_a_byte_order_mark_and_null(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     values = {"stream": "s", "type": "T", "data": '\ufeff"a\u2028b"', "metadata": "\ufeffnull"}
     admin.act(f"/stores/{store.id}/append", **values)
     assert [(event.json(), event.metadata) for event in store.read("s")] == [("a\u2028b", {})]
@@ -147,7 +151,7 @@ def test_data_is_never_sent_as_html(admin: Browser, store: pyesdb.Store, more: d
     assert answer.headers["x-content-type-options"] == "nosniff"
 
 
-def test_large_events_make_small_pages(admin: Browser, store: pyesdb.Store) -> None:
+def test_pages_stay_small_for_large_events(admin: Browser, store: pyesdb.Store) -> None:
     store.append("s", NewEvent("Big", {"id": 7, "text": "x" * 1_000_000}))
     store.append("s", NewEvent("Bytes", bytes(range(256)) * 1000))
     page = admin.get(f"/stores/{store.id}", event=1)
@@ -185,7 +189,9 @@ def test_an_error_replaces_only_its_part_of_the_page(admin: Browser, store: pyes
         assert [each.text for each in page.one(".types").all(".n")] == ["2", "1", "1"]
 
 
-def test_odd_parameters_get_a_page(admin: Browser, store: pyesdb.Store) -> None:
+def test_extreme_parameter_values_cause_no_internal_error(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     ends = [datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=UTC)]
     store.append("s", [NewEvent("T", time=time) for time in ends])
     admin.submit(admin.get("/").one("#preferences"), zone="America/New_York")
@@ -208,7 +214,9 @@ def test_odd_parameters_get_a_page(admin: Browser, store: pyesdb.Store) -> None:
                 assert not [error for error in page.errors if error.endswith("internal")]
 
 
-def test_lists_page_by_key_and_as_of_shows_the_past(admin: Browser, store: pyesdb.Store) -> None:
+def test_lists_are_paginated_by_key_and_as_of_shows_an_earlier_state(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     store.append("long", [NewEvent("T") for _ in range(60)])
     between = store.read("long").to_list()[-1].created
     store.append_many([pyesdb.Append(f"s-{n:02}", NewEvent("U")) for n in range(55)])
@@ -310,7 +318,9 @@ def test_a_poll_waits_for_the_next_event(admin: Browser, store: pyesdb.Store) ->
     assert "data-live-url" not in admin.get(page.link("Live")).one("main").attributes
 
 
-def test_go_to_finds_stores_streams_and_positions(admin: Browser, store: pyesdb.Store) -> None:
+def test_the_go_to_search_finds_stores_streams_and_positions(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     flights(store)
 
     def places(text: str, inside: str = "") -> Element:
@@ -352,7 +362,7 @@ def snippets(page: Page) -> dict[str, str]:
 
 
 @pytest.mark.slow
-def test_the_code_of_an_empty_store_appends(
+def test_the_code_samples_for_an_empty_store_append_an_event(
     admin: Browser, server: HttpServer, store: pyesdb.Store
 ) -> None:
     program("curl")
@@ -373,7 +383,7 @@ def test_the_code_of_an_empty_store_appends(
         ("/stream", {"name": "plane-1", "q": "type:Arrived"}, {"Arrived"}, 3),
     ],
 )
-def test_copied_code_reads_the_same_events(
+def test_copy_as_code_produces_programs_that_read_the_same_events(
     admin: Browser,
     server: HttpServer,
     store: pyesdb.Store,

@@ -22,7 +22,7 @@ def is_logged_in(user: Browser) -> bool:
     return user.get("/").response.url.path == "/"
 
 
-def test_a_login_leads_back_to_the_page_that_needed_it(server: HttpServer) -> None:
+def test_a_login_redirects_to_the_page_that_was_requested(server: HttpServer) -> None:
     with browser(server.port) as user:
         form = user.get("/stores/default/streams", q="a/b")
         assert form.response.url.path == "/login"
@@ -51,7 +51,9 @@ def test_a_login_never_leads_to_another_site(server: HttpServer, target: str) ->
 
 
 @pytest.mark.parametrize(("sent", "root"), [("/a/b/", "/a/b"), ("//other.example", ""), ("a", "")])
-def test_a_proxy_names_the_prefix_that_it_removed(admin: Browser, sent: str, root: str) -> None:
+def test_links_use_the_prefix_from_the_x_forwarded_prefix_header(
+    admin: Browser, sent: str, root: str
+) -> None:
     admin.client.headers["x-forwarded-prefix"] = sent
     page = admin.get("/stores/default/streams")
     assert page.link("Events") == f"{root}/stores/default"
@@ -93,7 +95,7 @@ def test_a_session_ends_with_its_token(server: HttpServer, db: pyesdb.Database) 
         assert not user.client.cookies
 
 
-def test_a_logout_ends_the_copies_of_its_cookie_and_no_other_session(
+def test_a_logout_invalidates_copies_of_its_cookie_but_no_other_session(
     server: HttpServer, admin: Browser, store: pyesdb.Store
 ) -> None:
     with browser(server.port, server.token) as user, browser(server.port) as copy:
@@ -108,7 +110,7 @@ def test_a_logout_ends_the_copies_of_its_cookie_and_no_other_session(
         assert user.act("/login", token=server.token).all(".app")
 
 
-def test_the_cookie_opens_only_the_console(admin: Browser) -> None:
+def test_the_session_cookie_does_not_authorize_the_api_or_the_metrics(admin: Browser) -> None:
     assert admin.client.get("/metrics").status_code == 401
     assert admin.client.get("/api/v1/").status_code == 401
 
@@ -166,7 +168,7 @@ def test_a_path_never_becomes_a_link_to_another_host(admin: Browser) -> None:
     assert [link["href"] for link in page.all("a") if link["href"].startswith("//")] == []
 
 
-def test_a_get_changes_nothing(admin: Browser, store: pyesdb.Store) -> None:
+def test_a_get_request_changes_nothing(admin: Browser, store: pyesdb.Store) -> None:
     admin.get(f"/stores/{store.id}/append", stream="s", type="T", idempotency_key="k")
     admin.get("/logout")
     assert store.stats().events == 0
@@ -174,7 +176,9 @@ def test_a_get_changes_nothing(admin: Browser, store: pyesdb.Store) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/login", "/missing", "/stores/missing"])
-def test_every_page_has_the_policy_and_obeys_it(admin: Browser, path: str) -> None:
+def test_every_page_sends_the_content_security_policy_and_complies_with_it(
+    admin: Browser, path: str
+) -> None:
     page = admin.get(path)
     headers = page.response.headers
     assert headers["content-security-policy"].startswith("default-src 'none'; script-src 'self';")
@@ -215,7 +219,7 @@ def test_a_reader_gets_no_controls_and_its_forms_are_refused(
     until(lambda: any(event.stream == "$refused-reader" for event in db.audit()))
 
 
-def test_a_tenant_sees_nothing_of_another(
+def test_a_tenant_sees_no_data_of_another_tenant(
     server: HttpServer, db: pyesdb.Database, store: pyesdb.Store
 ) -> None:
     other = db.create_store("rival", durability="os", description="Hidden Ltd")

@@ -64,7 +64,9 @@ def test_the_console_adds_and_removes_nodes(operator: Browser, cluster: Scripted
     assert cluster.list.summary() == "a, b, c, d, e"
 
 
-def test_a_late_cancellation_removes_no_member(operator: Browser, cluster: ScriptedCluster) -> None:
+def test_cancelling_an_addition_that_has_already_finished_removes_no_member(
+    operator: Browser, cluster: ScriptedCluster
+) -> None:
     cluster.add_nodes("", "d=d.example.com")
     question = operator.get(operator.get("/server").link("Cancel addition"))
     cluster.activate()

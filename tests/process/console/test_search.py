@@ -56,7 +56,7 @@ def test_the_filter_finds_pasted_text(admin: Browser, base: str, line: str, posi
         ("data.order:4711", "Search all text"), ("type:orderfailed", "Search all text"),
     ],
 )  # fmt: skip
-def test_the_filter_suggests_the_objects_that_a_text_names(
+def test_the_filter_offers_links_for_plain_search_text(
     admin: Browser, base: str, line: str, offer: str
 ) -> None:
     page = admin.get(base, q=line)
@@ -77,14 +77,16 @@ def test_the_other_search_fields_find_pasted_text(
     assert admin.get("/go", q=f"{store.id}/{ID}").link("Position 1")
 
 
-def test_a_word_is_never_dropped_silently(admin: Browser, db: pyesdb.Database, base: str) -> None:
+def test_forms_that_do_not_support_text_search_report_it(
+    admin: Browser, db: pyesdb.Database, base: str
+) -> None:
     assert "Only a list" in admin.act(f"{base}/new-subscription", name="s", q="card").errors[0]
     assert "Only a list" in admin.act(f"{base}/copy", id="by-word", q="card").errors[0]
     assert "by-word" not in db.list_stores()
     assert "leaves them out" in admin.get(f"{base}/code", q="card").text
 
 
-def test_a_long_statement_runs_whole(admin: Browser, base: str) -> None:
+def test_a_long_sql_statement_is_not_truncated(admin: Browser, base: str) -> None:
     form = admin.get(f"{base}/sql").one(".statement")
     assert "maxlength" not in form.one("textarea").attributes
     statement = f"SELECT type FROM events -- {'é' * 32_000}\nWHERE position = 2"
@@ -104,14 +106,14 @@ def test_a_long_statement_runs_whole(admin: Browser, base: str) -> None:
         ("data.why:Card*", 1), ("data.*.total:815", 2),
     ],
 )  # fmt: skip
-def test_a_near_miss_links_to_the_filter_that_works(
+def test_a_filter_that_nearly_matches_links_to_the_corrected_filter(
     admin: Browser, base: str, line: str, position: int
 ) -> None:
     hint = hint_of(admin, base, q=line)
     until(lambda: rows(admin.get(hint.link("Show"))) == [f"event-{position}"])
 
 
-def test_a_list_with_matches_names_the_events_that_it_skips(
+def test_a_list_warns_of_events_whose_value_matches_in_another_json_type(
     admin: Browser, base: str, store: pyesdb.Store
 ) -> None:
     store.append("order-4711", NewEvent("OrderPlaced", {"order": 4711}))

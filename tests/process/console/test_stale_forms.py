@@ -135,7 +135,9 @@ def test_a_form_does_not_undo_another_users_change(
     db.remove_template("shared")
 
 
-def test_an_unchanged_retention_keeps_its_digits(admin: Browser, store: pyesdb.Store) -> None:
+def test_saving_an_unchanged_retention_form_does_not_round_max_age(
+    admin: Browser, store: pyesdb.Store
+) -> None:
     store.append("s", NewEvent("T"))
     before = store.set_stream_metadata("s", max_age=1234.5678).max_age
     assert admin.act(f"/stores/{store.id}/stream/retention?name=s").errors == []

@@ -135,7 +135,7 @@ def test_a_reader_has_no_controls_and_is_refused(
 # -- the trash
 
 
-def test_remove_offers_to_recover(
+def test_the_message_after_a_removal_links_to_the_recovery(
     admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     question = admin.get(f"{base}/remove")
@@ -146,7 +146,7 @@ def test_remove_offers_to_recover(
     assert db.store_stats(store.id).events == 3
 
 
-def test_a_removal_without_a_trash_needs_the_name(
+def test_a_removal_without_a_trash_requires_typing_the_store_id(
     admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     db.update_store(store.id, trash_keep=0)
@@ -155,7 +155,9 @@ def test_a_removal_without_a_trash_needs_the_name(
     assert store.id not in db.list_stores()
 
 
-def test_erase_needs_the_name(admin: Browser, db: pyesdb.Database, store: pyesdb.Store) -> None:
+def test_erasing_a_store_requires_typing_its_id(
+    admin: Browser, db: pyesdb.Database, store: pyesdb.Store
+) -> None:
     db.remove_store(store.id)
     erase = admin.get("/trash", q=store.id).link("Erase")
     assert admin.act(erase, typed_name="other").status == 400
@@ -225,7 +227,9 @@ def test_results_have_links_and_downloads(admin: Browser, base: str) -> None:
     assert admin.client.get(page.link("JSON")).json()["rows"][1] == [3, MARKUP, "=1+1"]
 
 
-def test_the_examples_run_and_a_change_is_refused(admin: Browser, base: str) -> None:
+def test_the_sql_examples_run_and_a_modifying_statement_is_refused(
+    admin: Browser, base: str
+) -> None:
     page = admin.get(f"{base}/sql", sql="DELETE FROM events")
     assert "invalid_sql" in page.errors[0]
     assert page.one("textarea").text == "DELETE FROM events"

@@ -64,7 +64,7 @@ def test_a_subscription_can_be_created_from_the_list_of_all_stores(
 @pytest.mark.parametrize(
     "wrong", [{"q": "kind:x"}, {"after": "-1"}, {"window": "0"}, {"ack_timeout": "soon"}]
 )
-def test_a_wrong_value_returns_with_the_form(
+def test_an_invalid_value_shows_the_form_again_with_an_error(
     admin: Browser, store: pyesdb.Store, wrong: dict[str, str]
 ) -> None:
     page = admin.act(f"/stores/{store.id}/new-subscription", name="mail", **wrong)
@@ -109,7 +109,7 @@ def test_an_action_applies_to_one_event_a_group_or_all_parked_events(
     assert received == delivered
 
 
-def test_a_discard_spares_events_that_its_confirmation_did_not_count(
+def test_discard_all_keeps_events_that_were_parked_after_the_confirmation_was_shown(
     admin: Browser, store: pyesdb.Store
 ) -> None:
     question = admin.get(admin.get(park(store, "a", "a")).link("Discard all"))
@@ -119,7 +119,7 @@ def test_a_discard_spares_events_that_its_confirmation_did_not_count(
     assert parked(store) == [3]
 
 
-def test_the_list_of_all_says_how_many_it_leaves_out(
+def test_the_list_of_all_subscriptions_reports_how_many_it_omits(
     admin: Browser, db: pyesdb.Database, store: pyesdb.Store
 ) -> None:
     for number in range(102):
@@ -141,7 +141,7 @@ def test_an_action_on_events_that_are_not_parked_is_refused(
     assert parked(store) == [2]
 
 
-def test_deferred_events_are_counted_and_a_reset_needs_the_name(
+def test_deferred_events_are_counted_and_a_reset_requires_typing_the_name(
     admin: Browser, store: pyesdb.Store
 ) -> None:
     address = park(store, "a")

@@ -35,7 +35,9 @@ def test_months_are_not_mistaken_for_minutes(admin: Browser, base: str, age: str
         assert "such as 180d" in admin.act(form, name="plan", max_age=age).errors[0]
 
 
-def test_a_limit_is_saved_only_as_confirmed(admin: Browser, store: pyesdb.Store, base: str) -> None:
+def test_a_limit_that_hides_events_is_saved_only_with_the_confirmed_value(
+    admin: Browser, store: pyesdb.Store, base: str
+) -> None:
     address = f"{base}/settings/edit?name=max_age"
     page = admin.submit(admin.act(address, max_age="180d"))  # the box is not ticked
     assert store.info().config.max_age is None
@@ -70,14 +72,14 @@ def test_an_inherited_limit_needs_confirmation_too(
 
 
 @pytest.mark.parametrize("blank", [" ", "\t", "\u00a0", "\u200b"])
-def test_pasted_blanks_are_removed(admin: Browser, store: pyesdb.Store, blank: str) -> None:
+def test_pasted_spaces_are_removed(admin: Browser, store: pyesdb.Store, blank: str) -> None:
     admin.act(f"/stores/{store.id}/append", stream=f"{blank}a b{blank}", type=f"Paid{blank}")
     admin.act(f"/stores/{store.id}/new-subscription", name=f"mail{blank}")
     assert [(event.stream, event.type) for event in store.read_all()] == [("a b", "Paid")]
     assert store.subscription_info("mail").lag == 1
 
 
-def test_a_stored_name_keeps_its_blanks(admin: Browser, store: pyesdb.Store) -> None:
+def test_a_stored_name_keeps_its_spaces(admin: Browser, store: pyesdb.Store) -> None:
     store.append("a ", NewEvent(" T"))
     admin.act(f"/stores/{store.id}/append?like=1")
     assert [event.type for event in store.read("a ")] == [" T", " T"]
@@ -97,7 +99,7 @@ def restore(user: Browser, store_id: str, content: bytes) -> Page:
     return Page(response)
 
 
-def test_a_backup_is_restored_only_whole_and_under_a_free_id(
+def test_a_restore_needs_a_complete_backup_and_an_unused_id(
     server: HttpServer, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     store.append("scans", [NewEvent("Scanned", os.urandom(900_000)) for _ in range(3)])
@@ -118,7 +120,7 @@ def test_a_backup_is_restored_only_whole_and_under_a_free_id(
 # -- the audit
 
 
-def test_the_audit_has_each_destructive_action_but_no_name(
+def test_the_audit_records_each_destructive_action_without_stream_names(
     admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     park_first(store, "ada-mail")
@@ -146,7 +148,7 @@ def test_the_audit_has_each_destructive_action_but_no_name(
     assert "ada-" not in admin.get(f"{base}/audit").text
 
 
-def test_a_recovery_shows_its_losses_and_is_audited_once(
+def test_a_stream_recovery_shows_what_was_lost_and_is_audited_once(
     server: HttpServer, admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     page = f"{base}/stream?name=ada-1"
@@ -168,7 +170,7 @@ def test_a_recovery_shows_its_losses_and_is_audited_once(
     assert "scavenge" in admin.act(f"{base}/stream/recover?name=ada-1").errors[0]
 
 
-def test_only_the_readers_of_a_store_see_its_actions(
+def test_only_the_readers_of_a_store_see_its_audit_entries(
     server: HttpServer, admin: Browser, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     admin.act(f"{base}/stream/delete?name=ada-1")
@@ -179,7 +181,7 @@ def test_only_the_readers_of_a_store_see_its_actions(
 
 
 @pytest.mark.release
-def test_a_writer_cannot_fill_the_catalog(
+def test_the_audit_entries_of_a_writer_are_rate_limited(
     server: HttpServer, db: pyesdb.Database, store: pyesdb.Store, base: str
 ) -> None:
     store.save_subscription("mail", select.everything)
@@ -205,7 +207,7 @@ def test_a_writer_cannot_fill_the_catalog(
 # -- lag
 
 
-def test_the_lag_names_the_events_after_a_parked_one(
+def test_pages_count_the_events_that_a_parked_event_blocks(
     admin: Browser, store: pyesdb.Store, base: str
 ) -> None:
     park_first(store, "held")

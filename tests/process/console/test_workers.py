@@ -86,7 +86,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_failure_shows_everywhere_until_it_ends(
+def test_a_projection_failure_shows_in_pages_and_metrics_until_it_is_resolved(
     site: Site, caplog: pytest.LogCaptureFixture, *, is_async: bool
 ) -> None:
     caplog.set_level("CRITICAL", "pyesdb")  # a parallel run cannot send a log with a surrogate
@@ -163,7 +163,7 @@ def test_a_worker_counts_as_a_consumer_until_it_ends(site: Site) -> None:
     assert consumers() == ["0", "0", "0"]
 
 
-def test_a_consumer_that_cannot_run_is_a_problem_until_it_runs(site: Site) -> None:
+def test_a_consumer_that_cannot_run_is_reported_until_it_runs(site: Site) -> None:
     def failing() -> list[tuple[int, dict[str, int]]]:
         workers = site.api.get("/workers").json()["workers"]
         return [(one["failing"], one["failing_consumers"]) for one in workers]
@@ -179,7 +179,7 @@ def test_a_consumer_that_cannot_run_is_a_problem_until_it_runs(site: Site) -> No
         assert site.problems() == []
 
 
-def test_a_stopped_worker_is_a_problem_until_another_takes_over(
+def test_a_stopped_worker_is_reported_until_another_takes_over(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with site.running(site.billing()):
@@ -202,7 +202,9 @@ def test_a_stopped_worker_is_a_problem_until_another_takes_over(
     assert "knows only the workers that have connected since" in page.text
 
 
-def test_an_ended_worker_leaves_no_text_that_a_redaction_would_miss(site: Site) -> None:
+def test_the_failure_of_a_stopped_worker_is_shown_without_error_text_or_stream_name(
+    site: Site,
+) -> None:
     site.error = "ada@example.org"
     site.db.store("t-2").append("customer-ada", NewEvent("Bad"))
     with site.running(site.billing()):
@@ -212,7 +214,7 @@ def test_an_ended_worker_leaves_no_text_that_a_redaction_would_miss(site: Site) 
     assert "counts in t-2 fails at event 2 (Bad).ValueError" in site.problems()[0]
 
 
-def test_a_frozen_store_needs_no_worker(site: Site) -> None:
+def test_a_frozen_store_without_a_worker_is_not_reported(site: Site) -> None:
     with site.running(site.billing()):
         site.wait_for("current", "current")
     with site.running(site.billing()):  # the next deploy
@@ -236,7 +238,7 @@ def test_the_first_page_warns_if_reports_are_missing(
         assert "connected to node b are missing" in site.problems()[0]
 
 
-def test_a_node_that_has_forgotten_a_worker_gets_all_its_reports_again(site: Site) -> None:
+def test_a_worker_resends_all_its_reports_to_a_restarted_node(site: Site) -> None:
     site.db.store("t-2").append("s", NewEvent("Bad"))
     with site.running(site.billing()):
         site.wait_for("current", "failing")
@@ -248,7 +250,9 @@ def test_a_node_that_has_forgotten_a_worker_gets_all_its_reports_again(site: Sit
         site.wait_for("current", "failing")
 
 
-def test_a_reconnect_hides_no_failure(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_is_still_shown_after_the_worker_reconnects(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def report_nothing(*_: object, **__: object) -> None:
         return None
 
@@ -262,7 +266,7 @@ def test_a_reconnect_hides_no_failure(site: Site, monkeypatch: pytest.MonkeyPatc
         site.wait_for("failing")
 
 
-def test_a_superseded_release_fails_only_without_its_successor(site: Site) -> None:
+def test_a_superseded_worker_is_a_problem_only_while_no_newer_worker_runs(site: Site) -> None:
     old = site.billing(version=1, name="old")
     with site.running(old):
         site.wait_for("current", "current")

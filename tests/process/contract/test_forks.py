@@ -97,7 +97,7 @@ print(store.append("s", NewEvent("T")).version)
 
 
 @pytest.mark.skipif(not Path("/proc/self/maps").exists(), reason="no /proc here")
-def test_a_child_has_no_file_of_its_parent_open_and_changed_none(data_dir: Path) -> None:
+def test_a_forked_child_neither_keeps_nor_changes_the_files_of_its_parent(data_dir: Path) -> None:
     assert output_of(TOOLS + INHERITED, str(data_dir)).splitlines() == ["[] False True", "3"]
 
 

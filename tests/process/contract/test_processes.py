@@ -167,7 +167,7 @@ def test_after_fork_an_inherited_handle_raises_forked(data_dir: Path) -> None:
     assert parent == "2"
 
 
-def test_multiprocessing_opens_in_the_child(data_dir: Path) -> None:
+def test_a_multiprocessing_child_can_open_the_database(data_dir: Path) -> None:
     code = """
 import sys, multiprocessing, pyesdb
 def work(place):

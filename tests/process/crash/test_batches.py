@@ -47,7 +47,7 @@ def test_a_kill_at_any_point_loses_no_acknowledged_batch(data_dir: Path, acknowl
 
 
 @pytest.mark.stress
-def test_repeated_kills_tear_and_lose_no_batch(
+def test_repeated_kills_leave_no_partial_batch_and_lose_none(
     data_dir: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     end, chance, rounds, batches = time.monotonic() + stress_seconds(0.1), random.Random(9), 0, 0

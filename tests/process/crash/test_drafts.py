@@ -105,7 +105,7 @@ REPLACING = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("operation", REPLACING)
-def test_a_kill_while_the_default_store_is_replaced_leaves_one_of_the_two(
+def test_a_kill_while_the_default_store_is_replaced_leaves_the_old_or_the_new_store(
     data_dir: Path, operation: str
 ) -> None:
     """What was brought is there, or the unused store; and what made room is in the trash."""
@@ -151,7 +151,7 @@ OPEN = "import sys, pyesdb\nwith pyesdb.open(sys.argv[1]) as db: db.copy_store('
 
 
 @pytest.mark.parametrize("who", ["this process", "another process"])
-def test_a_draft_whose_owner_is_alive_is_not_swept(data_dir: Path, who: str) -> None:
+def test_cleanup_keeps_a_draft_whose_process_is_alive(data_dir: Path, who: str) -> None:
     begin(data_dir)
     swept: list[list[str]] = []
     with pyesdb.open(data_dir, durability="os") as db:
@@ -171,7 +171,7 @@ def test_a_draft_whose_owner_is_alive_is_not_swept(data_dir: Path, who: str) -> 
     check(data_dir, "restore", may_be_undone=False)
 
 
-def test_drafts_of_dead_processes_are_swept_before_the_next_draft(data_dir: Path) -> None:
+def test_drafts_of_dead_processes_are_deleted_before_the_next_draft(data_dir: Path) -> None:
     begin(data_dir)
     (data_dir / "drafts" / "of somebody else").mkdir()
     with pyesdb.open(data_dir, durability="os") as db:
@@ -202,7 +202,7 @@ def test_a_lost_draft_fails_the_creation_and_frees_the_id(data_dir: Path) -> Non
         assert db.create_store("x").append("s", NewEvent("E")).position == 1
 
 
-def test_a_draft_that_the_catalog_waits_for_is_not_swept(
+def test_cleanup_keeps_a_draft_that_the_catalog_still_expects(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It cannot be put into its place now: so it waits."""
@@ -226,7 +226,7 @@ def killed_while_made(data_dir: Path) -> Path:
     return next((data_dir / "stores").glob(".x.*.new"))
 
 
-def test_abandoned_staging_directories_are_swept(data_dir: Path) -> None:
+def test_abandoned_staging_directories_are_deleted(data_dir: Path) -> None:
     begin(data_dir)
     left = [data_dir / "stores" / f".{name}.new" for name in ("a.b.7", "kept.1", "$system.0")]
     for path in left:
@@ -238,7 +238,7 @@ def test_abandoned_staging_directories_are_swept(data_dir: Path) -> None:
         assert disk(data_dir) == {"$system", "default", "kept"}
 
 
-def test_an_empty_store_that_the_catalog_waits_for_is_not_swept(
+def test_cleanup_keeps_an_empty_store_that_the_catalog_still_expects(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def busy(*_: Any) -> None:
@@ -263,7 +263,7 @@ sys.stdin.read()
 """
 
 
-def test_an_empty_store_that_another_process_is_creating_is_not_swept(data_dir: Path) -> None:
+def test_cleanup_keeps_an_empty_store_that_another_process_is_creating(data_dir: Path) -> None:
     begin(data_dir)
     made = data_dir / "stores" / ".x.7.new"
     made.mkdir()
@@ -296,7 +296,7 @@ def test_a_race_with_create_store_has_one_winner(
     assert not staging._own_locks
 
 
-def test_a_draft_takes_another_name_if_a_sweep_removed_its_lock(
+def test_a_draft_takes_another_name_if_the_cleanup_removed_its_lock(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between a draft's lock file and its lock a sweep may come: another name is taken."""

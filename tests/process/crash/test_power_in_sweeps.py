@@ -23,7 +23,7 @@ pytestmark = [
 
 
 @pytest.mark.parametrize("kind", ["log sync", pytest.param("log write", marks=pytest.mark.stress)])
-def test_a_power_cut_at_any_operation_of_a_sweep_loses_no_answered_write(
+def test_a_power_cut_during_a_commit_of_many_stores_loses_no_acknowledged_write(
     tmp_path: Path, kind: str
 ) -> None:
     written, base, image = tmp_path / "written", tmp_path / "disk", tmp_path / "image"

@@ -70,14 +70,16 @@ def fail_in_each_phase(folder: Path, fault: str, report: lab.Report) -> Counter[
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("fault", [pytest.param("kill", marks=pytest.mark.release), "cut"])
-def test_nothing_is_lost_in_any_phase(tmp_path: Path, fault: str) -> None:
+def test_no_acknowledged_event_is_lost_by_a_fault_in_any_phase(tmp_path: Path, fault: str) -> None:
     report = lab.Report(chosen.seed or "short")
     assert set(fail_in_each_phase(tmp_path, fault, report)) == {*PHASES, RECOVERY}
     assert report.acknowledged > 300
 
 
 @pytest.mark.stress
-def test_nothing_is_lost_in_many_faults(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_event_is_lost_in_a_long_run_of_random_faults(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     report = lab.Report(chosen.seed or str(random.SystemRandom().randrange(10**9)))
     faults: dict[str, Counter[str]] = {"kill": Counter(), "cut": Counter()}
     end = time.monotonic() + stress_seconds(0.5)

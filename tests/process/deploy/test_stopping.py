@@ -24,7 +24,7 @@ pytestmark = pytest.mark.release
         ("success", "another program that has reused the pid", False),
     ],
 )
-def test_only_a_crash_leaves_the_log_server_running(
+def test_systemd_stops_the_log_server_unless_the_node_has_crashed(
     result: str, file: str, is_stopped: bool, tmp_path: Path
 ) -> None:
     text = (DEPLOY / "systemd" / "pyesdb-node.service").read_text().replace("\\\n", " ")

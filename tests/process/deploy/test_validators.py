@@ -18,7 +18,7 @@ def test_the_containerfile_passes_hadolint() -> None:
     assert run_tool("hadolint", "--failure-threshold", "style", DEPLOY / "Containerfile") == ""
 
 
-def test_the_builder_gets_exactly_the_files_that_are_copied() -> None:
+def test_the_dockerignore_file_allows_exactly_the_files_that_the_containerfile_copies() -> None:
     copies = [text.split() for name, text in read_instructions() if name == "COPY"]
     sources = {path for words in copies if words[0][:2] != "--" for path in words[:-1]}
     lines = (ROOT / ".dockerignore").read_text().splitlines()
@@ -47,7 +47,7 @@ def test_each_manifest_is_valid_for_kubernetes(file: Path, version: str) -> None
 
 
 @pytest.mark.parametrize("file", sorted(DEPLOY.glob("kubernetes/*")), ids=lambda path: path.name)
-def test_the_parts_of_a_manifest_fit_together(file: Path) -> None:
+def test_labels_volumes_and_users_in_a_manifest_are_consistent(file: Path) -> None:
     documents = read_yaml(file)
     (stateful,) = [each["spec"] for each in documents if each["kind"] == "StatefulSet"]
     pod, labels = stateful["template"]["spec"], stateful["template"]["metadata"]["labels"]

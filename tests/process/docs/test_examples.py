@@ -65,19 +65,19 @@ def test_the_examples_of_a_page_run(page: Path, tmp_path: Path) -> None:
         run(script)
 
 
-def test_every_check_has_its_page() -> None:
+def test_every_check_program_belongs_to_a_page() -> None:
     checked = {path.stem.removeprefix("check_") for path in PROGRAMS.glob("check_*.py")}
     assert set(NEEDS) - {"pandas-duckdb"} <= checked <= {page.stem for page in WITH_CODE}
 
 
-def test_blocks_that_are_files_are_on_pages_with_their_own_test() -> None:
+def test_only_pages_with_their_own_test_contain_file_blocks() -> None:
     """Those tests are test_tutorial.py and test_outbox.py."""
     assert {page.stem for page in PAGES if files(page)} == {"tutorial-2", "postgresql-kafka"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", WITHOUT_A_PAGE)
-def test_claims_that_the_pages_make_without_an_example_hold(name: str, tmp_path: Path) -> None:
+def test_documented_claims_without_an_example_are_true(name: str, tmp_path: Path) -> None:
     run(Path(shutil.copy(PROGRAMS / name, tmp_path)))
 
 

@@ -85,7 +85,7 @@ def public_objects() -> dict[str, object]:
     return objects
 
 
-def test_the_reference_has_everything_in_the_surface(reference: Reference) -> None:
+def test_the_reference_documents_every_name_of_the_public_api(reference: Reference) -> None:
     surface = load_surface()
     names = {*surface.names(), *load_errors()}
     for name, described in surface.classes.items():

@@ -28,7 +28,7 @@ def test_the_extras_in_the_readme_exist() -> None:
     assert {"server", "client"} <= set(project["optional-dependencies"])
 
 
-def test_the_address_is_where_the_server_listens_by_default() -> None:
+def test_the_readme_uses_the_default_address_of_the_server() -> None:
     serve = main.get_command(main.make_context("pyesdb", ["serve"]), "serve")
     assert serve is not None
     options = serve.make_context("serve", SERVE[2:]).params

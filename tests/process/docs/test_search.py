@@ -20,7 +20,7 @@ WANTED = {
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_the_index_leads_from_a_word_to_its_guide() -> None:
+def test_the_search_index_finds_the_guide_for_each_keyword() -> None:
     stemmer = pytest.importorskip("sphinx.search.en").SearchEnglish({})
     command = [sys.executable, "-m", "sphinx", "-q", "-b", "html", ROOT / "docs", BUILT]
     subprocess.run(command, check=True)

@@ -108,7 +108,7 @@ def reader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Reader]:
         yield Reader(cleanup)
 
 
-def test_part_one_prints_what_it_says(reader: Reader, tmp_path: Path) -> None:
+def test_part_one_prints_the_documented_output(reader: Reader, tmp_path: Path) -> None:
     page, script = ROOT / "docs" / "tutorial.md", tmp_path / "part_one.py"
     script.write_text(program(page), "utf-8")
     run(script)
@@ -116,7 +116,9 @@ def test_part_one_prints_what_it_says(reader: Reader, tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_part_two_prints_what_it_says_and_the_console_shows_it(reader: Reader) -> None:
+def test_part_two_prints_the_documented_output_and_its_data_shows_in_the_console(
+    reader: Reader,
+) -> None:
     reader.follow(ROOT / "docs" / "tutorial-2.md")
     assert reader.login_link.port
     with browser(reader.login_link.port) as user:

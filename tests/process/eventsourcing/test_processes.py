@@ -67,7 +67,7 @@ def test_repeated_kills_tear_no_save(data_dir: Path, capsys: pytest.CaptureFixtu
         print(f"\nkilled {rounds} times in {saves} saves of {SAVED} events: none torn, none lost")
 
 
-def test_processes_credit_one_account_and_no_credit_is_lost(data_dir: Path) -> None:
+def test_concurrent_processes_lose_no_credit_to_one_account(data_dir: Path) -> None:
     env = {"PERSISTENCE_MODULE": "pyesdb.eventsourcing", "PYESDB_DATA_DIR": str(data_dir)}
     with Accounts(env) as app:
         account = Account("Ada")

@@ -88,7 +88,7 @@ def test_a_system_processes_each_notification_once(
     assert database.store_stats("mirror").events == 2
 
 
-def test_read_and_write_are_enough_for_a_store_that_exists(
+def test_read_and_write_rights_are_enough_for_an_existing_store(
     database: Any, server: Serving, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = operations.add_token(database, "app", stores=["accounts"], may=["read", "write"])

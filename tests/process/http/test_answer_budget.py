@@ -49,7 +49,9 @@ def test_an_answer_counts_until_it_is_sent(
         assert [client.get(target.format(shop.path)).status_code for _ in range(3)] == [200] * 3
 
 
-def test_a_refused_claim_costs_no_attempt(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refused_claim_does_not_count_as_an_attempt(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for attempt in 1, 2:  # a redelivery is read after its claim is stored
         with monkeypatch.context() as patch:
             patch.setattr(limits, "TOKEN_BYTES_MAX", SIZE)
@@ -60,7 +62,9 @@ def test_a_refused_claim_costs_no_attempt(shop: Shop, monkeypatch: pytest.Monkey
         ok(shop.send("POST", "/subscription/settle", body, name="n"))
 
 
-def test_a_claim_counts_only_its_last_poll(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_last_poll_of_a_claim_counts_towards_the_memory_limit(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     nack = [{"position": 1, "action": "park"}]
     ok(claim(shop, settle={"lease": ok(claim(shop))["lease"], "nack": nack}))
     for _ in range(4):  # the claim must pass these blocked events, in answers of at most 4 MiB
@@ -70,7 +74,9 @@ def test_a_claim_counts_only_its_last_poll(shop: Shop, monkeypatch: pytest.Monke
     assert positions(ok(claim(shop, wait=50, limit=100))) == [last]
 
 
-def test_an_event_stream_is_not_ended(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_memory_limit_of_a_token_does_not_end_an_event_stream(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "TOKEN_BYTES_MAX", SIZE)
     with shop.follow() as response:
         assert next(messages(response))["data"]["position"] == 1

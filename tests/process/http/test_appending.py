@@ -82,14 +82,16 @@ def test_an_etag_detects_a_store_that_was_created_again(api: Api, shop: Shop) ->
     assert ok(shop.append("s", "E", headers={"if-match": new}))["version"] == 1
 
 
-def test_a_cached_store_does_not_refuse_the_etag_of_its_successor(api: Api, shop: Shop) -> None:
+def test_the_etag_of_a_recreated_store_is_accepted_despite_the_cached_old_store(
+    api: Api, shop: Shop
+) -> None:
     shop.append("s", "E")
     api.db.remove_store(shop.id)
     token = api.db.create_store(shop.id).append("s", NewEvent("E")).token
     ok(shop.append("s", "E", headers={"if-match": f'"{token.incarnation}.0"'}))
 
 
-def test_a_repeated_key_stores_nothing(shop: Shop) -> None:
+def test_a_repeated_idempotency_key_stores_nothing(shop: Shop) -> None:
     key = {"idempotency-key": "order 7 für Zoë".encode()}
     assert shop.get("/outcome", key="order 7 für Zoë") == {"state": "unknown", "result": None}
     first = ok(shop.append("s", "A", "A", headers=key))
@@ -104,7 +106,7 @@ def test_a_repeated_key_stores_nothing(shop: Shop) -> None:
     problem(shop.append("s", "A", headers={"idempotency-key": "é".encode() * 128}), 400)
 
 
-def test_a_key_that_is_a_uuid_is_the_command_id(shop: Shop) -> None:
+def test_an_idempotency_key_that_is_a_uuid_becomes_the_command_id(shop: Shop) -> None:
     stored, refused = uuid4(), uuid4()
     shop.append("s", "E", headers={"idempotency-key": str(stored)})
     shop.append("s", "E", headers={"idempotency-key": str(refused)}, expected=7)
@@ -112,11 +114,13 @@ def test_a_key_that_is_a_uuid_is_the_command_id(shop: Shop) -> None:
     assert shop.get("/outcome", key=str(refused))["state"] == "not_applied"
 
 
-def test_equal_appends_without_a_key_are_all_stored(shop: Shop) -> None:
+def test_equal_appends_without_an_idempotency_key_are_all_stored(shop: Shop) -> None:
     assert [ok(shop.append("s", "E"))["version"] for _ in range(2)] == [0, 1]
 
 
-def test_an_unknown_outcome_names_the_key(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unknown_outcome_names_the_idempotency_key(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     body = {"events": [{"type": "E"}]}
     ok(shop.append("other", "E"))
     gate = Gate(monkeypatch)
@@ -167,7 +171,9 @@ def test_a_condition_uses_the_head_of_a_read(shop: Shop) -> None:
     problem(shop.append("s", "E", condition=unchecked), 400, "invalid_selector")
 
 
-def test_a_token_that_only_writes_can_resume(api: Api, shop: Shop) -> None:
+def test_a_write_only_token_can_read_its_tracked_position_and_outcomes(
+    api: Api, shop: Shop
+) -> None:
     token = operations.add_token(api.db, "writer", stores=[shop.id], may=["write"])
     with http_client(api.port, token) as client:
         own, tracking = Shop(client, shop.id), {"source": "a/b #1?", "position": 7}
@@ -183,7 +189,7 @@ def test_a_token_that_only_writes_can_resume(api: Api, shop: Shop) -> None:
         problem(own.send("GET", "/events"), 403, "access_denied")
 
 
-def test_limits_have_their_statuses(api: Api, shop: Shop) -> None:
+def test_each_exceeded_limit_has_its_http_status(api: Api, shop: Shop) -> None:
     large = {"events": [{"type": "E", "data": "x" * (1 << 20)}]}
     found = problem(shop.send("POST", "/stream/events", large, stream="s"), 413, "limit_exceeded")
     assert (found["setting"], found["limit"]) == ("max_event_bytes", 1 << 20)
@@ -196,7 +202,7 @@ def test_limits_have_their_statuses(api: Api, shop: Shop) -> None:
     assert problem(shop.append("s", "E", "E"), 422, "limit_exceeded")["setting"] == "max_events"
 
 
-def test_a_structured_cloudevent_is_stored_once_and_comes_back(shop: Shop) -> None:
+def test_a_structured_cloudevent_is_stored_once_and_round_trips(shop: Shop) -> None:
     text = json.dumps(cloudevent("1", subject="s", rate="R", data="D"))
     text = text.replace('"R"', "0.10").replace('"D"', "[1.10]")
     for duplicate in (False, True):
@@ -208,7 +214,7 @@ def test_a_structured_cloudevent_is_stored_once_and_comes_back(shop: Shop) -> No
     problem(changed, 422, "command_mismatch")
 
 
-def test_a_batch_goes_to_the_streams_of_its_subjects(shop: Shop) -> None:
+def test_a_cloudevent_batch_is_appended_to_the_streams_named_by_its_subjects(shop: Shop) -> None:
     batch = [cloudevent("1", subject="a"), cloudevent("2"), cloudevent("3", subject="a")]
     results = ok(shop.send("POST", "/events", batch, BATCH))["results"]
     assert [(each["stream"], each["count"]) for each in results] == [("a", 2), ("$events", 1)]
@@ -272,7 +278,9 @@ def test_a_deleted_stream_is_recovered_once(shop: Shop) -> None:
     assert again["reason"] == "unrecorded"
 
 
-def test_metadata_is_changed_at_a_revision_and_before_the_first_event(shop: Shop) -> None:
+def test_metadata_can_be_changed_at_an_expected_revision_and_before_the_first_event(
+    shop: Shop,
+) -> None:
     def patch(body: Any, **query: Any) -> Any:
         return shop.send("PATCH", "/stream", body, stream="s", **query)
 
@@ -291,7 +299,7 @@ def test_metadata_is_changed_at_a_revision_and_before_the_first_event(shop: Shop
     problem(shop.append("t", "E"), 410, "stream_tombstoned")
 
 
-def test_a_stream_may_appear_twice_and_begin_at_a_version(shop: Shop) -> None:
+def test_a_request_may_append_to_a_stream_twice_and_set_its_first_version(shop: Shop) -> None:
     def part(stream: str, **more: Any) -> Any:
         return {"stream": stream, "events": [{"type": "E"}], **more}
 
@@ -303,7 +311,7 @@ def test_a_stream_may_appear_twice_and_begin_at_a_version(shop: Shop) -> None:
     )
 
 
-def test_a_stream_is_deleted_once_for_each_key(shop: Shop) -> None:
+def test_a_delete_with_a_repeated_idempotency_key_runs_only_once(shop: Shop) -> None:
     shop.append("s", "E")
     problem(shop.send("DELETE", "/stream", stream="s", expected=4), 409, "wrong_expected_version")
     key = {"idempotency-key": "k"}

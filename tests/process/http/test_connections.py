@@ -106,7 +106,7 @@ def test_a_request_without_a_token_closes_its_connection(shop: Shop) -> None:
         assert answer(sent) == (b"unauthenticated", True)
 
 
-def test_slow_headers_end_a_new_connection(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_headers_close_a_new_connection(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "HEAD_S", 0.05)
     with socket.create_connection(("127.0.0.1", shop.port), 60) as slow:
         with suppress(ConnectionError):
@@ -114,7 +114,9 @@ def test_slow_headers_end_a_new_connection(shop: Shop, monkeypatch: pytest.Monke
         assert read_to_end(slow) == b""
 
 
-def test_slow_headers_end_a_kept_connection(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_headers_close_a_keep_alive_connection(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(connection, "KEEP_ALIVE_S", 0.05)
     with shop.request("GET /name") as slow:
         answer(slow)
@@ -176,7 +178,7 @@ def test_an_endless_body_is_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch)
     assert shop.store.stats().events == 0
 
 
-def test_long_requests_of_a_token_are_parsed_in_turns(
+def test_a_large_request_waits_its_turn_without_blocking_other_tokens(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connection, "STEP_S", 0)
@@ -211,7 +213,7 @@ def test_a_slow_body_is_refused(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> 
         assert answer(sent) == (b"request_error", True)
 
 
-def test_bodies_count_in_the_share_of_their_token(
+def test_request_bodies_count_towards_the_memory_limit_of_their_token(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "TOKEN_BYTES_MAX", 1500)

@@ -30,7 +30,7 @@ def next_event(found: Any) -> Any:
     return next(message for message in found if message["event"] != "progress")
 
 
-def test_existing_events_are_followed_by_new_ones(shop: Shop) -> None:
+def test_follow_sends_existing_events_and_then_new_ones(shop: Shop) -> None:
     shop.store.append(
         "s", [NewEvent("E", b"[1,\n\n2]", content_type="application/json") for _ in range(500)]
     )
@@ -61,7 +61,9 @@ def test_the_last_event_id_overrides_after(shop: Shop) -> None:
     assert (first["event"], first["id"]) == ("caught_up", found[-1]["id"])
 
 
-def test_progress_passes_the_events_that_a_filter_leaves_out(shop: Shop, monkeypatch: Any) -> None:
+def test_progress_messages_advance_the_cursor_past_filtered_events(
+    shop: Shop, monkeypatch: Any
+) -> None:
     monkeypatch.setattr(following, "PROGRESS_S", 0.02)
     shop.append("s", "Rare", "E", "E")
     with shop.follow(type="Rare") as response:
@@ -83,7 +85,9 @@ def test_a_bad_start_gets_an_error_status(api: Api, shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("code", ["store_removed", "unauthenticated"])
-def test_a_problem_ends_the_stream(api: Api, shop: Shop, code: str) -> None:
+def test_an_error_ends_the_event_stream_with_a_problem_event(
+    api: Api, shop: Shop, code: str
+) -> None:
     token = operations.add_token(api.db, shop.id, stores=[shop.id], may=["read"])
     with http_client(api.port, token) as client, Shop(client, shop.id).follow() as response:
         found = messages(response)

@@ -68,7 +68,7 @@ def test_every_route_and_tool_refuses_input_that_it_would_ignore(api: Api) -> No
     assert all(each.is_error and "no argument 'type'" in each.content[0].text for each in results)
 
 
-def test_a_chunked_body_is_refused_and_an_empty_one_is_not(shop: Shop) -> None:
+def test_an_unexpected_chunked_body_is_refused_and_an_empty_body_is_accepted(shop: Shop) -> None:
     for body in "", "{}", " { }\n", "null":
         ok(shop.append("s", "E"))
         chunks = iter([b'{"expected": 99}'])
@@ -76,7 +76,7 @@ def test_a_chunked_body_is_refused_and_an_empty_one_is_not(shop: Shop) -> None:
         assert ok(shop.send("DELETE", "/stream", body, stream="s"))["state"] == "deleted"
 
 
-def test_every_write_honours_its_key(api: Api) -> None:
+def test_every_write_route_respects_the_idempotency_key(api: Api) -> None:
     tour = Tour("keyed")
     routes = [route for route in tour.routes() if route.section != "Cluster"]
     with another_server(api) as other:
@@ -119,7 +119,9 @@ def test_every_write_honours_its_key(api: Api) -> None:
                 assert state() == before, route.name
 
 
-def test_a_repeated_erasure_spares_newer_stores_and_their_followers(api: Api, shop: Shop) -> None:
+def test_a_repeated_erasure_does_not_affect_newer_stores_or_their_followers(
+    api: Api, shop: Shop
+) -> None:
     assert shop.send("DELETE", "", None, KEY, purge="true").status_code == 204
     api.db.create_store(shop.id)
     api.db.remove_store(shop.id)
@@ -141,7 +143,9 @@ def test_a_refused_removal_stays_refused(api: Api) -> None:
     assert "late" in api.db.list_stores()
 
 
-def test_a_request_that_changed_nothing_changes_nothing_later(api: Api, shop: Shop) -> None:
+def test_a_repeated_request_that_first_changed_nothing_still_changes_nothing(
+    api: Api, shop: Shop
+) -> None:
     thaw = {"Idempotency-Key": "thaw"}
     ok(shop.send("POST", "/thaw", None, thaw))
     assert shop.send("PUT", "", None, KEY).status_code == 200
@@ -152,7 +156,7 @@ def test_a_request_that_changed_nothing_changes_nothing_later(api: Api, shop: Sh
         problem(other.put(shop.path, headers=KEY), 404, "store_not_found")
 
 
-def test_a_key_is_refused_for_another_request(shop: Shop) -> None:
+def test_an_idempotency_key_cannot_be_reused_for_another_request(shop: Shop) -> None:
     ok(shop.send("PATCH", "", {"max_events": 5}, KEY))
     problem(shop.send("PATCH", "", {"max_events": 6}, KEY), 422, "command_mismatch")
     problem(shop.send("DELETE", "", None, KEY), 422, "command_mismatch")
@@ -163,7 +167,7 @@ def test_a_key_is_refused_for_another_request(shop: Shop) -> None:
     problem(shop.client.put(path, content=backup[::-1], headers=KEY), 422, "command_mismatch")
 
 
-def test_a_transient_error_is_not_cached_for_repetitions(
+def test_a_transient_error_is_not_cached_under_the_idempotency_key(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: Any) -> None:
@@ -180,7 +184,9 @@ def claim(shop: Shop, key: str, limit: int = 1) -> Any:
     return ok(shop.send("POST", "/subscription/claim", {"limit": limit}, headers, name="n"))
 
 
-def test_concurrent_repetitions_share_a_result(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_requests_with_one_idempotency_key_share_a_result(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ok(shop.append("s", *"ABCDEFGH"))
     ok(shop.send("PUT", "/subscription", {"order": "none", "ack_timeout": 600}, name="n"))
     with ThreadPoolExecutor(4) as pool:
@@ -192,7 +198,7 @@ def test_concurrent_repetitions_share_a_result(shop: Shop, monkeypatch: pytest.M
     assert positions(*(claim(shop, key) for key in "bba")) == [2, 2, 3]
 
 
-def test_a_claim_is_not_repeated_after_its_lease(shop: Shop) -> None:
+def test_the_cached_result_of_a_claim_expires_with_its_lease(shop: Shop) -> None:
     ok(shop.send("PUT", "/subscription", {"ack_timeout": 1}, name="n"))
     assert claim(shop, "a")["events"] == []
     ok(shop.append("s", "E"))

@@ -87,7 +87,9 @@ def test_only_an_unused_handle_is_closed(
     assert client.post("/append").text == "3"
 
 
-def test_unused_handles_are_bounded(database: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_number_of_unused_handles_is_limited(
+    database: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(handles, "IDLE_MAX", 2)
     hosts = iter(range(5))
     with serving(database, authenticate=lambda _: Identity("app", host=str(next(hosts)))) as server:
@@ -113,7 +115,7 @@ def test_the_catalog_is_read_only_for_an_unknown_token(
     assert reads
 
 
-def test_a_removed_token_is_refused_before_the_watch_has_noticed(
+def test_a_removed_token_is_refused_before_the_token_cache_is_refreshed(
     client: httpx.Client, site: SmallSite, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(service, "_CHECK_S", 3600)
@@ -124,7 +126,9 @@ def test_a_removed_token_is_refused_before_the_watch_has_noticed(
     assert client.get("/name").text == "unauthenticated"
 
 
-def test_a_stream_ends_with_its_token(client: httpx.Client, database: Any) -> None:
+def test_an_event_stream_ends_when_its_token_is_removed(
+    client: httpx.Client, database: Any
+) -> None:
     with client.stream("GET", "/follow") as followed:
         lines = followed.iter_lines()
         assert next(lines) == "0"
@@ -132,7 +136,7 @@ def test_a_stream_ends_with_its_token(client: httpx.Client, database: Any) -> No
         assert list(lines) == ["unauthenticated"]
 
 
-def test_a_stream_ends_when_the_server_drains(client: httpx.Client, site: SmallSite) -> None:
+def test_an_event_stream_ends_when_the_server_drains(client: httpx.Client, site: SmallSite) -> None:
     with client.stream("GET", "/follow") as followed:
         lines = followed.iter_lines()
         assert next(lines) == "0"
@@ -174,7 +178,7 @@ def test_a_disconnect_cancels_the_request_under_another_asgi_server(
     until(lambda: not site.active and shares._connections == 1)
 
 
-def test_other_origins_are_refused_with_the_authentication_of_an_application(database: Any) -> None:
+def test_other_origins_are_refused_when_the_application_authenticates_users(database: Any) -> None:
     def by_cookie(scope: Any) -> Identity | None:
         is_known = (b"cookie", b"ada") in scope["headers"]
         return Identity("ada", ["*"], {"read"}) if is_known else None  # type: ignore[arg-type]

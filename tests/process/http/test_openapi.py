@@ -32,7 +32,7 @@ def test_every_body_has_a_schema() -> None:
     assert {"schema" in body for body in bodies} == {True}
 
 
-def test_no_union_has_a_shape_that_breaks_java() -> None:
+def test_the_document_has_no_union_type_that_breaks_java_generators() -> None:
     for node in objects_in(document()):
         assert not {"array", "object"} <= {str(kind.get("type")) for kind in node.get("anyOf", ())}
         assert "in" not in node or "anyOf" not in node["schema"]
@@ -42,7 +42,9 @@ def test_no_union_has_a_shape_that_breaks_java() -> None:
     ("header", "prefix"),
     [("/events", "/events"), ("/a/b/", "/a/b"), ("//other.example", ""), ("/..", "")],
 )
-def test_the_address_has_the_prefix_of_a_proxy(api: Api, header: str, prefix: str) -> None:
+def test_the_server_url_in_the_document_has_the_prefix_of_a_proxy(
+    api: Api, header: str, prefix: str
+) -> None:
     answer = api.client.get("/openapi.json", headers={"x-forwarded-prefix": header})
     assert answer.json()["servers"] == [{"url": f"{prefix}/api/v1"}]
 
@@ -59,7 +61,9 @@ def test_the_address_has_the_prefix_of_a_proxy(api: Api, header: str, prefix: st
         ("*/*, {};q=high", True),
     ],
 )
-def test_an_answer_streams_if_the_client_prefers_it(api: Api, accept: str, streams: bool) -> None:
+def test_a_response_is_streamed_if_the_accept_header_prefers_it(
+    api: Api, accept: str, streams: bool
+) -> None:
     for method, path, stream in ("GET", "events", NDJSON), ("POST", "verify", EVENT_STREAM):
         headers = {"accept": accept.format(stream)}
         answer = api.client.request(method, f"/stores/default/{path}", headers=headers)

@@ -17,7 +17,9 @@ TEXT = "a\u2028b\u2029c\x85d\\\u2028"
 
 
 @pytest.mark.parametrize("form", ['"{}-gzip"', '"{}-zstd"', 'W/"{}-br"', '"{}--gzip-br"'])
-def test_the_etag_of_a_compressed_response_guards_a_write(shop: Shop, form: str) -> None:
+def test_an_etag_modified_by_a_compressing_proxy_still_guards_a_write(
+    shop: Shop, form: str
+) -> None:
     headers = {"If-Match": form.format(shop.append("s", "E").headers["etag"].strip('"'))}
     ok(shop.append("s", "E", headers=headers))
     problem(shop.append("s", "E", headers=headers), 412, "wrong_expected_version")
@@ -44,7 +46,7 @@ def test_null_counts_as_an_omitted_field(shop: Shop) -> None:
     ok(shop.send("PUT", "", {"max_events": None, "template": None}))
 
 
-def test_null_hides_no_mistake(shop: Shop) -> None:
+def test_null_is_refused_for_unknown_and_required_fields(shop: Shop) -> None:
     problem(shop.append("s", "E", expectd=None), 400)
     problem(shop.append("s", "E", condition={"fail_if_events_match": None}), 400)
     problem(shop.send("PATCH", "/subscription", {"window": None}, name="n"), 400)
@@ -90,7 +92,7 @@ def test_the_refusal_of_malformed_text_names_the_cause(shop: Shop, cause: str) -
 
 
 @pytest.mark.parametrize("form", ["json", "cloudevents"])
-def test_a_line_separator_splits_no_record(shop: Shop, form: str) -> None:
+def test_a_unicode_line_separator_does_not_split_a_streamed_record(shop: Shop, form: str) -> None:
     shop.store.append("s", NewEvent("E", {TEXT: TEXT}, metadata={"note": TEXT}))
     read = shop.send("GET", "/events", None, {"accept": "application/x-ndjson"}, format=form)
     event, _ = map(json.loads, read.iter_lines())
@@ -100,7 +102,9 @@ def test_a_line_separator_splits_no_record(shop: Shop, form: str) -> None:
     assert json.loads(line.removeprefix("data: ")) == event
 
 
-def test_a_line_separator_splits_no_export(api: Api, shop: Shop, tmp_path: Path) -> None:
+def test_a_unicode_line_separator_does_not_split_an_exported_line(
+    api: Api, shop: Shop, tmp_path: Path
+) -> None:
     event = NewEvent("E", {"text": TEXT}, metadata={"note": TEXT})
     shop.store.append("s", event)
     for form in "jsonl", "cloudevents":

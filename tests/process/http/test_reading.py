@@ -38,7 +38,7 @@ def lines(shop: Shop, path: str, **query: Any) -> list[Any]:
     return [json.loads(line) for line in response.content.splitlines()]
 
 
-def test_pages_have_the_events_of_the_library(shop: Shop) -> None:
+def test_pages_contain_the_same_events_as_reads_through_the_library(shop: Shop) -> None:
     fill(shop, 20)
     moment = shop.store.read_all(after=12).first().created
     bounds = st.none() | st.integers(0, 22)
@@ -66,7 +66,7 @@ def test_pages_have_the_events_of_the_library(shop: Shop) -> None:
     check()
 
 
-def test_the_first_page_fixes_the_end_and_the_version(shop: Shop) -> None:
+def test_later_pages_keep_the_end_and_the_version_of_the_first_page(shop: Shop) -> None:
     shop.append("s", "E", "E", "E")
     of_stream, of_store = (
         shop.get("/stream/events", stream="s", limit=2),
@@ -82,7 +82,7 @@ def test_the_first_page_fixes_the_end_and_the_version(shop: Shop) -> None:
         assert next(messages(response))["data"]["type"] == "Late"
 
 
-def test_a_cursor_belongs_to_its_read_and_its_store(api: Api, shop: Shop) -> None:
+def test_a_page_cursor_is_valid_only_for_the_same_query_and_store(api: Api, shop: Shop) -> None:
     fill(shop, 4)
     cursor = shop.get("/events", limit=1)["next"]
     for other in ({"backwards": True}, {"type": "T1"}, {"after": 1}):
@@ -116,7 +116,7 @@ def test_a_page_has_a_limited_size(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("backwards", [False, True])
-def test_a_long_scan_has_empty_pages(shop: Shop, monkeypatch: Any, backwards: bool) -> None:
+def test_a_long_scan_may_return_empty_pages(shop: Shop, monkeypatch: Any, backwards: bool) -> None:
     monkeypatch.setattr(reading, "SCAN_S", 0)
     monkeypatch.setattr(read, "SPAN", 10)
     shop.store.append("s", [NewEvent("E", {"n": number % 70}) for number in range(1, 200)])
@@ -184,7 +184,7 @@ def test_ndjson_reports_an_error_in_its_last_line(shop: Shop, monkeypatch: Any) 
     assert positions({"events": events}, shop.get("/events", page=last["next"])) == [*range(1, 21)]
 
 
-def test_data_is_a_download_that_cannot_run(shop: Shop) -> None:
+def test_event_data_is_served_as_a_sandboxed_download(shop: Shop) -> None:
     html = b"<script>alert(1)</script>"
     shop.store.append("s", [NewEvent("E", html, content_type=t) for t in ("text/html", "tëxt/日")])
     response = shop.send("GET", "/events/1/data")
@@ -198,7 +198,7 @@ def test_data_is_a_download_that_cannot_run(shop: Shop) -> None:
 
 
 @pytest.mark.usefixtures("unrecorded")  # only a released version could store these values
-def test_stored_values_cannot_break_an_answer(shop: Shop) -> None:
+def test_malformed_stored_values_cannot_corrupt_a_json_response(shop: Shop) -> None:
     old = NewEvent._as_stored("E", b'1,"stream":"forged"', "application/json")
     id_ = uuid4()
     claim = {"cloudevent": {"source": "x", "id": str(id_), "data": "json"}}
@@ -214,7 +214,7 @@ def test_stored_values_cannot_break_an_answer(shop: Shop) -> None:
 NAMES = st.text(st.characters(exclude_categories=["Cc", "Cs", "Zl", "Zp"]), min_size=1, max_size=60)
 
 
-def test_any_name_works(shop: Shop) -> None:
+def test_stream_type_and_tag_names_may_contain_any_characters(shop: Shop) -> None:
     @one_store
     @given(NAMES.filter(lambda name: name[0] != "$"))
     @example("a/b #1?")
@@ -274,7 +274,7 @@ def test_json_is_returned_as_written(shop: Shop) -> None:
     check()
 
 
-def test_a_time_is_read_as_it_was_meant_or_refused(shop: Shop) -> None:
+def test_a_time_is_parsed_correctly_or_refused(shop: Shop) -> None:
     """The API takes only RFC 3339."""
     accepted = 0
     for text, right in spelled_times.TYPED.items():

@@ -42,7 +42,9 @@ def test_a_batch_stores_only_its_new_events(shop: Shop) -> None:
     assert ids(shop) == ["a", "b", "c"]
 
 
-def test_a_broker_may_change_the_mode_the_extensions_and_the_layout(shop: Shop) -> None:
+def test_a_redelivery_is_a_duplicate_despite_another_mode_extensions_or_json_layout(
+    shop: Shop,
+) -> None:
     ok(post(shop, sold("a", data={"x": 1.5, "y": "ä"})))
     again = sold("a", traceparent="other", time="2026-01-01T00:00:00Z")
     for attributes in again, dict(reversed(again.items())):
@@ -84,7 +86,9 @@ def test_a_retry_succeeds_after_the_quota_is_raised(shop: Shop, key: str) -> Non
 
 
 @pytest.mark.parametrize("key", ["", "k"])
-def test_a_request_is_recognized_before_and_across_the_upgrade(shop: Shop, key: str) -> None:
+def test_a_repeated_request_is_recognized_before_and_across_the_upgrade(
+    shop: Shop, key: str
+) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Handle, "has_event_keys", False)
         for name in "aba":

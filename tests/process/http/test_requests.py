@@ -18,7 +18,7 @@ __all__ = ["api", "shop"]
 GOLDEN = Path(__file__).parents[3] / "docs/reference/openapi.json"
 
 
-def test_the_published_document_is_the_golden_one_and_needs_no_token(api: Api) -> None:
+def test_the_openapi_document_matches_the_golden_file_and_needs_no_token(api: Api) -> None:
     with http_client(api.port) as stranger:
         assert ok(stranger.get("/openapi.json")) == json.loads(GOLDEN.read_text())
         refused = stranger.get("/")
@@ -26,7 +26,7 @@ def test_the_published_document_is_the_golden_one_and_needs_no_token(api: Api) -
     assert refused.headers["www-authenticate"] == "Bearer"
 
 
-def test_the_root_describes_the_token(api: Api) -> None:
+def test_the_root_endpoint_describes_the_token(api: Api) -> None:
     token = operations.add_token(api.db, "reader", stores=["a-*"], may=["read"])
     with http_client(api.port, token, "") as client:
         for path in ("/api/v1", "/api/v1/"):
@@ -49,7 +49,7 @@ def test_a_store_is_created_once(api: Api) -> None:
     assert "'shop'" in problem(api.client.put("/stores/Shop"), 400, "invalid_store_id")["detail"]
 
 
-def test_the_router_answers_with_problems(api: Api, shop: Shop) -> None:
+def test_routing_errors_are_returned_as_problem_documents(api: Api, shop: Shop) -> None:
     with http_client(api.port, api.token, "/api") as client:
         for path in ("/v2/stores", "/v1/nothing", "/v1/a%0Ab", f"/v1{shop.path}/events/"):
             problem(client.get(path), 404, "not_found")
@@ -137,7 +137,7 @@ def test_brackets_in_text_do_not_count_as_nesting(shop: Shop) -> None:
     assert shop.send("POST", "/stream/events", body, stream="s").status_code == 200
 
 
-def test_a_body_of_countless_items_is_refused_before_it_is_decoded(shop: Shop) -> None:
+def test_a_body_with_too_many_items_is_refused_before_it_is_decoded(shop: Shop) -> None:
     def listed(item: bytes, count: int) -> bytes:
         return b"[%b]" % b",".join([item] * count)
 
@@ -156,7 +156,7 @@ def test_a_body_of_countless_items_is_refused_before_it_is_decoded(shop: Shop) -
     ok(shop.send("POST", "/stream/events", body, stream="s"))
 
 
-def test_a_precondition_is_never_ignored(shop: Shop) -> None:
+def test_an_unsupported_precondition_header_is_refused(shop: Shop) -> None:
     etag = {"if-match": shop.append("s", "E", "E").headers["etag"]}
     problem(shop.send("POST", "/stream/truncate", {"before_version": 1}, etag, stream="s"), 400)
     problem(shop.send("POST", "/events", {"appends": []}, {"if-none-match": "*"}), 400)
@@ -190,7 +190,7 @@ def test_error_details_use_no_python_terms(api: Api, shop: Shop) -> None:
     assert [r.json()["detail"] for r in responses if python.search(r.json()["detail"])] == []
 
 
-def test_a_name_in_a_detail_is_not_translated(shop: Shop) -> None:
+def test_a_stream_name_in_an_error_detail_is_left_unchanged(shop: Shop) -> None:
     name = "it's the call, an int"
     found = problem(shop.send("GET", "/stream/events", stream=name), 404, "stream_not_found")
     assert name in found["detail"]
@@ -205,7 +205,7 @@ def test_a_read_ends_at_its_timeout(shop: Shop) -> None:
     problem(shop.send("GET", "/events", at_least="t1.1.1"), 410, "history_changed")
 
 
-def test_a_defect_is_logged_and_not_shown(
+def test_an_internal_error_is_logged_and_hidden_from_the_client(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     shop.append("s", "E")

@@ -79,7 +79,9 @@ def test_a_request_without_a_token_is_refused_and_audited(api: Api, acme: Tour) 
     until(lambda: refusals(api, "unknown"))
 
 
-def test_the_documented_right_is_enough_and_shows_no_other_tenant(api: Api, acme: Tour) -> None:
+def test_each_route_works_with_its_documented_right_and_reveals_no_other_tenant(
+    api: Api, acme: Tour
+) -> None:
     tour, seen = Tour("globex"), dict[str, bytes]()
     with ExitStack() as stack:
         clients = {

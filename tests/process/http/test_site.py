@@ -32,13 +32,13 @@ EVENTS = {"events": [{"type": "E"}]}
 ALLOW = "access-control-allow-origin"
 
 
-def test_origins_get_the_form_that_a_browser_sends() -> None:
+def test_allowed_origins_are_normalized_as_browsers_send_them() -> None:
     given = ["HTTPS://App.Example:443/", "http://localhost:3000", "http://[::1]:80"]
     assert check_origins(given) == {APP, "http://localhost:3000", "http://[::1]"}
 
 
 @pytest.mark.parametrize("origin", ["*", "null", "", "app.example", f"{APP}/a", "https://*.a.b"])
-def test_other_values_are_refused(origin: str) -> None:
+def test_a_value_that_is_not_an_origin_is_refused(origin: str) -> None:
     with pytest.raises(pyesdb.RequestError, match="is not an origin"):
         check_origins([origin])
 

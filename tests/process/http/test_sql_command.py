@@ -21,7 +21,7 @@ def test_a_table_cannot_control_the_terminal(shell: Shell) -> None:
     assert answer.out.split() == ["H\\U001B", "B", "x\\u001b[2J\\u000ay", "<1", "byte>"]
 
 
-def test_csv_keeps_text_and_has_no_formula(shell: Shell) -> None:
+def test_csv_output_keeps_text_and_escapes_formulas(shell: Shell) -> None:
     answer = shell("sql", "SELECT stream, data->>'a' AS a, -1 AS n FROM events", "--csv")
     rows = list(csv.reader(answer.out.splitlines(keepends=True)))
     assert rows == [["stream", "a", "n"], ["'=cmd", "x\x1b[2J\ny", "-1"]]

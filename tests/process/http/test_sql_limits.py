@@ -67,7 +67,7 @@ def test_a_slow_statement_is_stopped(
     assert not raised.value.retryable
 
 
-def test_the_start_of_the_process_does_not_count(
+def test_process_startup_does_not_count_towards_the_cpu_limit(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     slow_start = "import time\nwhile time.process_time() < 0.4: pass\n"
@@ -116,7 +116,7 @@ def test_removing_the_store_ends_the_process(
         assert isinstance(running.exception(), pyesdb.StoreRemoved)
 
 
-def test_tokens_take_turns_and_other_calls_continue(
+def test_sql_statements_are_queued_per_token_and_do_not_block_other_calls(
     database: pyesdb.Database, children: list[Any]
 ) -> None:
     tokens = [operations.add_token(database, name, stores=["*"], may=["manage"]) for name in "abc"]
@@ -162,7 +162,7 @@ def test_a_process_that_fails_is_reported(
         database.store().sql("SELECT 1")
 
 
-def test_a_statement_leaves_the_locks_and_files_alone(
+def test_a_statement_changes_no_file_and_keeps_the_store_writable(
     database: pyesdb.Database, data_dir: Path
 ) -> None:
     store = database.store()

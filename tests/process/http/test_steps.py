@@ -9,7 +9,7 @@ from pyesdb.server.http.decoding import decode_body
 from pyesdb.server.http.routes.appending import StreamAppend
 
 
-def test_a_large_body_yields_after_each_step() -> None:
+def test_decoding_a_large_body_yields_to_other_calls_after_each_step() -> None:
     body = json.dumps({"events": [{"type": "E"}] * (10 * STEP_ITEMS)}).encode()
     share: Any = Mock()
     found = run_in_steps(share, lambda: decode_body(StreamAppend, body))

@@ -112,7 +112,7 @@ def test_a_backup_is_downloaded_and_uploaded(
     until(lambda: not list(Path(shop.store.info().config.data_dir).parents[1].rglob("backup")))
 
 
-def test_jobs_answer_with_or_without_progress(api: Api, shop: Shop) -> None:
+def test_jobs_respond_with_or_without_progress_events(api: Api, shop: Shop) -> None:
     def streamed(path: str) -> Any:
         return api.client.stream("POST", path, headers={"accept": "text/event-stream"})
 
@@ -132,7 +132,7 @@ def test_jobs_answer_with_or_without_progress(api: Api, shop: Shop) -> None:
         problem(response, 404, "store_not_found")
 
 
-def test_a_scavenge_names_a_copy_in_the_trash(shop: Shop) -> None:
+def test_a_scavenge_warns_of_a_copy_in_the_trash(shop: Shop) -> None:
     backup, path = shop.send("GET", "/backup").content, f"{shop.path}-before"
     ok(shop.client.put(f"{path}/backup", content=backup))
     assert not ok(shop.send("POST", "/scavenge"))["kept_by_trash"]

@@ -146,7 +146,7 @@ def test_the_command_posts_signed_events_and_parks_a_refused_one(
 @pytest.mark.parametrize(
     ("status", "down"), [(307, False), (400, False), (500, False), (429, True), (503, True)]
 )
-def test_a_status_fails_either_the_event_or_the_endpoint(
+def test_an_http_status_counts_as_either_a_refused_event_or_an_outage(
     receiver: Receiver, endpoint: Endpoint, event: Any, status: int, down: bool
 ) -> None:
     receiver.answer = lambda request: request.reply(status, headers="location: /other\r\n")
@@ -179,7 +179,7 @@ def test_an_endpoint_that_is_down_parks_nothing(
     assert attempts == [*range(1, 16)], "the pause grows, although the attempts do not count"
 
 
-def test_an_event_is_parked_if_only_it_finds_the_endpoint_down(
+def test_an_event_is_parked_if_the_endpoint_is_unavailable_only_for_that_event(
     receiver: Receiver, endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.api.sync.consumer.retry_after_s", lambda _: 0.0)
@@ -300,7 +300,7 @@ DATE = "\r\ndate: Sun, 06 Nov 1994 08:49:00 GMT"
         (429, "soon", [1, 2, 4, 8, 16, 30, 30]),
     ],
 )
-def test_the_endpoint_chooses_the_pause(
+def test_the_retry_after_header_sets_the_pause(
     receiver: Receiver, endpoint: Endpoint, event: Any, status: int, value: str, pauses: list[float]
 ) -> None:
     receiver.answer = lambda request: request.reply(status, headers=f"Retry-After: {value}\r\n")
@@ -343,7 +343,7 @@ def pushing(store: pyesdb.Store, endpoint: Endpoint, workers: int = 1) -> Iterat
 
 
 @pytest.mark.parametrize("workers", [1, 3])
-def test_a_pause_delays_all_events_and_uses_no_attempt(
+def test_a_pause_delays_all_events_and_counts_no_attempt(
     receiver: Receiver, endpoint: Endpoint, store: pyesdb.Store, workers: int
 ) -> None:
     times: list[float] = []
@@ -363,7 +363,7 @@ def test_a_pause_delays_all_events_and_uses_no_attempt(
             assert delivered.attempt == 1
 
 
-def test_a_pause_outlasts_an_outage_of_the_server(
+def test_delivery_resumes_after_a_pause_during_which_the_server_was_down(
     receiver: Receiver, endpoint: Endpoint, store: pyesdb.Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail_once(*_: Any, **__: Any) -> None:
@@ -426,7 +426,7 @@ def test_interim_responses_are_skipped(
         b"HTTP/1.1 204 X\r\ncontent-length: 2\r\n\r\nok",
     ],
 )
-def test_an_unusual_response_acknowledges(
+def test_an_unusual_but_successful_response_counts_as_an_ack(
     receiver: Receiver, endpoint: Endpoint, event: Any, response: bytes
 ) -> None:
     def answer(request: Request) -> None:

@@ -134,7 +134,9 @@ def calls_of(admin: httpx.Client, token_name: str) -> int:
     return sum(client["calls"] for client in clients if client["name"] == token_name)
 
 
-def test_a_long_poll_ends_with_an_append_a_settlement_or_a_removal(api: Api, shop: Shop) -> None:
+def test_a_long_poll_ends_after_an_append_a_settlement_or_the_removal_of_its_token(
+    api: Api, shop: Shop
+) -> None:
     mailer = Mailer(shop)
     token = operations.add_token(api.db, shop.id, stores=[shop.id], may=["read", "write"])
     calls = partial(calls_of, api.client, shop.id)
@@ -251,7 +253,7 @@ def test_retries_end_in_parking_and_parked_events_are_replayed_or_discarded(shop
     assert [each[:2] for each in attempts(mailer.claim())] == [(2, 1), (3, 1)]
 
 
-def test_a_settlement_can_delay_defer_return_and_skip_events(shop: Shop) -> None:
+def test_settle_can_retry_with_a_delay_defer_release_and_skip_events(shop: Shop) -> None:
     mailer = Mailer(shop, "aabbcdef")
     nacks = [
         {"position": 1, "delay": 3600},
@@ -301,7 +303,7 @@ def test_leases_that_expire_again_and_again_park_the_event(shop: Shop) -> None:
     until(lambda: not mailer.claim(wait=0.1)["events"] and mailer.figures("parked") == [1])
 
 
-def test_a_lease_settles_only_its_own_events(shop: Shop) -> None:
+def test_a_lease_can_settle_only_its_own_events(shop: Shop) -> None:
     mailer, other = Mailer(shop, "ab"), Mailer(shop, name="other")
     mailer.nack(mailer.claim(limit=1), 1, action="park")
     lease = mailer.claim()["lease"]
@@ -327,7 +329,9 @@ def test_a_subscription_replaces_another(shop: Shop) -> None:
     problem(old.send("PUT", "", {}), 409, "subscription_already_exists")
 
 
-def test_a_lease_ends_with_a_reset_its_subscription_and_its_store(api: Api, shop: Shop) -> None:
+def test_a_lease_is_invalid_after_a_reset_or_after_its_subscription_or_store_is_removed(
+    api: Api, shop: Shop
+) -> None:
     mailer = Mailer(shop, "a")
     old = mailer.claim()
     body = {"lease": old["lease"], "ack": [1]}
@@ -351,7 +355,7 @@ def test_a_lease_ends_with_a_reset_its_subscription_and_its_store(api: Api, shop
     assert mailer.figures("parked") == [1]
 
 
-def test_a_claim_of_large_events_returns_the_rest_without_an_attempt(
+def test_events_that_exceed_the_claim_size_are_released_without_counting_an_attempt(
     shop: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mailer = Mailer(shop, order="none")

@@ -71,7 +71,7 @@ def test_a_rotation_keeps_sets_or_removes_the_expiry(clock: Clock, api: Api) -> 
     problem(api.client.post("/token/rotate", params=SHOP), 409, "conflict_error")
 
 
-def test_a_repeated_key_does_not_move_the_expiry(clock: Clock, api: Api) -> None:
+def test_a_repeated_idempotency_key_does_not_move_the_expiry(clock: Clock, api: Api) -> None:
     def put(seconds: int) -> Any:
         body, key = GRANT | {"expires_in": seconds}, {"Idempotency-Key": "k"}
         return api.client.put("/token", params=SHOP, json=body, headers=key)
@@ -126,7 +126,7 @@ def test_the_console_sets_shows_and_renews_an_expiry(clock: Clock, api: Api) -> 
         assert "never" in audit
 
 
-def test_a_session_is_warned_and_ends_with_its_token(clock: Clock, api: Api) -> None:
+def test_a_session_shows_a_warning_and_ends_when_its_token_expires(clock: Clock, api: Api) -> None:
     token = add(api, hours=1)
     with browser(api.port, token) as user:
         assert "Your token expires in 1 h" in user.get("/").one("#own-expiry").text

@@ -89,7 +89,7 @@ def _push_once(store: pyesdb.Store, name: str) -> list[str]:
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-def test_a_batch_appears_in_each_recent_trace(
+def test_the_span_of_a_batch_is_linked_to_the_trace_of_each_event(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, *, is_old: bool
 ) -> None:
     traces, store, projection = Traces(monkeypatch), database.store(), Projection("orders")

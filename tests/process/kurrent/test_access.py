@@ -94,7 +94,7 @@ def test_each_call_needs_its_right(tls_server: KurrentServer, db: pyesdb.Databas
         admin.set_stream_metadata("a", metadata={"$acl": {"$r": "ops"}})
 
 
-def test_a_token_that_may_only_write_repeats_an_append(
+def test_a_write_only_token_can_repeat_an_append(
     tls_server: KurrentServer, db: pyesdb.Database
 ) -> None:
     store, token = tenant(db, "write")
@@ -176,7 +176,7 @@ def test_the_audit_has_the_address_that_a_trusted_proxy_reports(
         assert host in f"{refusal.data!r}{refusal.metadata}"
 
 
-def test_the_store_is_never_chosen_by_a_name_that_some_calls_lack(
+def test_conflicting_or_invalid_store_names_in_headers_are_refused(
     open_server: KurrentServer, native: pyesdb.Store
 ) -> None:
     read = framed(messages().ReadRequest(options={"all": {}, "count": 1}))
@@ -194,7 +194,7 @@ def test_the_store_is_never_chosen_by_a_name_that_some_calls_lack(
 
 
 @pytest.mark.parametrize(("offered", "chosen"), [(["h2", "http/1.1"], "http/1.1"), (["h2"], "h2")])
-def test_a_client_that_offers_both_versions_gets_http_1(
+def test_a_client_that_offers_http_1_and_http_2_gets_http_1(
     tls_server: KurrentServer, offered: list[str], chosen: str
 ) -> None:
     context = ssl.create_default_context(cafile=tls_server.certificate)
@@ -225,7 +225,7 @@ def refusal(data: Path, *options: str, prelude: str = "", **variables: str) -> s
     return done.stderr
 
 
-def test_a_server_that_no_client_could_use_does_not_start(tmp_path: Path) -> None:
+def test_the_server_does_not_start_with_an_unusable_kurrent_configuration(tmp_path: Path) -> None:
     assert "Add --insecure" in refusal(tmp_path, PYESDB_KURRENT="on")
     hidden = "sys.modules['re2'] = None"
     assert 'pip install "pyesdb[kurrent]"' in refusal(tmp_path, "--kurrent", prelude=hidden)

@@ -240,7 +240,7 @@ def test_compressed_requests_are_read_up_to_the_limit(
     assert raw.call(BATCH, bomb, headers).status[0] == EXHAUSTED
 
 
-def test_a_message_of_countless_empty_parts_is_refused(connect: Connect) -> None:
+def test_a_message_with_too_many_empty_parts_is_refused(connect: Connect) -> None:
     raw = connect()
     for size in (5 << 20, 16 << 20):
         message = batch_of(1)[5:] + b"\x1a\x00" * (size // 2 - 100)
@@ -310,7 +310,7 @@ def test_a_client_without_a_token_cannot_send_more_than_the_first_window(connect
     raw.wait_until_refused()
 
 
-def test_stalled_readers_are_waited_for_in_bounded_memory(
+def test_stalled_readers_stay_connected_and_use_bounded_memory(
     connect: Connect, store: pyesdb.Store
 ) -> None:
     for _ in range(5):

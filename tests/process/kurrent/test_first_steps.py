@@ -45,7 +45,7 @@ def append(address: str, stream: str) -> None:
         )
 
 
-def test_the_user_name_alone_chooses_the_store(address: str, folder: Path) -> None:
+def test_the_user_name_alone_selects_the_store(address: str, folder: Path) -> None:
     assert "connectionName" not in address  # the clients for Go and Java do not send it
     with pyesdb.open(folder / "shop-data") as db:
         store = db.store("acme")
@@ -60,7 +60,7 @@ def test_the_user_name_alone_chooses_the_store(address: str, folder: Path) -> No
 
 
 @pytest.mark.parametrize("user", ["default", "acne"])
-def test_another_user_name_is_refused(address: str, folder: Path, user: str) -> None:
+def test_a_user_name_of_another_store_is_refused(address: str, folder: Path, user: str) -> None:
     with pytest.raises(kurrent.exceptions.KurrentDBClientError, match=r"(?i)denied|may not"):
         append(address.replace("//acme:", f"//{user}:"), "lost")
     with pyesdb.open(folder / "shop-data") as db:

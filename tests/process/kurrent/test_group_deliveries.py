@@ -92,7 +92,7 @@ def test_a_late_ack_settles_a_parked_event(client: Any, native: Any) -> None:
 
 
 @pytest.mark.parametrize("action", ["ack", "skip"])
-def test_a_late_answer_settles_an_event_of_another_connection(
+def test_a_late_ack_or_nack_settles_an_event_that_another_connection_holds(
     client: Any, native: Any, action: str
 ) -> None:
     client.create_subscription_to_stream(
@@ -134,7 +134,7 @@ def test_a_stuck_pinned_consumer_delays_only_its_streams(
     ("strategy", "resolve_links"),
     [("Pinned", False), ("PinnedByCorrelation", False), ("PinnedByCorrelation", True)],
 )
-def test_links_are_pinned_by_their_targets(
+def test_links_are_pinned_by_their_target_stream(
     client: Any, native: Any, strategy: str, resolve_links: bool
 ) -> None:
     def key_of(event: Any) -> bytes:
@@ -155,7 +155,7 @@ def test_links_are_pinned_by_their_targets(
 
 
 @pytest.mark.parametrize("strategy", ["Pinned", "PinnedByCorrelation"])
-def test_a_retry_comes_before_the_events_that_wait_for_its_consumer(
+def test_a_retried_event_is_delivered_before_queued_events(
     client: Any, native: Any, strategy: str
 ) -> None:
     native.append("s", numbered(0, 4))
@@ -169,9 +169,7 @@ def test_a_retry_comes_before_the_events_that_wait_for_its_consumer(
         assert taken(group, 4) == [(0, 1), (1, 0), (2, 0), (3, 0)]
 
 
-def test_a_retry_comes_before_the_events_that_a_filter_has_claimed(
-    client: Any, native: Any
-) -> None:
+def test_a_retried_event_is_delivered_first_in_a_filtered_group(client: Any, native: Any) -> None:
     native.append("s", numbered(0, 300, "Common") + numbered(0, 3, "Rare"))
     client.create_subscription_to_all("g", filter_exclude=["Com.*"], message_timeout=600)
     with join(client, "$all") as group:

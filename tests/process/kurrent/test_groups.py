@@ -84,7 +84,7 @@ def test_an_event_that_is_not_acknowledged_in_time_is_retried_then_parked(
     assert [one.reason for one in native.parked("s::g")] == ["not acknowledged in time"]
 
 
-def test_events_with_one_id_are_settled_one_by_one(client: Any, native: Any) -> None:
+def test_events_with_the_same_id_are_settled_individually(client: Any, native: Any) -> None:
     same = NewEvent("E", 0).id
     native.append("s", [NewEvent("E", number, id=same) for number in range(2)])
     client.create_subscription_to_all("g")
@@ -183,7 +183,7 @@ def test_pinned_events_stay_with_one_connection(client: Any, native: Any, strate
     assert [int(one.data) for one in first] == sorted(int(one.data) for one in first)
 
 
-def test_pinned_events_use_no_retry_while_they_wait(client: Any, native: Any) -> None:
+def test_pinned_events_count_no_retry_while_they_wait(client: Any, native: Any) -> None:
     """The second event waits for the first connection, and is returned and claimed meanwhile."""
     native.append("s", numbered(0, 2))
     client.create_subscription_to_all("g", consumer_strategy="Pinned", message_timeout=600)
@@ -226,7 +226,7 @@ def test_a_client_that_does_not_read_blocks_no_other(client: Any, native: Any) -
     assert {one.retry_count for one in reader.events} == {0}
 
 
-def test_update_drops_connections_and_delete_ends_them(client: Any, native: Any) -> None:
+def test_updating_or_deleting_a_group_ends_its_connections(client: Any, native: Any) -> None:
     native.append("s", numbered(0, 3))
     client.create_subscription_to_stream("g", "s", from_end=True, live_buffer_size=77)
     client.update_subscription_to_stream("g", "s", stream_position=1)
@@ -245,7 +245,9 @@ def test_update_drops_connections_and_delete_ends_them(client: Any, native: Any)
     assert native.subscriptions() == []
 
 
-def test_a_later_start_skips_nothing_once_the_group_has_progress(client: Any, native: Any) -> None:
+def test_moving_the_start_forward_skips_no_event_once_the_group_has_progress(
+    client: Any, native: Any
+) -> None:
     native.append("s", numbered(0, 1))
     client.create_subscription_to_stream("g", "s")
     with client.read_subscription_to_stream("g", "s") as group:
@@ -280,7 +282,7 @@ def test_the_removal_of_the_store_ends_its_connections(
             next(group)
 
 
-def test_lists_have_only_groups(client: Any, native: Any) -> None:
+def test_listing_groups_omits_native_subscriptions(client: Any, native: Any) -> None:
     native.save_subscription("s::native", select.everything, custom={"kurrent": {"start": "x"}})
     client.create_subscription_to_stream("g", "s")
     client.create_subscription_to_all("h", from_end=True)
@@ -299,7 +301,7 @@ def test_lists_have_only_groups(client: Any, native: Any) -> None:
                 call(name, "s")
 
 
-def test_a_group_that_cannot_work_is_not_created(client: Any, native: Any) -> None:
+def test_an_invalid_group_is_not_created(client: Any, native: Any) -> None:
     for call, words in (
         (lambda: client.create_subscription_to_stream("a::b", "s"), "colons"),
         (lambda: client.create_subscription_to_stream("g" * 600, "s"), "512"),

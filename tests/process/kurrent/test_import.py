@@ -34,7 +34,7 @@ def seen(client: Any, stream: str) -> Any:
     return events, client.get_stream_metadata(stream)[0]
 
 
-def test_a_client_reads_the_same_from_both(
+def test_a_client_reads_the_same_events_from_the_source_and_the_imported_store(
     open_server: KurrentServer, native: pyesdb.Store, client: Any
 ) -> None:
     streams = "odd", "cut", "capped", "deleted", "gone", "revived"
@@ -70,7 +70,7 @@ def test_a_client_reads_the_same_from_both(
             assert compare() == 0
 
 
-def test_groups_are_created_or_listed(
+def test_the_import_creates_groups_or_reports_why_it_could_not(
     open_server: KurrentServer, native: pyesdb.Store, client: Any
 ) -> None:
     client.append_to_stream("a", events=[event() for _ in range(4)], current_version=ANY)
@@ -116,7 +116,7 @@ def test_an_imported_group_delivers_the_unacknowledged_events(
         assert [next(events).stream_position for _ in range(first, 10)] == list(range(first, 10))
 
 
-def test_a_checkpoint_passes_parked_events_but_none_in_flight(
+def test_the_checkpoint_advances_past_parked_events_but_not_past_events_in_flight(
     native: pyesdb.Store, client: Any
 ) -> None:
     client.append_to_stream("a", events=[event() for _ in range(3)], current_version=ANY)
@@ -156,7 +156,7 @@ def test_a_group_that_starts_past_the_end_of_its_stream_keeps_its_start(
             assert next(events).stream_position == 3
 
 
-def test_a_killed_command_continues(
+def test_a_killed_import_resumes(
     open_server: KurrentServer, native: pyesdb.Store, tmp_path: Path
 ) -> None:
     for _ in range(4):

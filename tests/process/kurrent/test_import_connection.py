@@ -53,6 +53,8 @@ def test_events_without_a_position_are_read_with_a_login(host: str, scheme: str)
 @pytest.mark.parametrize(
     ("login", "error"), [("admin:a%2Fb@", SourceUnavailable), ("", pyesdb.AccessDenied)]
 )
-def test_a_failed_read_is_not_a_deleted_stream(host: str, login: str, error: Any) -> None:
+def test_a_failed_read_is_not_mistaken_for_a_deleted_stream(
+    host: str, login: str, error: Any
+) -> None:
     with closing(KurrentSource(f"kurrentdb://{login}{host}")) as source, pytest.raises(error):
         source.stream("moved")

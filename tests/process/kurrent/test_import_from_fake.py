@@ -105,7 +105,7 @@ class Killed(BaseException):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_interrupted_imports_follow_a_source_that_changes(
+def test_interrupted_imports_catch_up_with_a_source_that_keeps_changing(
     old: FakeKurrent, store: pyesdb.Store, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The source also changes during a run. A run dies before any read or any write."""
@@ -233,7 +233,7 @@ def test_an_event_that_is_refused_stops_the_import(
     assert repr(stream) in str(raised.value)
 
 
-def test_a_stream_is_not_continued_without_its_skipped_events(
+def test_a_stream_that_was_skipped_cannot_be_imported_partially_later(
     old: FakeKurrent, store: pyesdb.Store
 ) -> None:
     old.append("a", 2)
@@ -245,7 +245,7 @@ def test_a_stream_is_not_continued_without_its_skipped_events(
 
 @pytest.mark.parametrize("lifted", [{}, {"$maxCount": 6}])
 @pytest.mark.parametrize(("before", "after", "batch"), [(0, 5, 100), (5, 0, 2)])
-def test_a_lifted_limit_hides_no_new_event(
+def test_removing_max_count_in_the_source_hides_no_new_event(
     old: FakeKurrent, store: pyesdb.Store, lifted: Any, before: int, after: int, batch: int
 ) -> None:
     old.set_metadata("a", {"$maxCount": 2})
@@ -267,7 +267,7 @@ def test_a_lifted_limit_hides_no_new_event(
     ],
     ids=str,
 )  # fmt: skip
-def test_metadata_that_the_source_ignores_hides_nothing(
+def test_stream_metadata_that_the_source_ignores_hides_no_event(
     old: FakeKurrent, store: pyesdb.Store, invalid: Any
 ) -> None:
     kind = "application/json" if invalid else "application/octet-stream"
@@ -280,7 +280,7 @@ def test_metadata_that_the_source_ignores_hides_nothing(
 
 
 @pytest.mark.parametrize("imported", [0, 2, 3])
-def test_a_scavenged_gap_is_filled_and_reported(
+def test_a_scavenged_gap_is_filled_with_placeholder_events_and_reported(
     old: FakeKurrent, store: pyesdb.Store, imported: int
 ) -> None:
     old.append("a", imported)

@@ -23,7 +23,7 @@ def places(store: pyesdb.Store) -> list[tuple[str, int]]:
     return [(stored.stream, stored.version) for stored in store.read_all()]
 
 
-def test_a_session_stores_all_streams_or_none(client: Any, native: pyesdb.Store) -> None:
+def test_a_multi_stream_append_is_atomic(client: Any, native: pyesdb.Store) -> None:
     first = event(metadata=b'{"by": "ada"}')
     parts = [Part("a", [first, event()], NO_STREAM), Part("b", [event()], ANY)]
     assert client.multi_append_to_stream(parts) == 3

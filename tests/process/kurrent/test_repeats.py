@@ -22,7 +22,9 @@ CONFLICT = errors.WrongCurrentVersionError, errors.ConsistencyChecksFailedError
 
 
 @pytest.mark.parametrize("call", CALLS)
-def test_single_events_are_recognized(client: Any, native: pyesdb.Store, call: str) -> None:
+def test_repeated_events_are_recognized_individually(
+    client: Any, native: pyesdb.Store, call: str
+) -> None:
     append = partial(append_numbers, client, call)
     assert append([1, 2, 3], kurrent.StreamState.NO_STREAM) == 3
     assert append([2], metadata=b'{"trace": "2"}') == 2
@@ -39,7 +41,7 @@ def test_single_events_are_recognized(client: Any, native: pyesdb.Store, call: s
     assert [stored.data for stored in native.read_all()] == [b"1", b"2", b"3", b"4"]
 
 
-def test_overlapping_batches_are_stored_once_over_kills(tmp_path: Path) -> None:
+def test_overlapping_batches_are_stored_once_despite_server_kills(tmp_path: Path) -> None:
     with (
         kurrent_server(tmp_path) as server,
         http_client(server.port, path="/api/v1/stores/default") as http,

@@ -51,7 +51,9 @@ def test_a_stopping_server_asks_its_clients_to_reconnect(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("is_stopping", [True, False], ids=["stopping", "running"])
-def test_only_a_running_server_refuses_a_call_that_crosses_its_goaway(is_stopping: bool) -> None:
+def test_a_call_sent_after_a_goaway_is_refused_unless_the_server_is_stopping(
+    is_stopping: bool,
+) -> None:
     """Python's client can hang when it repeats a refused call while the server is gone."""
     official()
     from pyesdb.server.kurrent.connection import Http2Connection

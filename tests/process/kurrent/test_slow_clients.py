@@ -77,7 +77,7 @@ def test_paused_readers_continue_with_the_next_event(
             assert received(raw, call, len(responses)) == responses
 
 
-def test_a_paused_read_keeps_the_events_that_it_began_with(
+def test_a_paused_read_returns_the_events_that_existed_when_it_began(
     open_server: KurrentServer, native: Any
 ) -> None:
     every = [*range(1, 901)]  # several pages
@@ -120,7 +120,7 @@ def test_open_calls_continue_after_the_goaway_of_a_client(
 
 
 @pytest.mark.release
-def test_a_client_may_be_busy_before_its_first_append(
+def test_a_connection_stays_open_between_discovery_and_its_first_append(
     open_server: KurrentServer, native: Any
 ) -> None:
     with RawClient(open_server, native.id) as busy:

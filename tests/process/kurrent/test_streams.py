@@ -194,7 +194,7 @@ def test_all_is_read_in_ranges_and_both_directions(client: Any) -> None:
         positions(commit_position=5)
 
 
-def test_a_deleted_stream_continues_its_revisions(client: Any) -> None:
+def test_revisions_continue_after_a_stream_is_deleted(client: Any) -> None:
     with pytest.raises(errors.NotFoundError):
         client.delete_stream("a", current_version=ANY)
     append(client, "a", [event(), event()])
@@ -227,7 +227,9 @@ def test_a_tombstone_is_final(client: Any, count: int) -> None:
             call()
 
 
-def test_metadata_is_retention_and_custom_data(client: Any, native: pyesdb.Store) -> None:
+def test_stream_metadata_maps_to_retention_settings_and_custom_data(
+    client: Any, native: pyesdb.Store
+) -> None:
     assert client.get_stream_metadata("a") == ({}, NO_STREAM)
     first = {"$maxCount": 3, "$maxAge": 3600, "owner": "ada"}
     client.set_stream_metadata("a", metadata=first, current_version=NO_STREAM)

@@ -96,7 +96,7 @@ def test_a_checkpoint_of_another_database_is_refused(client: Any) -> None:
 
 
 @pytest.mark.parametrize("by_prefix", [False, True])
-def test_checkpoints_pass_the_events_that_a_filter_skips(
+def test_checkpoints_advance_past_events_that_a_filter_skips(
     client: Any, native: pyesdb.Store, by_prefix: bool
 ) -> None:
     options = {"filter_by_prefix": by_prefix, "window_size": 5, "checkpoint_interval_multiplier": 2}

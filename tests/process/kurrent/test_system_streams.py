@@ -23,7 +23,7 @@ def test_an_unsupported_system_stream_is_refused(client: Any, name: str) -> None
 
 
 @pytest.mark.parametrize("name", ["$ce-a-b", "$et-", "$settings"])
-def test_a_stream_that_can_never_have_events_takes_no_subscription(client: Any, name: str) -> None:
+def test_subscribing_to_an_unknown_system_stream_is_refused(client: Any, name: str) -> None:
     with pytest.raises(errors.NotFoundError):
         client.get_stream(name)
     with pytest.raises(errors.KurrentDBClientError, match="does not have the system stream"):

@@ -17,7 +17,7 @@ from pyesdb.operations.bench import ALONE, MANY, SYNC, Case, Step
 TINY = 0.005
 
 
-def test_everything_is_measured_in_every_round(tmp_path: Path) -> None:
+def test_every_case_is_measured_in_every_round(tmp_path: Path) -> None:
     seen: list[tuple[int, int]] = []
     found = bench.measure(
         tmp_path, seconds=TINY, on_progress=lambda done, total: seen.append((done, total))
@@ -33,7 +33,7 @@ def test_everything_is_measured_in_every_round(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
-def test_each_round_starts_with_another_case_and_a_ratio_is_the_median_of_the_rounds(
+def test_the_order_of_cases_alternates_and_the_ratio_is_the_median_of_the_rounds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     turns: list[str] = []
@@ -51,7 +51,9 @@ def test_each_round_starts_with_another_case_and_a_ratio_is_the_median_of_the_ro
     assert (case.median, case.ratio, case.cpu_busy) == (2, 1, 0.5)
 
 
-def test_a_database_is_not_touched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_existing_database_in_the_directory_is_not_touched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pyesdb.open(tmp_path) as db:
         db.store().append("s", pyesdb.NewEvent("E"))
     before = {path: path.stat().st_mtime_ns for path in tmp_path.rglob("*") if path.is_file()}
@@ -71,7 +73,7 @@ def test_a_database_is_not_touched(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     )
 
 
-def test_everything_is_durable_regardless_of_the_environment(
+def test_the_benchmark_uses_fsync_regardless_of_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYESDB_DURABILITY", "os")
@@ -92,7 +94,7 @@ def test_everything_is_durable_regardless_of_the_environment(
         (OSError(28, "No space left on device"), pyesdb.DiskFull),
     ],
 )
-def test_nothing_is_left_behind(
+def test_the_benchmark_leaves_no_files_behind(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     failure: BaseException,
@@ -111,7 +113,7 @@ def test_nothing_is_left_behind(
 
 
 @pytest.mark.parametrize("checks", [0, 1, 20])
-def test_space_is_checked_first_and_before_each_turn(
+def test_free_space_is_checked_at_the_start_and_before_each_measurement(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, checks: int
 ) -> None:
     usage = shutil.disk_usage(tmp_path)
@@ -178,7 +180,9 @@ def cases(alone: float, many: float, syncs: float = 2000) -> list[Case]:
         (0.9, 1.0, "the CPU", "the CPU (100 %)"),
     ],
 )
-def test_the_verdict_names_the_limit(alone: float, many: float, first: str, second: str) -> None:
+def test_the_verdict_names_the_bottleneck(
+    alone: float, many: float, first: str, second: str
+) -> None:
     busy = f"the CPU is busy {alone * 100:.0f} % of the time"
     assert bench.verdict(cases(alone, many), 0, 2) == (
         f"One caller is limited by {first} (a sync takes 0.50 ms, {busy}); 64 threads share syncs, "
@@ -186,7 +190,7 @@ def test_the_verdict_names_the_limit(alone: float, many: float, first: str, seco
     )
 
 
-def test_a_fast_disk_is_not_the_limit() -> None:
+def test_a_fast_disk_is_not_reported_as_the_bottleneck() -> None:
     found = bench.verdict(cases(0.2, 0.9, syncs=20_000), 0, 2)
     assert found.startswith("One caller is limited by the rest of the system (a sync takes 0.05 ms")
 

@@ -142,7 +142,9 @@ def test_a_server_restores_before_it_serves_and_continues_the_backup(url: str) -
     assert len(tokens) == 1
 
 
-def test_a_server_without_the_option_warns(url: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_server_that_starts_empty_without_restore_if_empty_warns(
+    url: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     shutil.rmtree("data")
     with running("serve", "--port", "0", "--insecure", "--backup-to", url) as process:
         assert process.stdout is not None

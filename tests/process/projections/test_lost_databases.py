@@ -77,7 +77,7 @@ STATEMENTS = {
 
 
 @pytest.mark.parametrize("what", STATEMENTS)
-def test_many_stores_begin_at_once_on_a_new_server(
+def test_many_stores_can_start_concurrently_on_an_empty_database(
     request: pytest.FixtureRequest, tmp_path: Path, what: str
 ) -> None:
     """PostgreSQL fails CREATE ... IF NOT EXISTS when another session does the same."""

@@ -52,7 +52,7 @@ def check_position(target: str, position: int) -> None:
         assert checkpoints == [(position,)] * len(STORES)
 
 
-def test_a_kill_in_a_shared_transaction_changes_no_store(tmp_path: Path, target: str) -> None:
+def test_a_kill_in_a_shared_transaction_advances_no_checkpoint(tmp_path: Path, target: str) -> None:
     assert project(tmp_path, target, "kill").returncode == -signal.SIGKILL
     check_position(target, 1)
     done = project(tmp_path, target, "nothing")
@@ -61,7 +61,7 @@ def test_a_kill_in_a_shared_transaction_changes_no_store(tmp_path: Path, target:
 
 
 @pytest.mark.parametrize("action", ["fork-exits", "fork-returns"])
-def test_a_child_of_a_handler_leaves_the_shared_transaction_to_its_parent(
+def test_a_child_forked_in_a_handler_leaves_the_shared_transaction_to_its_parent(
     tmp_path: Path, target: str, action: str
 ) -> None:
     done = project(tmp_path, target, action)
@@ -98,7 +98,9 @@ spare += [open(sys.executable, "rb") for _ in range(300)]
     "stores",
     [pytest.param(300, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.release)],
 )
-def test_a_file_per_store_leaves_most_of_1024_descriptors_free(tmp_path: Path, stores: int) -> None:
+def test_one_file_per_store_works_with_a_limit_of_1024_descriptors(
+    tmp_path: Path, stores: int
+) -> None:
     command = [sys.executable, "-c", FEW_DESCRIPTORS, str(stores)]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

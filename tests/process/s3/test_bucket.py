@@ -89,7 +89,7 @@ def test_only_one_of_concurrent_writers_creates_an_object(s3: S3) -> None:
     assert int(b"".join(bucket.read("pack"))) == results.index(True)
 
 
-def test_a_failed_condition_does_not_fail_the_next_write(s3: S3) -> None:
+def test_a_failed_conditional_write_does_not_fail_the_next_write(s3: S3) -> None:
     bucket = open_bucket(s3.url())
     with ThreadPoolExecutor(4) as pool:
         assert sum(pool.map(lambda number: bucket.create(str(number // 4), b"a"), range(80))) == 20
@@ -204,7 +204,7 @@ def test_a_refusal_names_its_reason_and_no_credential(
             assert "dummy" not in "".join(traceback.format_exception(raised.value))
 
 
-def test_a_region_that_no_request_can_carry_is_refused(s3: S3, shop: pyesdb.Database) -> None:
+def test_a_region_with_a_line_break_is_refused(s3: S3, shop: pyesdb.Database) -> None:
     with pytest.raises(pyesdb.InvalidConfig):
         operations.ship(shop, s3.url() + "%0A")
 

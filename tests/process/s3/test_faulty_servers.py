@@ -130,7 +130,7 @@ def test_a_server_that_lacks_a_needed_feature_gets_no_backup(
     assert all("/probe." in name for name in fake_s3.objects)
 
 
-def test_the_probe_of_a_good_server_leaves_nothing(fake_s3: FakeS3) -> None:
+def test_the_probe_of_a_compatible_server_leaves_no_objects(fake_s3: FakeS3) -> None:
     assert probe.probe(open_bucket(fake_s3.url), "single").warnings == ()
     kinds = [request.kind for request in fake_s3.requests]
     assert (kinds, fake_s3.objects) == (["PUT", "PUT", "GET", "LIST", "DELETE"], {})
@@ -220,7 +220,7 @@ def test_a_broken_download_continues_while_it_makes_progress(
         (503, "SlowDown", pyesdb.Unavailable, "overloaded"),
     ],
 )
-def test_a_refusal_has_its_cause_and_remedy(
+def test_the_error_for_a_refused_request_names_its_cause_and_remedy(
     fake_s3: FakeS3, status: int, code: str, error: type[Exception], remedy: str
 ) -> None:
     fake_s3.intercept = lambda _: refusal(status, code)
@@ -229,7 +229,7 @@ def test_a_refusal_has_its_cause_and_remedy(
     assert "dummy" not in str(raised.value)
 
 
-def test_a_failed_connection_has_its_cause(fake_s3: FakeS3) -> None:
+def test_the_error_for_a_failed_connection_names_its_cause(fake_s3: FakeS3) -> None:
     with pytest.raises(pyesdb.Unavailable, match="TLS handshake"):
         open_bucket(fake_s3.url.replace("http:", "https:")).folders()
     with socket.socket() as closed:
@@ -247,11 +247,11 @@ def test_a_failed_connection_has_its_cause(fake_s3: FakeS3) -> None:
         ("Error performing PUT http://host/latest/api/token in 5s, kind: Timeout", "credentials"),
     ],
 )
-def test_the_text_of_the_library_is_explained(text: str, remedy: str) -> None:
+def test_errors_of_the_storage_library_get_a_remedy(text: str, remedy: str) -> None:
     assert remedy in str(cloud_errors.explain(OSError(text), "The bucket", "list objects"))
 
 
-def test_denied_deletions_stop_the_folds_and_not_the_backup(
+def test_denied_deletions_stop_folding_but_not_the_backup(
     fake_s3: FakeS3, shop: pyesdb.Database, tmp_path: Path
 ) -> None:
     fake_s3.denies_deletes = True
@@ -367,7 +367,7 @@ def released() -> Iterator[threading.Event]:
         "store restore --from URL --data new",
     ],
 )
-def test_a_command_waits_once_for_a_silent_server(
+def test_a_command_sends_at_most_one_request_to_an_unresponsive_server(
     fake_s3: FakeS3,
     shop: pyesdb.Database,
     released: threading.Event,
@@ -394,7 +394,7 @@ def test_a_command_waits_once_for_a_silent_server(
     operations.ship(shop, fake_s3.url)
 
 
-def test_a_restore_does_not_wait_for_each_store_of_a_silent_server(
+def test_a_restore_from_an_unresponsive_server_does_not_time_out_once_per_store(
     fake_s3: FakeS3,
     shop: pyesdb.Database,
     released: threading.Event,
@@ -427,7 +427,7 @@ def test_a_restore_does_not_wait_for_each_store_of_a_silent_server(
     ("part_of_name", "is_small"),
     [("/pack.", True), (".base.", True), (".entries.", True), (".entries.", False)],
 )
-def test_a_restore_requests_objects_together_and_once(
+def test_a_restore_requests_objects_concurrently_and_each_only_once(
     fake_s3: FakeS3,
     shop: pyesdb.Database,
     monkeypatch: pytest.MonkeyPatch,

@@ -60,7 +60,7 @@ def configuration_of(db: pyesdb.Database) -> list[object]:
         pytest.param(signal.SIGTERM, "3600", id="stopped"),
     ],
 )
-def test_one_command_restores_everything(
+def test_one_command_restores_all_stores_and_settings_after_the_disk_is_lost(
     s3: S3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ending: signal.Signals, round_s: str
 ) -> None:
     monkeypatch.setenv("PYESDB_BACKUP_ROUND", round_s)

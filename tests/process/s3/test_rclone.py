@@ -11,7 +11,7 @@ from tests.support.s3 import S3, rclone, use_dummy_keys
 
 
 @pytest.mark.release
-def test_rclone_is_refused_at_the_start_and_can_be_read(
+def test_an_rclone_server_is_refused_for_backups_but_works_for_restores(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_dummy_keys(monkeypatch)

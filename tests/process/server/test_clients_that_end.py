@@ -76,7 +76,7 @@ def test_a_forked_child_opens_its_own_connection(served: Serving) -> None:
     assert said == ["Forked " * 4 + "Forked", "[0, 1] 0"]
 
 
-def test_a_closed_event_loop_closes_its_database(served: Serving) -> None:
+def test_closing_the_event_loop_closes_its_database(served: Serving) -> None:
     async def opened() -> Any:
         db = await pyesdb.open_async(served.url())
         await db.store().append("s", NewEvent("E"))
@@ -150,7 +150,7 @@ print("appended")
 """
 
 
-def test_a_program_that_closes_nothing_ends(served: Serving) -> None:
+def test_a_program_exits_without_closing_its_database(served: Serving) -> None:
     """Its link runs on a thread that the interpreter has stopped by then."""
     assert output_of(LEFT_OPEN, served.url()) == "appended"
 

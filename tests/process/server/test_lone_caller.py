@@ -26,7 +26,7 @@ WARM = OPEN_AFTER + 2 * LONE_CALLS
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl makes the certificate")
-def test_a_lone_caller_survives_tls_a_locked_file_and_a_shutdown(tmp_path: Path) -> None:
+def test_a_single_caller_over_tls_survives_a_locked_file_and_a_shutdown(tmp_path: Path) -> None:
     data = tmp_path / "data"
     cert, key = make_certificate(tmp_path, "server")
     with pyesdb.open(data) as db:
@@ -83,7 +83,7 @@ sys.exit(pyesdb.cli.main())
 """
 
 
-def test_a_shutdown_begins_while_the_disk_stalls(tmp_path: Path) -> None:
+def test_a_shutdown_can_begin_while_the_disk_stalls(tmp_path: Path) -> None:
     command = [sys.executable, "-c", STALLING_SERVER, "serve", "--port", "0", "--data", tmp_path]
     with Popen(command, stdin=PIPE, stdout=PIPE, text=True) as process:
         assert process.stdin is not None

@@ -28,7 +28,7 @@ def proxy(database: Any) -> Iterator[Proxy]:
         yield found
 
 
-def test_each_reply_is_lost_once_and_everything_is_stored_once(
+def test_every_call_takes_effect_once_although_each_reply_is_lost_once(
     proxy: Proxy, database: Any, tmp_path: Path
 ) -> None:
     with pyesdb.open(proxy.url) as db:
@@ -62,7 +62,9 @@ def test_each_reply_is_lost_once_and_everything_is_stored_once(
     assert list((tmp_path / "data" / "drafts").iterdir()) == []
 
 
-def test_requests_run_once_although_another_server_answers(database: Any, tmp_path: Path) -> None:
+def test_a_request_that_is_resent_to_another_server_runs_once(
+    database: Any, tmp_path: Path
+) -> None:
     """As after a server that was killed before it could answer: the catalog knows the request."""
     with (
         serving(database, open_to_all=True) as first,
@@ -310,7 +312,9 @@ def test_waiting_tasks_continue_after_an_outage(proxy: Proxy, database: Any) -> 
     asyncio.run(main())
 
 
-def test_backups_resume_with_the_next_part(proxy: Proxy, database: Any, tmp_path: Path) -> None:
+def test_a_backup_transfer_resumes_after_a_lost_connection(
+    proxy: Proxy, database: Any, tmp_path: Path
+) -> None:
     database.store().append("s", [NewEvent("E", b"x" * 900_000) for _ in range(4)])
     target = tmp_path / "backup"
     with pyesdb.open(proxy.url) as db:
@@ -328,7 +332,7 @@ def test_backups_resume_with_the_next_part(proxy: Proxy, database: Any, tmp_path
     assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "data"]
 
 
-def test_a_backup_without_its_server_leaves_nothing(
+def test_a_backup_leaves_no_file_if_the_server_is_lost(
     proxy: Proxy, database: Any, tmp_path: Path
 ) -> None:
     database.store().append("s", [NewEvent("E", b"x" * 900_000) for _ in range(4)])
@@ -344,7 +348,7 @@ def test_a_backup_without_its_server_leaves_nothing(
     assert [path.name for path in tmp_path.iterdir()] == ["data"]
 
 
-def test_calls_of_many_tasks_are_sent_in_order_before_the_last_is_created(
+def test_appends_of_many_tasks_are_sent_in_order_without_waiting_for_the_last_task(
     proxy: Proxy, database: Any
 ) -> None:
     async def append_all() -> None:

@@ -67,7 +67,7 @@ def kurrent(database: Any) -> Iterator[Any]:
     application.close()
 
 
-def test_readiness_follows_the_record_unless_it_is_local(server: Serving) -> None:
+def test_readiness_reflects_the_node_health_unless_local_is_requested(server: Serving) -> None:
     with http_client(server.port) as http:
         http.base_url = http.base_url.join("/")
         for record, status in (CUT_OFF, 503), (STALLED, 503), (COPYING, 503), (STILL_READY, 200):
@@ -103,7 +103,7 @@ def test_a_claim_does_not_wait_during_an_outage(server: Serving, database: Any) 
     assert (answer.status_code, answer.json()["retryable"]) == (503, True)
 
 
-def test_http_connections_are_closed_but_local_reads_continue(server: Serving) -> None:
+def test_an_outage_closes_http_connections_but_allows_local_reads(server: Serving) -> None:
     def keeps_alive() -> bool:
         connection.request("GET", f"/api/v1{STORE}/events?consistency=local")
         with connection.getresponse() as answer:
@@ -121,7 +121,7 @@ def test_http_connections_are_closed_but_local_reads_continue(server: Serving) -
     until(lambda: not server.app.service.shared.health._listeners)
 
 
-def test_a_native_client_leaves_through_its_balancer(
+def test_a_native_client_reconnects_through_its_balancer_to_a_healthy_node(
     server: Serving, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failover, "PAUSE_S", 0.01)
@@ -141,7 +141,7 @@ def test_a_native_client_leaves_through_its_balancer(
         assert db.store().append("s", NewEvent("E")).version == 0
 
 
-def test_a_blocking_connection_leaves_although_its_link_has_a_healthy_node(
+def test_a_blocking_connection_also_moves_away_from_an_unhealthy_node(
     server: Serving, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocking, "OPEN_AFTER", 0)

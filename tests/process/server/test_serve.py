@@ -152,7 +152,7 @@ def test_the_error_names_a_port_that_is_in_use(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_server_with_a_certificate_names_the_option_for_its_address(
+def test_a_server_with_a_certificate_prints_its_address_with_the_tls_option(
     tmp_path: Path, certificate: tuple[Path, Path]
 ) -> None:
     options = "--tls-cert", str(certificate[0]), "--tls-key", str(certificate[1])

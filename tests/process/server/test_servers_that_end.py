@@ -131,7 +131,7 @@ def test_a_stopping_server_answers_the_calls_that_it_has_started(tmp_path: Path)
         assert [event.json() for event in db.store().read("s")] == [0, 1]
 
 
-def test_a_call_that_a_stopping_server_refused_goes_to_the_next_one_at_once(
+def test_a_call_refused_by_a_stopping_server_is_sent_to_the_next_server_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.server.calls.call.RETRY_S", 3600.0)

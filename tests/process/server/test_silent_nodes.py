@@ -70,7 +70,7 @@ def test_opening_skips_an_unresponsive_host(proxy: Proxy, monkeypatch: pytest.Mo
     assert limits == [reconnecting.FIRST_CONNECT_S] * 2
 
 
-def test_hosts_that_are_all_slow_get_more_time(
+def test_the_connect_timeout_grows_if_all_hosts_are_slow(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reconnecting, "FIRST_CONNECT_S", 0.0)
@@ -78,7 +78,7 @@ def test_hosts_that_are_all_slow_get_more_time(
         assert db.store().append("s", NewEvent("E")).version == 0
 
 
-def test_a_host_that_answers_pings_may_take_its_time(
+def test_a_slow_host_is_kept_as_long_as_it_answers_pings(
     proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pongs = threading.Semaphore(0)
@@ -130,7 +130,7 @@ def test_a_client_moves_to_a_better_connected_node(
         assert places == [servers[2].port]
 
 
-def test_a_client_moves_only_when_its_backup_has_arrived(
+def test_a_client_changes_nodes_only_after_its_backup_download_has_finished(
     database: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failover, "PAUSE_S", 0.01)

@@ -27,12 +27,12 @@ from pyesdb import EventTypes, NewEvent
 def test_each_test_has_its_own_store(pyesdb_store, time):
     assert pyesdb_store.append("s", NewEvent("E")).position == 1
 
-def test_store_and_database_belong_together(pyesdb_store, pyesdb_database):
+def test_the_store_fixture_belongs_to_the_database_fixture(pyesdb_store, pyesdb_database):
     pyesdb_store.append("s", NewEvent("E"))
     assert pyesdb_database.store().version("s") == 0
     assert set(pyesdb_database.list_stores()) == {"default"}
 
-def test_the_clock_stands_still_whatever_the_order(pyesdb_store, pyesdb_clock):
+def test_the_clock_is_frozen_whatever_the_order_of_the_fixtures(pyesdb_store, pyesdb_clock):
     pyesdb_store.append("s", NewEvent("E"))
     assert pyesdb_store.read("s").first().created == datetime(2030, 1, 1, tzinfo=UTC)
     pyesdb_clock.move(days=1)
@@ -53,7 +53,7 @@ def test_async_database(pyesdb_async_database, pyesdb_clock):
             return await database.store().read("s").first()
     assert asyncio.run(main()).created.year == 2030
 
-def test_the_async_store_is_of_the_async_database(pyesdb_async_store, pyesdb_async_database):
+def test_the_async_store_belongs_to_the_async_database(pyesdb_async_store, pyesdb_async_database):
     async def main():
         async with pyesdb_async_database as database:
             async with pyesdb_async_store as store, pyesdb_async_database as again:
@@ -62,7 +62,7 @@ def test_the_async_store_is_of_the_async_database(pyesdb_async_store, pyesdb_asy
             return await database.store().version("s")
     assert asyncio.run(main()) == 0
 
-def test_the_async_database_stays_as_long_as_somebody_has_it(pyesdb_async_database):
+def test_the_async_database_stays_open_while_it_is_in_use(pyesdb_async_database):
     async def have(turns):
         async with pyesdb_async_database as database:
             await database.store().append("s", NewEvent("E"))
@@ -79,7 +79,7 @@ def test_the_async_database_stays_as_long_as_somebody_has_it(pyesdb_async_databa
     asyncio.run(main())
     asyncio.run(have(0))
 
-def test_an_async_store_that_is_not_entered_is_no_harm(pyesdb_async_store):
+def test_an_async_store_fixture_that_is_never_entered_causes_no_error(pyesdb_async_store):
     pass
 
 @dataclass
@@ -106,7 +106,7 @@ class TestTypes:
 UNUSED = """
 import sys
 
-def test_pyesdb_is_not_imported_where_nobody_uses_it():
+def test_pyesdb_is_not_imported_if_no_fixture_is_used():
     assert "pyesdb_pytest" in sys.modules
     assert not [name for name in sys.modules if name.split(".")[0] in ("pyesdb", "apsw", "msgspec")]
 """

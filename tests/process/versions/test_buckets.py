@@ -71,7 +71,7 @@ def test_the_backup_continues_over_the_upgrade_without_a_gap(
     assert not operations.verify_restore(url).errors
 
 
-def test_the_release_restores_only_the_times_before_the_upgrade(
+def test_the_previous_release_can_restore_only_times_before_the_upgrade(
     released: Process, data_dir: Path, url: str
 ) -> None:
     with pyesdb.open(data_dir, durability="os") as db:

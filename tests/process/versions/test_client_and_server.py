@@ -174,7 +174,7 @@ def test_every_kind_of_call_works_between_releases(
     ("client_version", "server_version"),
     [*PAIRS, rare("a22f5762", "today"), rare("today", "a22f5762")],
 )
-def test_a_long_read_needs_no_columns(
+def test_a_long_read_works_between_releases_with_and_without_columnar_pages(
     server: Server, connect: Callable[[str], Process], client_version: str, server_version: str
 ) -> None:
     server.start(server_version)
@@ -319,7 +319,7 @@ worker.projection(confirmed, into=MODEL)
 
 
 @pytest.mark.parametrize("server_version", ["today", slow(LATEST)])
-def test_workers_of_both_releases_take_turns(
+def test_workers_of_both_releases_continue_each_others_work(
     server: Server, connect: Callable[[str], Process], tmp_path: Path, server_version: str
 ) -> None:
     """Each worker continues the other's subscription and read model, and repeats no event."""
@@ -451,7 +451,7 @@ LATER = datetime(2400, 1, 1, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("release", [rare("a22f5762"), slow("4356f45f")])
-def test_a_released_server_makes_no_permanent_token_of_an_expiring_one(
+def test_a_released_server_refuses_expiring_tokens_instead_of_making_them_permanent(
     server: Server, release: str
 ) -> None:
     server.start(release)
@@ -496,7 +496,7 @@ def test_a_released_client_lists_rotates_and_uses_expiring_tokens(
 
 
 @pytest.mark.release
-def test_the_backups_of_a_released_client_make_no_token_permanent(
+def test_backups_by_a_released_client_omit_expiring_tokens(
     server: Server, connect: Callable[[str], Process], tmp_path: Path
 ) -> None:
     server.start("today")

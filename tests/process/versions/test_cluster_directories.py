@@ -226,7 +226,7 @@ def test_the_latest_release_is_upgraded_node_by_node_under_load(cluster: Mixed) 
 
 
 @pytest.mark.release
-def test_the_whole_cluster_and_its_backups_return_to_the_latest_release(
+def test_a_cluster_and_its_backups_can_be_downgraded_to_the_latest_release(
     cluster: Mixed, start: Start, tmp_path: Path
 ) -> None:
     """Until `cluster upgrade`, today's nodes write only what the release can read."""

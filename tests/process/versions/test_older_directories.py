@@ -222,7 +222,7 @@ def test_everything_is_restored_from_older_backups(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("release", [LATEST, rare("a22f5762")])
-def test_a_release_and_the_current_code_take_turns_with_a_directory(
+def test_a_release_refuses_a_directory_after_the_current_code_has_upgraded_it(
     start: Start, data_dir: Path, release: str
 ) -> None:
     """Today reads beside it, upgrades the directory after it, and is then refused by it.
@@ -316,7 +316,9 @@ def test_events_that_would_be_refused_today_are_kept(start: Start, data_dir: Pat
         whole(db)
 
 
-def test_a_backup_has_nothing_that_the_older_version_removed(start: Start, data_dir: Path) -> None:
+def test_a_backup_contains_no_data_that_an_older_version_had_scavenged(
+    start: Start, data_dir: Path
+) -> None:
     """Its scavenge left the removed events in free pages of the file."""
     older = start("1a16b51")
     older(f"db = open({str(data_dir)!r}, durability='os'); store = db.create_store('used')")

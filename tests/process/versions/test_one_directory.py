@@ -157,7 +157,7 @@ def test_an_older_process_that_read_the_marker_before_the_upgrade_changes_nothin
                 assert db.store(name).verify().problems == ()
 
 
-def test_an_older_process_does_not_write_past_the_logs_of_a_cluster(
+def test_an_older_process_cannot_write_to_a_directory_that_a_cluster_has_taken_over(
     older: Process, data_dir: Path
 ) -> None:
     """It looked at the directory before a cluster took it over, and gets the lock afterwards."""
@@ -253,7 +253,7 @@ def test_a_worker_waits_while_another_one_upgrades(older: Process, data_dir: Pat
 
 
 @one_release
-def test_an_exclusive_open_upgrades_and_stays_alone(
+def test_an_exclusive_open_upgrades_the_directory_and_keeps_its_lock(
     older: Process, start: Start, data_dir: Path
 ) -> None:
     older("db.close()")

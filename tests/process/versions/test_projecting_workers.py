@@ -61,7 +61,7 @@ def test_both_releases_fill_one_read_model(start: Start, workers: Workers) -> No
 
 
 @on("sqlite", "psycopg")
-def test_the_table_gets_its_columns_beside_a_running_worker(start: Start, workers: Workers) -> None:  # noqa: F811
+def test_columns_are_added_while_a_released_worker_runs(start: Start, workers: Workers) -> None:  # noqa: F811
     released, today, kit = start(LATEST), workers.new(), workers.kit
     upsert = UPSERT
     for name in ("stream", "store", "n") if kit.schema else ():

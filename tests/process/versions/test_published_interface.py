@@ -57,7 +57,9 @@ def test_modules_commands_settings_and_json_have_every_name_of_the_release(
 
 @pytest.mark.release
 @pytest.mark.parametrize("release", OLDER)
-def test_the_changelog_distinguishes_the_releases(sources: Sources, release: str) -> None:
+def test_the_changelog_lists_which_releases_have_serve_and_mcp(
+    sources: Sources, release: str
+) -> None:
     usage = subprocess.check_output(
         [sys.executable, "-m", "pyesdb.cli", "--help"],
         env={**os.environ, "PYTHONPATH": str(sources(release))},

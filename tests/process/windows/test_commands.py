@@ -87,7 +87,9 @@ def test_a_node_of_a_cluster_is_refused(words: str) -> None:
     assert os.listdir() == []
 
 
-def test_a_server_shares_its_directory_but_not_its_port(tmp_path: Path) -> None:
+def test_a_server_serves_its_directory_to_clients_and_refuses_a_second_use_of_its_port(
+    tmp_path: Path,
+) -> None:
     async def append(url: str) -> None:
         assert isinstance(asyncio.get_running_loop(), asyncio.ProactorEventLoop)
         async with pyesdb.open_async(url) as db:

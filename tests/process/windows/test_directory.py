@@ -30,7 +30,7 @@ for number in itertools.count(len(store.read_all().to_list()) // 2):
 
 
 @pytest.mark.parametrize("holder_reads", [False, True])
-def test_a_second_process_is_pointed_to_the_server(holder_reads: bool) -> None:
+def test_a_second_process_is_refused_with_the_advice_to_use_a_server(holder_reads: bool) -> None:
     pyesdb.open("data").close()
     with running(*python(HOLDER, str(holder_reads))) as holder:
         pid = int(last_word(holder))

@@ -29,6 +29,6 @@ def test_the_server_and_its_client_run() -> None:
 
 
 @pytest.mark.timeout(600)
-def test_the_demo_agrees_with_its_csv() -> None:
+def test_the_demo_passes_all_its_checks() -> None:
     summary = output_of(*PYESDB, "demo", "--json").splitlines()[-1]
     assert '"wrong_steps": 0' in json.dumps(json.loads(summary))

@@ -67,7 +67,9 @@ def command(monkeypatch: pytest.MonkeyPatch) -> Command:
     return run
 
 
-def test_behind_lists_each_kind_of_stale_store_and_outdated_repairs_them(rig: Harness) -> None:
+def test_behind_lists_each_kind_of_stale_store_and_an_outdated_rebuild_repairs_them(
+    rig: Harness,
+) -> None:
     fill(rig, current="E", frozen="E", gap="E New E", old="E", restored="E", unknown="E")
     result_of(release(rig, 1).run_until_idle())
     new = release(rig, 2, New=ignore)
@@ -119,7 +121,7 @@ def test_behind_shows_the_failures_of_a_worker_that_has_ended(rig: Harness) -> N
     assert all("no currency" in entry.error for entry in (stuck, parked))
 
 
-def test_a_rebuild_keeps_going_and_names_all_failed_stores(rig: Harness) -> None:
+def test_a_rebuild_with_keep_going_continues_and_names_all_failed_stores(rig: Harness) -> None:
     fill(rig, a="E", b="E Bad", c="E", d="Bad", e="E")
     result_of(release(rig, 1).run_until_idle())
     new = release(rig, 2, Bad=fail)
@@ -135,7 +137,7 @@ def test_a_rebuild_keeps_going_and_names_all_failed_stores(rig: Harness) -> None
     assert counted(rig.into("all"), "t-b") == (1, 1)
 
 
-def test_a_stop_ends_a_rebuild_that_keeps_going(local: Harness) -> None:
+def test_stop_ends_a_rebuild_despite_keep_going(local: Harness) -> None:
     fill(local, a="Stop E", b="E")
     worker = release(local, 0, Stop=lambda *_: worker.plans["counts"].projection.stop())
     worker.plans["counts"].projection.batch = 1
@@ -144,7 +146,9 @@ def test_a_stop_ends_a_rebuild_that_keeps_going(local: Harness) -> None:
     assert counted(local.into("all"), "t-b") == (0, 0)
 
 
-def test_a_failed_store_does_not_end_the_task_that_caught_its_error(local: Harness) -> None:
+def test_collecting_the_error_of_a_store_does_not_end_the_task_that_raised_it(
+    local: Harness,
+) -> None:
     fill(local, **dict.fromkeys("abcdefghijkl", "E"))
     local.is_async = True
 
@@ -195,7 +199,7 @@ def test_a_rebuild_sets_up_each_read_model_once(local: Harness) -> None:
         assert len(calls) == expected
 
 
-def test_only_a_shared_postgresql_that_is_down_ends_the_walk(
+def test_an_unreachable_postgresql_aborts_the_run_only_if_all_stores_share_it(
     local: Harness, tmp_path: Path
 ) -> None:
     fill(local, a="E", b="E")
@@ -236,7 +240,7 @@ def test_behind_lists_a_consumer_that_cannot_run(rig: Harness, command: Command)
     assert "can continue only one" in errors("mails-3", replaces="mails-2")
 
 
-def test_a_formatted_selector_is_the_expression_that_creates_it() -> None:
+def test_a_formatted_selector_evaluates_to_the_same_selector() -> None:
     first = select.event_type("A", "B") & select.tags("x") & select.payload({"n": 1, "s": "1"})
     selector = first | select.stream("s") & select.pattern(stream="s*", type="*d")
     assert eval(format_selector(selector)) == selector
@@ -263,7 +267,7 @@ def test_status_reports_frozen_stores(local: Harness, command: Command) -> None:
 
 
 @pytest.mark.parametrize(("version", "count"), [(0, 1), (2, 4)])
-def test_outdated_rebuilds_the_stores_that_status_lists(
+def test_the_outdated_option_rebuilds_the_stores_that_status_lists(
     local: Harness, command: Command, version: int, count: int
 ) -> None:
     fill(local, frozen="E", old="E", unknown="E")
@@ -379,7 +383,7 @@ def test_removing_a_deleted_consumer_lets_a_scavenge_erase(rig: Harness) -> None
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_status_and_rebuild_support_a_deploy(
+def test_status_reports_an_outdated_store_until_it_is_rebuilt(
     local: Harness, command: Command, *, is_async: bool
 ) -> None:
     fill(local, a="E", b="E Bad")
@@ -413,7 +417,9 @@ def test_the_commands_do_not_report_success_for_the_wrong_database(
     assert command(worker, "--rebuild", "counts").out == "rebuilt counts for 0 stores\n"
 
 
-def test_the_command_reports_any_error_of_a_store(local: Harness, command: Command) -> None:
+def test_the_rebuild_command_reports_any_exception_of_a_store(
+    local: Harness, command: Command
+) -> None:
     fill(local, a="E", b="E")
     worker = release(local, 0, into={"t-b": local.into("t-b")}.__getitem__)
     answer = command(worker, "--rebuild", "counts")

@@ -25,7 +25,7 @@ def chain(rig: Harness, **options: Any) -> Any:
     return worker
 
 
-def test_each_reaction_names_its_own_cause(rig: Harness) -> None:
+def test_each_reaction_records_its_own_cause(rig: Harness) -> None:
     store = rig.db.create_store("t-1")
     store.append("one", NewEvent("A"))
     store.append("two", NewEvent("A", metadata={"correlation_id": "request-7", "user": "ada"}))
@@ -37,7 +37,7 @@ def test_each_reaction_names_its_own_cause(rig: Harness) -> None:
         assert c.metadata == NewEvent("C", metadata={"n": 1}).caused_by(b).metadata
 
 
-def test_the_option_changes_no_repeated_effect(local: Harness) -> None:
+def test_enabling_record_cause_does_not_duplicate_repeated_effects(local: Harness) -> None:
     store = local.db.create_store("t-1")
     store.append("s", NewEvent("A"))
     chain(local).run_until_idle()
@@ -47,7 +47,7 @@ def test_the_option_changes_no_repeated_effect(local: Harness) -> None:
 
 
 @pytest.mark.parametrize("record_cause", [True, False])
-def test_a_batch_consumer_that_names_no_cause_is_warned_once(
+def test_a_batch_consumer_that_sets_no_cause_is_warned_once(
     local: Harness, caplog: pytest.LogCaptureFixture, *, record_cause: bool
 ) -> None:
     stores = [local.db.create_store(store_id) for store_id in ("t-1", "t-2")]
@@ -67,7 +67,7 @@ def test_a_batch_consumer_that_names_no_cause_is_warned_once(
     assert [store.read("c").first().metadata for store in stores] == [{}, {}]
 
 
-def test_the_plain_handle_of_a_consumer_does_not_write_to_a_later_store(local: Harness) -> None:
+def test_the_plain_handle_of_a_consumer_does_not_write_to_a_recreated_store(local: Harness) -> None:
     removed = local.db.create_store("t-1").info()
     handle = local.db.store("t-1", metadata={"causation_id": "1"})
     bind_to(handle, removed.incarnation)  # as a worker does, without looking the store up

@@ -15,7 +15,7 @@ def test_a_consumer_replaces_the_consumer_of_a_running_worker(rig: Harness) -> N
     check_replacing_a_consumer(rig)
 
 
-def test_a_lower_version_waits_until_it_is_rebuilt(
+def test_a_worker_with_a_lower_version_fails_until_it_rebuilds(
     rig: Harness, caplog: pytest.LogCaptureFixture
 ) -> None:
     stores = [rig.db.create_store(f"t-{number}") for number in range(2)]
@@ -36,7 +36,7 @@ def test_a_lower_version_waits_until_it_is_rebuilt(
     assert caplog.text.count("version 2 has run") == 1
 
 
-def test_a_store_from_after_the_rebuild_needs_its_own_rebuild(local: Harness) -> None:
+def test_a_store_created_after_a_rebuild_needs_its_own_rebuild(local: Harness) -> None:
     old, new, twice = local.worker(), local.worker(), Projection("counts", version=2)
     twice.reset(lambda tx: tx.execute("UPDATE counts SET n = 0"))
     twice.on("E")(lambda tx, _: tx.execute("UPDATE counts SET n = n + 2"))
@@ -51,7 +51,7 @@ def test_a_store_from_after_the_rebuild_needs_its_own_rebuild(local: Harness) ->
     assert local.count("t-late") == 2
 
 
-def test_the_worker_that_serves_a_store_last_decides_its_settings(local: Harness) -> None:
+def test_the_last_worker_to_serve_a_store_sets_the_subscription_settings(local: Harness) -> None:
     store, old, new = local.db.create_store("t-1"), local.worker(), local.worker()
     for worker, retries in (old, 1), (new, 2):
         worker.consumer("notes", select.everything, max_retries=retries)(local.note)
@@ -60,7 +60,9 @@ def test_the_worker_that_serves_a_store_last_decides_its_settings(local: Harness
         assert store.subscription_info("notes").settings["max_retries"] == retries
 
 
-def test_a_rebuild_takes_one_store_or_names_the_stores_that_are_gone(rig: Harness) -> None:
+def test_a_rebuild_can_target_one_store_and_reports_stores_that_no_longer_exist(
+    rig: Harness,
+) -> None:
     model, projection = rig.into("all"), rig.projection()
     for store_id in "t-1", "t-10", "t-gone", "other":
         rig.db.create_store(store_id).append("s", NewEvent("E"))
@@ -86,7 +88,9 @@ def test_a_rebuild_takes_one_store_or_names_the_stores_that_are_gone(rig: Harnes
 
 
 @pytest.mark.parametrize(("name", "replaces"), [("a", None), ("c", "a"), ("c", "b"), ("c", "c")])
-def test_a_name_belongs_to_one_consumer(local: Harness, name: str, replaces: str | None) -> None:
+def test_two_consumers_cannot_declare_or_replace_the_same_name(
+    local: Harness, name: str, replaces: str | None
+) -> None:
     worker = local.worker()
     worker.consumer("b", select.everything, replaces="a")(local.note)
     with pytest.raises(pyesdb.RequestError):

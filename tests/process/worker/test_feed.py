@@ -91,7 +91,9 @@ def never_detach(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("never_detach")
-def test_a_new_event_costs_no_query(rig: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_event_reaches_the_worker_without_a_query(
+    rig: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     stores, worker = [rig.db.create_store(f"t-{n}") for n in range(3)], rig.worker()
     worker.consumer("notes", E, ack_timeout=3600)(rig.note)
     worker.projection(rig.projection(), into=rig.into("all"))
@@ -140,7 +142,7 @@ def test_queued_events_wait_for_a_retry_but_not_for_a_deferral(
     ("leave", "come_back"), [("freeze_store", "thaw_store"), ("remove_store", "recover_store")]
 )
 @pytest.mark.parametrize("source", ["feed", "poll"])
-def test_a_store_that_returns_gets_its_acks_and_waits_for_no_lease(
+def test_a_thawed_or_recovered_store_gets_pending_acks_without_waiting_for_leases(
     rig: Harness, leave: str, come_back: str, source: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.api.consuming.background.RETRY_S", 3600)
@@ -170,7 +172,7 @@ def test_a_store_that_returns_gets_its_acks_and_waits_for_no_lease(
     ]
 
 
-def test_a_projection_notices_that_its_store_has_returned_as_an_older_copy(tmp_path: Path) -> None:
+def test_a_projection_detects_that_its_store_was_replaced_by_an_older_copy(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path / "first", durability="os") as db:
         write(db.create_store("t-1"))
     shutil.copytree(tmp_path / "first", tmp_path / "older")
@@ -234,7 +236,9 @@ def test_a_queued_event_is_read_again_after_a_redaction(local: Harness) -> None:
 
 
 @pytest.mark.usefixtures("never_detach")
-def test_events_that_cannot_start_go_to_another_consumer(local: Harness) -> None:
+def test_events_that_a_busy_worker_cannot_start_are_released_to_another_consumer(
+    local: Harness,
+) -> None:
     busy, store = local.db.create_store("t-0"), local.db.create_store("t-1")
     worker, gate = local.worker(concurrency=1), Gate(local)
     worker.consumer("notes", E)(gate)
@@ -264,7 +268,7 @@ def test_stop_stores_the_acks_and_returns_the_other_events(rig: Harness) -> None
 
 
 @pytest.mark.usefixtures("never_detach")
-def test_a_handler_cannot_write_to_the_successor_of_its_store(local: Harness) -> None:
+def test_a_handler_cannot_write_to_a_recreated_store_with_the_same_id(local: Harness) -> None:
     store, worker, errors = local.db.create_store("t-1"), local.worker(), list[Exception]()
     gate = Gate(local)
 
@@ -288,7 +292,7 @@ def test_a_handler_cannot_write_to_the_successor_of_its_store(local: Harness) ->
     assert successor.stats().events == 0
 
 
-def test_the_events_of_a_lost_answer_do_not_wait_for_their_lease(
+def test_events_claimed_in_a_lost_answer_are_delivered_before_their_lease_ends(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, pull, lost = local.db.create_store("t-1"), feeds.FeedClient.pull, list[Any]()
@@ -318,7 +322,7 @@ def test_the_events_of_a_lost_answer_do_not_wait_for_their_lease(
 
 
 @pytest.mark.parametrize("is_fed", [False, True])
-def test_any_error_text_can_be_a_reason(
+def test_an_error_text_with_a_lone_surrogate_is_stored_as_the_reason(
     local: Harness, caplog: pytest.LogCaptureFixture, *, is_fed: bool
 ) -> None:
     caplog.set_level("CRITICAL", "pyesdb")  # a parallel run cannot report a log with this text
@@ -387,7 +391,7 @@ def test_a_cancelled_worker_returns_the_claims_of_its_last_request(
     assert (local.handled, info.lag, info.in_flight) == ([], 1, 0)
 
 
-def test_one_failing_store_does_not_cost_the_others_their_last_acks(
+def test_the_last_acks_of_other_stores_are_stored_although_one_store_fails(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stores, worker = (

@@ -53,7 +53,7 @@ def parked(store: Any) -> int:
     return sum(info.parked for info in store.subscriptions())
 
 
-def test_only_the_stream_of_a_hanging_handler_waits(rig: Harness) -> None:
+def test_a_hanging_handler_blocks_only_its_own_stream(rig: Harness) -> None:
     store, worker = rig.db.create_store("t-1"), rig.worker()
     store.append("a", [NewEvent("Hang"), NewEvent("E")])
     store.append("b", NewEvent("E"))
@@ -85,7 +85,9 @@ def failures(worker: Any) -> int:
 
 
 @pytest.mark.parametrize("result", [None, Defer(timedelta(days=1))], ids=["ack", "defer"])
-def test_the_result_of_a_call_counts_after_its_lease(local: Harness, result: Defer | None) -> None:
+def test_the_result_of_a_handler_is_applied_although_its_lease_has_expired(
+    local: Harness, result: Defer | None
+) -> None:
     store, worker, release = local.db.create_store("t-1"), local.worker(), threading.Event()
     store.append("a", NewEvent("E"))
 
@@ -103,7 +105,7 @@ def test_the_result_of_a_call_counts_after_its_lease(local: Harness, result: Def
     assert (len(local.handled), info.parked, info.deferred) == (1, 0, result is not None)
 
 
-def test_no_event_overtakes_a_running_call_whose_event_is_parked(local: Harness) -> None:
+def test_a_running_call_blocks_its_stream_even_after_its_event_is_parked(local: Harness) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     store.append("a", NewEvent("Hang"))
     with hanging(local, worker, ack_timeout=0.5, max_retries=0, on_poison="park_event") as handler:
@@ -116,7 +118,7 @@ def test_no_event_overtakes_a_running_call_whose_event_is_parked(local: Harness)
     assert [position for _, position in local.handled] == [3, 2]
 
 
-def test_one_store_cannot_hang_in_all_threads(
+def test_hanging_handlers_of_one_store_cannot_occupy_all_threads(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     checks, detach = list[int](), detaching.SlowCallDetacher._detach_slow_calls
@@ -152,7 +154,7 @@ def test_a_timeout_fails_the_attempt_and_frees_the_thread(rig: Harness) -> None:
     assert next(store.parked("notes")).event.position == 1
 
 
-def test_run_until_idle_raises_a_timeout(local: Harness) -> None:
+def test_run_until_idle_raises_when_a_handler_times_out(local: Harness) -> None:
     worker, handler = local.worker(), Hanging(local)
     worker.consumer("notes", select.everything, timeout=0.01)(handler)
     local.db.create_store("t-1").append("a", NewEvent("Hang"))
@@ -177,7 +179,7 @@ def test_abandoned_threads_are_limited(local: Harness, monkeypatch: pytest.Monke
         local.until(lambda: not worker.status().stores)
 
 
-def test_a_handler_with_a_timeout_keeps_its_thread_and_raises(local: Harness) -> None:
+def test_a_handler_with_a_timeout_reuses_its_thread_and_propagates_errors(local: Harness) -> None:
     worker, threads = local.worker(), list[threading.Thread]()
 
     @worker.consumer("notes", select.everything, timeout=600)

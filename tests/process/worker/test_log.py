@@ -58,7 +58,7 @@ def test_a_worker_logs_its_start_and_stop_by_default(tmp_path: Path) -> None:
     assert out == ""
 
 
-def test_a_rebuild_is_logged_beside_its_output(tmp_path: Path) -> None:
+def test_a_rebuild_writes_its_log_apart_from_its_output(tmp_path: Path) -> None:
     out, (line,) = work(tmp_path, CONFIGURED, "--rebuild", "counts", "--log", "json")
     record = json.loads(line)
     assert (record["logger"], record["store"], record["position"]) == ("pyesdb.worker", "t-a", 1)

@@ -28,7 +28,7 @@ def metrics(worker: Any, name: str) -> dict[str, float]:
     }
 
 
-def test_the_lag_covers_the_served_stores(rig: Harness) -> None:
+def test_the_lag_is_summed_over_the_served_stores(rig: Harness) -> None:
     worker = rig.worker()
     worker.consumer("notes", select.everything)(rig.note)
     worker.consumer("later", select.everything, after="end")(rig.note)
@@ -69,7 +69,7 @@ def test_an_idle_worker_notices_a_lost_server(local: Harness, *, is_async: bool)
                 assert probe(port, "/health/live")[0] == 200
 
 
-def test_a_lock_without_progress_is_a_failure(
+def test_a_projector_that_holds_the_lock_without_progress_is_reported_as_a_failure(
     rig: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(projecting, "CHECK_S", 0.0)

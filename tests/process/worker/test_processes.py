@@ -111,7 +111,9 @@ def test_a_rebuild_continues_past_a_failing_store(
         ("json:loads", "has no Worker"),
     ],
 )
-def test_a_wrong_name_is_explained(monkeypatch: pytest.MonkeyPatch, name: str, said: str) -> None:
+def test_the_error_explains_an_invalid_worker_name(
+    monkeypatch: pytest.MonkeyPatch, name: str, said: str
+) -> None:
     monkeypatch.syspath_prepend(ROOT)  # restores the path afterwards
     answer = run_here("work", name)
     assert answer.code == 2
@@ -119,7 +121,9 @@ def test_a_wrong_name_is_explained(monkeypatch: pytest.MonkeyPatch, name: str, s
 
 
 @pytest.mark.parametrize("options", ["x", "65536", "127.0.0.1:", "::1:80", "80 --rebuild counts"])
-def test_a_wrong_address_is_explained(monkeypatch: pytest.MonkeyPatch, options: str) -> None:
+def test_the_error_explains_an_invalid_listen_address(
+    monkeypatch: pytest.MonkeyPatch, options: str
+) -> None:
     monkeypatch.syspath_prepend(ROOT)
     answer = run_here("work", f"{APPLICATION}:threads", "--listen", *options.split())
     assert (answer.code, "--listen" in answer.err) == (2, True)

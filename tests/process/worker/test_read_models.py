@@ -98,7 +98,7 @@ def test_a_locked_file_does_not_occupy_the_only_thread(
 
 
 @pytest.mark.slow
-def test_a_blocked_pool_stops_nothing_else_and_no_lock_outlives_a_transaction(
+def test_a_blocked_connection_pool_blocks_nothing_else_and_locks_end_with_transactions(
     local: Harness,
     postgres: Server,  # noqa: F811
 ) -> None:

@@ -41,7 +41,7 @@ def release(rig: Harness, selected: Any, *names: str) -> tuple[Any, list[int]]:
     return worker, handled
 
 
-def test_a_running_release_stops_when_the_next_one_adds_an_event_name(rig: Harness) -> None:
+def test_a_running_worker_stops_when_the_next_release_adds_an_event_name(rig: Harness) -> None:
     store = rig.db.create_store("t-1")
     (old, by_old), (new, by_new) = release(rig, Issued, "Old"), release(rig, Issued, "New", "Old")
     with rig.running(old):
@@ -66,7 +66,7 @@ def test_a_running_release_stops_when_the_next_one_adds_an_event_name(rig: Harne
         ),
     ],
 )
-def test_the_position_is_kept_and_a_skipped_event_is_reported(
+def test_adding_an_event_name_keeps_the_position_and_reports_a_skipped_event(
     local: Harness, caplog: pytest.LogCaptureFixture, before: Any, after: Any
 ) -> None:
     store, (new, handled) = local.db.create_store("t-1"), release(local, after, "New", "Old")
@@ -88,7 +88,9 @@ def test_the_position_is_kept_and_a_skipped_event_is_reported(
         (Issued, select.event_type(Issued) & select.stream("s")),
     ],
 )
-def test_any_other_change_still_needs_a_new_name(local: Harness, before: Any, after: Any) -> None:
+def test_any_other_change_of_the_selector_requires_a_new_consumer_name(
+    local: Harness, before: Any, after: Any
+) -> None:
     store = local.db.create_store("t-1")
     release(local, before, "Old")[0].run_until_idle()
     stored = store.subscription_info("mails").select
@@ -187,7 +189,7 @@ def test_a_projection_reports_a_skipped_name_without_a_higher_version(
     assert new.behind("ledger") == []
 
 
-def test_a_projection_that_handles_another_class_accepts_the_past(local: Harness) -> None:
+def test_a_projection_that_adds_an_event_class_continues_without_a_rebuild(local: Harness) -> None:
     local.db.create_store("t-1").append("s", [NewEvent("Paid"), NewEvent("Old")])
     for classes in [Issued], [Issued, Paid]:
         worker = local.worker(types=named("Old"))
@@ -196,7 +198,7 @@ def test_a_projection_that_handles_another_class_accepts_the_past(local: Harness
     assert rows(local) == ["Issued"]
 
 
-def test_behind_distinguishes_a_widening_from_a_rollback(local: Harness) -> None:
+def test_behind_distinguishes_a_widened_selector_from_a_rolled_back_release(local: Harness) -> None:
     local.db.create_store("t-1")
     (old, _), (new, _) = release(local, Issued, "Old"), release(local, Issued, "New", "Old")
     old.run_until_idle()
@@ -205,7 +207,9 @@ def test_behind_distinguishes_a_widening_from_a_rollback(local: Harness) -> None
     assert "also selects 'New'" in old.behind("mails")[0].error
 
 
-def test_a_projection_of_one_name_warns(local: Harness, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_projection_that_selects_only_one_name_of_a_class_warns(
+    local: Harness, caplog: pytest.LogCaptureFixture
+) -> None:
     worker = local.worker(types=named("New", "Old"))
     worker.projection(ledger(local, "New"), into=local.into)
     worker.run_until_idle(), worker.rebuild("ledger")
@@ -223,7 +227,7 @@ def test_a_projection_whose_classes_cannot_be_resolved_does_not_run(local: Harne
             worker.run_until_idle()
 
 
-def test_a_worker_has_the_types_of_its_database(local: Harness) -> None:
+def test_a_worker_uses_the_event_types_of_its_database(local: Harness) -> None:
     with pyesdb.open(":memory:", types=named("New", "Old")) as db:
         store, bodies = db.create_store("t-1"), list[Any]()
         store.append("s", [NewEvent("Old"), Paid()])

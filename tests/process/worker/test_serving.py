@@ -246,7 +246,7 @@ def test_a_store_that_is_closed_between_turns_has_no_events_in_flight(
     assert held == [0] * 6
 
 
-def test_unselected_events_do_not_stay_as_lag(local: Harness) -> None:
+def test_unselected_events_do_not_count_as_lag(local: Harness) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     worker.consumer("notes", E)(local.note)
     store.append("s", NewEvent("Other"))
@@ -254,7 +254,7 @@ def test_unselected_events_do_not_stay_as_lag(local: Harness) -> None:
         local.until(lambda: [info.lag for info in store.subscriptions()] == [0])
 
 
-def test_declared_settings_apply_and_another_selector_is_refused(local: Harness) -> None:
+def test_declared_settings_are_applied_and_a_changed_selector_is_refused(local: Harness) -> None:
     same, other = local.db.create_store("t-same"), local.db.create_store("t-other")
     same.save_subscription("notes", E, max_retries=3, window=7)
     other.save_subscription("notes", select.everything)
@@ -362,7 +362,7 @@ def test_a_delay_counts_from_the_creation_of_each_event(rig: Harness) -> None:
             worker.consumer("other", E, delay=wrong)
 
 
-def test_a_delay_ends_by_the_clock_of_the_store(
+def test_a_delay_is_measured_by_the_clock_of_the_store(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consumer_turns, "now_us", lambda: 0)
@@ -451,7 +451,7 @@ def test_a_wrong_declaration_is_refused(local: Harness, mistake: Any, said: str)
         mistake(local.worker())
 
 
-def test_an_awaitable_does_not_count_as_handled(local: Harness) -> None:
+def test_a_sync_handler_that_returns_an_awaitable_is_an_error(local: Harness) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     worker.consumer("n", E)(lambda *given: awaited(*given))  # noqa: PLW0108
     write(store)

@@ -133,7 +133,7 @@ def wait_for_feed(rig: Harness, worker: Any) -> None:
 # -- batch
 
 
-def test_a_backlog_comes_in_full_lists_and_a_new_event_does_not_wait(rig: Harness) -> None:
+def test_a_backlog_is_delivered_in_full_batches_and_a_new_event_without_delay(rig: Harness) -> None:
     store = rig.db.create_store("t-1")
     store.append("a", [NewEvent("E") for _ in range(1250)])
     with outbox(rig, rig.worker(), batch=600) as broker:
@@ -146,7 +146,7 @@ def test_a_backlog_comes_in_full_lists_and_a_new_event_does_not_wait(rig: Harnes
 
 
 @pytest.mark.parametrize("is_live", [False, True], ids=["backlog", "live"])
-def test_only_the_bad_event_of_a_batch_uses_attempts(rig: Harness, *, is_live: bool) -> None:
+def test_only_the_failing_event_of_a_batch_counts_attempts(rig: Harness, *, is_live: bool) -> None:
     store, worker = rig.db.create_store("t-1"), rig.worker()
     appends = [
         pyesdb.Append("a", [NewEvent("E"), NewEvent("Bad"), NewEvent("E")]),
@@ -217,7 +217,7 @@ def test_a_batch_that_times_out_is_repeated_event_by_event(rig: Harness) -> None
         assert broker.batches == [[1, 2], [1], [2]]
 
 
-def test_defer_applies_to_the_whole_list(local: Harness) -> None:
+def test_defer_applies_to_the_whole_batch(local: Harness) -> None:
     store, broker = local.db.create_store("t-1"), Broker(local)
     fill(store, "aab")
     broker.result = lambda events: None if events[0].last_reason else Defer(timedelta(0))
@@ -228,7 +228,7 @@ def test_defer_applies_to_the_whole_list(local: Harness) -> None:
     }
 
 
-def test_a_list_of_results_acknowledges_nothing(local: Harness) -> None:
+def test_a_batch_handler_that_returns_a_list_is_an_error(local: Harness) -> None:
     store, worker = local.db.create_store("t-1"), local.worker()
     fill(store, "ab")
     worker.consumer("outbox", select.everything, batch=5)(lambda *_: [None, Defer(timedelta(1))])
@@ -255,7 +255,7 @@ class Paid:
     cents: int
 
 
-def test_a_batch_of_a_class_has_bodies_and_may_change_its_list(local: Harness) -> None:
+def test_a_batch_handler_for_a_class_gets_bodies_and_may_modify_its_list(local: Harness) -> None:
     types, bodies = pyesdb.EventTypes(), list[Paid]()
     types.add(Paid, name="Paid")
     store, worker = local.db.create_store("t-1"), local.worker(types=types)
@@ -276,7 +276,9 @@ def test_a_batch_of_a_class_has_bodies_and_may_change_its_list(local: Harness) -
 
 
 @pytest.mark.parametrize("is_live", [False, True], ids=["backlog", "live"])
-def test_parallel_limits_how_many_streams_run_at_once(rig: Harness, *, is_live: bool) -> None:
+def test_the_parallel_option_limits_how_many_streams_run_at_once(
+    rig: Harness, *, is_live: bool
+) -> None:
     store, worker = rig.db.create_store("t-1"), rig.worker(concurrency=6)
     appends = [pyesdb.Append(stream, [NewEvent("Hang"), NewEvent("E")]) for stream in "abcdef"]
     if not is_live:
@@ -334,7 +336,7 @@ def test_parallel_batches_divide_the_streams(local: Harness) -> None:
         assert sorted(broker.batches) == [[1, 4, 7, 10], [2, 5, 8, 11], [3, 6, 9, 12]]
 
 
-def test_without_order_one_stream_runs_in_parallel(local: Harness) -> None:
+def test_without_ordering_the_events_of_one_stream_run_in_parallel(local: Harness) -> None:
     fill(local.db.create_store("t-1"), "aaa", "Hang")
     with outbox(local, local.worker(), parallel=3, order="none") as broker:
         local.until(lambda: len(broker.running) == 3)
@@ -438,7 +440,7 @@ def test_a_call_that_outlasts_its_lease_is_not_repeated(
 # -- after
 
 
-def test_a_time_skips_the_past_but_no_new_store(clock: Any, rig: Harness) -> None:
+def test_a_start_time_skips_earlier_events_but_not_new_stores(clock: Any, rig: Harness) -> None:
     old, worker = rig.db.create_store("t-old"), rig.worker()
     fill(old, "aa")
     worker.consumer("outbox", select.everything, after=clock.now)(rig.note)
@@ -450,7 +452,7 @@ def test_a_time_skips_the_past_but_no_new_store(clock: Any, rig: Harness) -> Non
     assert sorted(rig.handled) == [("t-new", 1), ("t-old", 3)]
 
 
-def test_a_consumer_starts_by_itself_when_its_time_has_come(local: Harness) -> None:
+def test_a_consumer_with_a_future_start_time_begins_at_that_time(local: Harness) -> None:
     store, start = local.db.create_store("t-1"), datetime.now(UTC) + timedelta(seconds=0.5)
     with outbox(local, local.worker(), after=start) as broker:
         local.until(lambda: fill(store, "a") or broker.done)
@@ -458,7 +460,7 @@ def test_a_consumer_starts_by_itself_when_its_time_has_come(local: Harness) -> N
     assert broker.done[0].position == len(store.read_all(as_of=start).to_list()) + 1
 
 
-def test_a_future_time_delays_only_new_subscriptions(clock: Any, local: Harness) -> None:
+def test_a_future_start_time_delays_only_new_subscriptions(clock: Any, local: Harness) -> None:
     running, new, worker = (
         local.db.create_store("t-1"),
         local.db.create_store("t-2"),

@@ -13,7 +13,7 @@ from tests.support.worker.harness import Harness
 pytestmark = pytest.mark.slow
 
 
-def test_the_worker_serves_the_stores_of_its_next_token(
+def test_the_worker_switches_to_the_stores_of_its_new_token(
     local: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No store changes during the switch, so the worker's cursor alone would show no difference."""

@@ -146,7 +146,7 @@ def test_a_strict_type_checker_rejects_only_wrong_handlers(
     assert check(tmp_path) == {("application.py", n) for n, line in lines if "rejected" in line}
 
 
-def test_a_service_needs_no_helper_code(tmp_path: Path) -> None:
+def test_the_example_service_runs_its_consumers_and_its_projection(tmp_path: Path) -> None:
     with school.open_database(":memory:") as db:
         store = db.create_store("school")
         store.append(None, NewEvent("Joined", {"course": "art", "student": "old"}))

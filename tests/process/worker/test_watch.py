@@ -124,7 +124,7 @@ def watched(data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
         yield db
 
 
-def test_own_commits_are_reported_once_and_cause_no_polls(
+def test_commits_of_the_same_process_are_reported_once_and_cause_no_polls(
     watched: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -140,7 +140,7 @@ def test_own_commits_are_reported_once_and_cause_no_polls(
 
 
 @pytest.mark.parametrize("has_store_notices", [True, False])
-def test_a_process_that_comes_and_goes_between_two_checks_is_noticed(
+def test_a_write_by_a_short_lived_process_between_two_checks_is_detected(
     watched: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch, *, has_store_notices: bool
 ) -> None:
     watch = node_of(watched).watch
@@ -168,7 +168,7 @@ def test_a_process_that_keeps_the_directory_open_is_noticed(watched: Any, data_d
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), CommitInDoubtError("", Unavailable())])
-def test_an_own_commit_that_ends_with_an_error_is_reported(
+def test_a_commit_of_the_same_process_that_ends_with_an_error_is_reported(
     watched: Any, monkeypatch: pytest.MonkeyPatch, error: BaseException
 ) -> None:
     store, run_commit = watched.store("t-1"), Applier.run_commit
@@ -221,7 +221,7 @@ def test_a_removed_token_ends_the_worker(local: Harness) -> None:
 
 
 @pytest.mark.parametrize("holder", ["store", "stream"])
-def test_the_expiry_reports_no_change_until_an_event_expires(holder: str) -> None:
+def test_the_expiry_task_reports_no_change_until_an_event_expires(holder: str) -> None:
     """Otherwise a store with a max_age would never be idle: a worker's turn causes an expiry."""
     with frozen_clock() as clock, pyesdb.open(":memory:") as db:
         store = db.create_store("t-1", max_age=60 if holder == "store" else 600)
@@ -236,7 +236,7 @@ def test_the_expiry_reports_no_change_until_an_event_expires(holder: str) -> Non
             assert (stores, len(store.read("s").to_list())) == (changed, left)
 
 
-def test_the_expiry_leaves_a_store_closed_that_a_worker_closes_meanwhile(
+def test_the_expiry_task_does_not_reopen_a_store_that_a_worker_has_just_closed(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pyesdb.open(data_dir) as db:

@@ -16,14 +16,16 @@ from benchmarks.rounds import Case
     [("single", 101, True), ("single", 99, False), ("replay", 91, True), ("replay", 89, False),
      ("p99", 99, True), ("p99", 101, False)],
 )  # fmt: skip
-def test_a_rate_must_hold_and_a_latency_must_not_rise(name: str, now: float, met: bool) -> None:
+def test_the_goal_fails_if_a_rate_drops_or_a_latency_rises(
+    name: str, now: float, met: bool
+) -> None:
     case = Case(name, "", {NOW: [now] * 3, THEN: [100] * 3})
     line, found = verdict(case, COMPARISONS[name])
     assert found is met
     assert line.endswith(": met" if met else ": MISSED")
 
 
-def test_a_side_that_failed_misses_the_goal() -> None:
+def test_the_goal_is_missed_if_one_of_the_two_versions_failed() -> None:
     case = Case("single", "", {NOW: [1.0] * 3}, {THEN: "failed: no such call"})
     line, met = verdict(case, COMPARISONS["single"])
     assert not met
@@ -32,7 +34,7 @@ def test_a_side_that_failed_misses_the_goal() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a git clone")
-def test_both_trees_are_measured() -> None:
+def test_the_working_tree_and_the_given_commit_are_both_measured() -> None:
     command = [sys.executable, "-m", "benchmarks.against", "HEAD", "--case", "p99-tasks"]
     done = subprocess.run(
         [*command, "--rounds", "2", "--seconds", "0.02"],

@@ -10,7 +10,7 @@ import pyesdb
 from benchmarks import callers
 
 
-def test_turns_alternate_and_the_first_round_warms_up() -> None:
+def test_the_order_of_turns_rotates_and_the_first_round_is_a_warmup() -> None:
     assert list(callers.turns(["a", "b", "c"], 2)) == [
         (-1, "c"), (-1, "a"), (-1, "b"),
         (0, "a"), (0, "b"), (0, "c"),

@@ -35,7 +35,7 @@ def store_two_events(ledger: Ledger, consumed: list[int], projected: list[int]) 
         model.execute("INSERT INTO orders VALUES (?, ?)", (order[1], len(projected)))
 
 
-def test_a_repeated_delivery_is_no_error(ledger: Ledger) -> None:
+def test_a_repeated_delivery_is_not_an_error(ledger: Ledger) -> None:
     store_two_events(ledger, [0, 0, 1], [0, 1])
     assert not ledger.has_backlog()
     ledger.verify(0)
@@ -69,7 +69,7 @@ def test_a_ratio_can_have_an_upper_limit(beside_ms: float, *, is_met: bool) -> N
 
 
 @pytest.mark.slow
-def test_the_short_form_counts_at_least_the_two_calls_of_a_command(tmp_path: Path) -> None:
+def test_the_tuning_benchmark_counts_at_least_two_calls_per_command(tmp_path: Path) -> None:
     arguments = ["3", "--seconds", "0.1", "--probes", "1", "--keep", tmp_path]
     command = [sys.executable, "-m", "benchmarks.journey_tuning", *arguments]
     line = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout

@@ -22,7 +22,7 @@ def test_a_loss_of_more_than_a_fifth_is_a_regression(factor: float, outcome: Out
     assert change.factor == pytest.approx(factor)
 
 
-def test_a_slow_machine_is_no_regression() -> None:
+def test_a_slow_machine_is_not_a_regression() -> None:
     third = [sample / 3 for sample in STEADY]
     [change] = compare(LANDED, {ROW: result(third, third)})
     assert (change.outcome, change.factor) == (Outcome.HELD, 1)
@@ -33,7 +33,7 @@ def test_falling_behind_a_faster_baseline_is_a_regression() -> None:
     assert change.outcome is Outcome.REGRESSED
 
 
-def test_every_recorded_ratio_is_guarded() -> None:
+def test_a_slowdown_is_detected_for_every_recorded_ratio() -> None:
     """The negative control, on what is committed: held as it is, failed when ours is slowed."""
     landed = results.shown(results.KEPT)
     assert len(landed) >= 4
@@ -54,7 +54,7 @@ def _is_ours(who: str | None) -> bool:
     return who is not None and who.startswith("pyesdb")
 
 
-def test_recorded_results_are_stored_by_their_size() -> None:
+def test_full_and_quick_results_are_stored_separately() -> None:
     for size in ("full", "quick"):
         found = results.load(results.place(results.KEPT, size))
         assert {result.size for result in found.values()} <= {size}
@@ -76,14 +76,14 @@ def test_a_repeated_measurement_is_pooled_with_the_first() -> None:
     assert compare(LANDED, {ROW: still})[0].outcome is Outcome.REGRESSED
 
 
-def test_a_contestant_that_fails_the_second_measurement_has_no_result() -> None:
+def test_a_system_that_fails_the_second_measurement_has_no_result() -> None:
     gone = result([], absent={"pyesdb": "failed: Fault"})
     [change] = compare(LANDED, {ROW: regression.pooled(result(), gone)})
     assert (change.outcome, change.why) == (Outcome.LOST, "pyesdb: failed: Fault")
     assert regression.fails([change])
 
 
-def test_a_missing_peer_fails_nothing_and_prevents_recording() -> None:
+def test_a_missing_peer_does_not_fail_the_run_but_prevents_recording() -> None:
     now = {ROW: result(None, [], absent={"apsw": "is not here"})}
     changes = compare(LANDED, now)
     assert changes[0].outcome is Outcome.ABSENT
@@ -113,7 +113,7 @@ def test_an_absolute_goal_is_guarded_by_its_ratio_to_a_baseline() -> None:
     assert compare_goal(alone, result(), slow) is None
 
 
-def test_sizes_are_compared_without_a_baseline() -> None:
+def test_storage_sizes_are_compared_without_a_baseline() -> None:
     goal = Goal("size", ROW, "1 event", "pyesdb", None, 9000, at_most=True)
     then, now = result(), slowed(result(), 1.4)
     assert compare_goal(goal, then, now) is None

@@ -77,7 +77,7 @@ def measured(row: str, *cases: Case) -> dict[str, Result]:
     return {row: replace(results.load(results.KEPT)[ROW], row=row, cases=list(cases))}
 
 
-def test_all_pages_show_the_median_of_the_rounds_ratios() -> None:
+def test_all_pages_show_the_median_of_the_ratios_per_round() -> None:
     ours, theirs = [100.0, 300.0, 900.0], [200.0, 100.0, 300.0]  # the medians' quotient is 1.5
     samples = {"pyesdb": ours, "apsw": theirs, "umadb": theirs}
     found = measured(ROW, Case("1 event", "appends/s", samples))
@@ -86,7 +86,7 @@ def test_all_pages_show_the_median_of_the_rounds_ratios() -> None:
         assert " 1.50" not in page(found)
 
 
-def test_unlike_work_has_figures_but_no_ratio() -> None:
+def test_results_that_are_not_comparable_are_shown_without_a_ratio() -> None:
     samples = {"pyesdb": [100.0], "umadb": [400.0]}
     found = measured("cluster", Case("1 event", "events/s", samples), Case("64 writers", "a/s"))
     assert "| cluster | one writer (events/s) | 100 | 400 | - | - | - | - |" in summary.page(found)
@@ -104,14 +104,14 @@ def with_journey_and_volume() -> dict[str, Result]:
     return results.shown(results.KEPT) | measured("volume", *rates) | measured("journey", *whole)
 
 
-def test_the_headlines_start_with_the_journey_and_have_both_disks() -> None:
+def test_the_headlines_start_with_the_journey_benchmark_and_cover_both_disks() -> None:
     lines = summary.headlines(with_journey_and_volume()).splitlines()
     assert len([report.START, *lines, report.END]) <= 12
     assert lines[2].endswith("tenants (events/s) | 30 | eventsourcing, PostgreSQL: 10 | 3.00 |")
     assert [line.split(" | ")[2] for line in lines[3:7]] == ["71", "77.7"] * 2
 
 
-def test_each_figure_of_the_volume_is_marked_as_emulated() -> None:
+def test_each_result_on_the_emulated_volume_is_marked_as_emulated() -> None:
     found = with_journey_and_volume()
     for page in (report.page, report.table, summary.page, summary.headlines):
         lines = [line for line in page(found).splitlines() if " 77.7 " in line.replace("*", "")]
@@ -119,7 +119,7 @@ def test_each_figure_of_the_volume_is_marked_as_emulated() -> None:
         assert [line for line in lines if "emulated" not in line] == []
 
 
-def test_a_workload_has_one_line_with_and_without_the_volume() -> None:
+def test_the_summary_has_one_line_per_workload_with_or_without_volume_results() -> None:
     found = with_journey_and_volume()
     for rows in (found, {row: found[row] for row in found.keys() - {"volume", "journey"}}):
         page = summary.page(rows)
@@ -128,7 +128,7 @@ def test_a_workload_has_one_line_with_and_without_the_volume() -> None:
         assert ("emulated" in page) is ("volume" in rows)
 
 
-def test_every_line_of_the_summary_has_a_figure() -> None:
+def test_every_line_of_the_summary_has_a_result() -> None:
     found = results.shown(results.KEPT)
     for line in summary.measured([*summary.RATES, *summary.COSTS], found):
         assert results.figure(found[line.row].case(line.case), line.ours), line
@@ -144,12 +144,12 @@ def test_a_reason_is_shown_only_while_its_goal_is_missed(monkeypatch: pytest.Mon
     assert 'Missed, and not profiled: "1 event"' in report.page(missed)
 
 
-def test_the_page_says_why_a_contestant_has_no_figure() -> None:
+def test_the_page_explains_why_a_compared_system_has_no_result() -> None:
     found = measured(ROW, *result(absent={"umadb": "failed: no answer"}).cases)
     assert "- UmaDB: failed: no answer." in report.page(found)
 
 
-def test_notes_belong_to_goals_and_rows() -> None:
+def test_every_note_refers_to_an_existing_goal_or_row() -> None:
     assert report.reasons().keys() - {goal.key for goal in GOALS} == set()
     notes = tomllib.loads(report.NOTES.read_text("utf-8"))["missed"]
     assert sum(len(note["goals"]) for note in notes) == len(report.reasons())
@@ -170,7 +170,7 @@ def widths(picture: ET.Element) -> dict[str, float]:
     return {str(bar.get("class")): float(bar.attrib["width"]) for bar in bars}
 
 
-def test_a_bar_shows_the_median_and_its_whisker_shows_the_range() -> None:
+def test_the_chart_draws_the_median_as_a_bar_and_the_range_as_an_error_bar() -> None:
     samples = {"pyesdb": [100.0, 300.0, 200.0], "apsw": [400.0] * 3, "umadb": [100.0] * 3}
     picture = drawn(Case("1 event", "appends/s", samples))
     scale = chart.RIGHT - chart.LEFT
@@ -183,7 +183,7 @@ def test_a_bar_shows_the_median_and_its_whisker_shows_the_range() -> None:
     assert texts[:3] == ["1 event (appends/s)", "bare apsw (limit)", "400"]
 
 
-def test_the_lowest_bar_is_first_where_less_is_better() -> None:
+def test_the_chart_sorts_bars_ascending_where_lower_is_better() -> None:
     picture = drawn(Case("start", "ms", {"pyesdb": [2.0], "apsw": [4.0]}, {"umadb": "not <here>"}))
     texts = [text.text for text in picture.iter(f"{SVG}text")]
     assert texts == [

@@ -10,7 +10,7 @@ from tests.support.options import absent
 
 
 @pytest.mark.release
-def test_both_sides_restore_and_count_their_requests(tmp_path: Path) -> None:
+def test_both_versions_restore_the_tenants_and_their_requests_are_counted(tmp_path: Path) -> None:
     try:
         cases = benchmark.measure(tmp_path, tmp_path / "bucket", tenants=2, hours=20, sample=1)
     except Missing as reason:

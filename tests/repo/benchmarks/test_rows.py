@@ -30,12 +30,12 @@ from benchmarks.work import BODIES, stream_name
 from tests.support.benchmarks.plans import tiny
 
 
-def test_a_figure_has_at_most_one_goal() -> None:
+def test_a_measurement_has_at_most_one_goal() -> None:
     figures = Counter((goal.row, goal.case, goal.ours) for goal in GOALS)
     assert [figure for figure, goals in figures.items() if goals > 1] == []
 
 
-def test_goals_have_keys_and_labels_of_their_own() -> None:
+def test_goals_have_unique_keys_and_known_labels() -> None:
     assert [key for key, times in Counter(goal.key for goal in GOALS).items() if times > 1] == []
     sides = {side for goal in GOALS for side in (goal.ours, goal.theirs, goal.beside) if side}
     assert sides - report.LABELS.keys() == set()
@@ -45,7 +45,7 @@ def test_goals_have_keys_and_labels_of_their_own() -> None:
 @pytest.mark.parametrize(
     ("sample", "kept"), [(1234.56, 1235), (99.96, 100.0), (12.345, 12.3), (0.0123456, 0.0123)]
 )
-def test_samples_keep_three_figures(sample: float, kept: float) -> None:
+def test_samples_are_rounded_to_three_significant_digits(sample: float, kept: float) -> None:
     assert results._short(sample) == kept
 
 
@@ -57,7 +57,7 @@ def test_acknowledged_appends_must_be_stored_after_a_recovery() -> None:
         recovery._check({0: 3}, {0: 5})
 
 
-def test_a_contestant_that_ignores_conditions_is_not_measured() -> None:
+def test_a_system_that_ignores_conditions_is_not_measured() -> None:
     class Careless:
         def append(self, stream: str, version: int, bodies: object) -> None:
             raise AssertionError("not called")
@@ -82,7 +82,7 @@ def test_eventsourcing_is_made_durable_regardless_of_its_sqlite_defaults() -> No
 
 
 @pytest.mark.parametrize(("tagged", "tags"), [(True, 3), (False, 1)])
-def test_an_event_has_as_many_tags_everywhere(tagged: bool, tags: int) -> None:
+def test_events_for_umadb_get_the_expected_number_of_tags(tagged: bool, tags: int) -> None:
     module = SimpleNamespace(Event=lambda *fields: fields)
     [(_kind, _data, found, _id)] = Uma(None, module, 0, tagged=tagged)._events(
         stream_name(7), 0, BODIES[:1]
@@ -115,7 +115,7 @@ LONG_ROWS = {
         for row in results.ROWS
     ],
 )
-def test_a_row_measures_pyesdb_and_explains_missing_contestants(
+def test_each_benchmark_measures_pyesdb_and_explains_missing_systems(
     row: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if row == "disk_usage":  # tmpfs, where tests often run, writes nothing

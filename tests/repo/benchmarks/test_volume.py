@@ -68,7 +68,9 @@ def start(library: Path, tmp_path: Path) -> Iterator[Start]:
      ("1 << 21", 2, 4)],
     ids=["adjacent", "apart", "above 256 KiB", "growing, with the journal"],
 )  # fmt: skip
-def test_a_run_of_dirty_blocks_is_one_io(start: Start, offsets: str, ios: int, blocks: int) -> None:
+def test_adjacent_dirty_blocks_count_as_one_io(
+    start: Start, offsets: str, ios: int, blocks: int
+) -> None:
     disk, run = start("on")
     run(f"[os.pwrite(fd, b'x', at) for at in [{offsets}]]; os.fsync(fd)")
     assert disk.counts() == (1, ios, blocks * 4096)
@@ -82,7 +84,9 @@ def test_a_run_of_dirty_blocks_is_one_io(start: Start, offsets: str, ios: int, b
     ],
     ids=["latency", "I/Os after a burst of 60"],
 )
-def test_syncs_wait_for_the_limits(start: Start, statement: str, least_s: float) -> None:
+def test_syncs_are_delayed_by_the_limits_of_the_volume(
+    start: Start, statement: str, least_s: float
+) -> None:
     disk, run = start("on")
     disk.set_latency(LATENCY_S)
     began = time.perf_counter()
@@ -90,7 +94,7 @@ def test_syncs_wait_for_the_limits(start: Start, statement: str, least_s: float)
     assert time.perf_counter() - began >= least_s
 
 
-def test_an_append_that_waits_for_the_volume_passes(start: Start) -> None:
+def test_the_volume_check_passes_if_an_append_syncs_through_the_volume(start: Start) -> None:
     disk, run = start("on")
     disk.verify("the writer", lambda: run(APPEND))
     assert disk.counts().syncs == 2
@@ -105,7 +109,7 @@ def test_an_append_that_waits_for_the_volume_passes(start: Start) -> None:
     ],
     ids=["another folder", "no sync", "a write through mmap"],
 )
-def test_an_append_that_bypasses_the_volume_fails(
+def test_the_volume_check_fails_if_an_append_bypasses_the_volume(
     start: Start, folder: str, statement: str
 ) -> None:
     disk, run = start(folder)

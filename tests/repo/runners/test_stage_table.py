@@ -42,7 +42,7 @@ def list_files(command: list[str]) -> list[Path]:
 @pytest.mark.parametrize(
     ("run", "marks"), [("check", "not stress and not release"), ("release-check", "not stress")]
 )
-def test_each_test_file_is_in_one_unfiltered_stage(run: str, marks: str) -> None:
+def test_each_test_file_runs_in_exactly_one_unfiltered_stage(run: str, marks: str) -> None:
     runs: Counter[Path] = Counter()
     for command in map(shlex.split, list_commands(run)):
         is_filtered = any(word.startswith(VARIANTS) for word in command)

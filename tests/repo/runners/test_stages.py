@@ -80,7 +80,7 @@ def test_only_named_stages_run() -> None:
     assert ran() == []
 
 
-def test_a_waiting_stage_overlaps_only_with_other_kinds() -> None:
+def test_the_stages_that_mostly_wait_run_one_after_another() -> None:
     run("check", 0, LIST="good", WAITING="first second")
     assert ran() == ["install", "good", "first", "second"]
 
@@ -115,7 +115,7 @@ def test_a_single_stage_returns_its_exit_code() -> None:
         ("own --in check", {"WORD": "user"}, ["x-user"]),
     ],
 )
-def test_the_user_overrides_the_stage_and_the_stage_overrides_the_run(
+def test_variables_of_the_user_override_the_stage_and_the_stage_overrides_the_run(
     arguments: str, variables: dict[str, str], words: list[str]
 ) -> None:
     run(arguments, 0, **variables)

@@ -71,7 +71,7 @@ def test_each_enum_has_its_declared_members(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["Events", "AsyncEvents"])
-def test_reads_are_their_own_iterators(name: str) -> None:
+def test_read_results_are_iterable(name: str) -> None:
     cls = getattr(pyesdb, name)
     assert hasattr(cls, "__aiter__" if name.startswith("Async") else "__iter__")
 

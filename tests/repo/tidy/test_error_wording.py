@@ -42,12 +42,12 @@ def sources() -> dict[str, str]:
     return {str(p.relative_to(PACKAGE)): p.read_text("utf-8") for p in PACKAGE.rglob("*.py")}
 
 
-def test_only_the_errors_of_other_libraries_are_parsed(sources: dict[str, str]) -> None:
+def test_only_error_messages_of_other_libraries_are_parsed(sources: dict[str, str]) -> None:
     parsing = {name for name, source in sources.items() if MATCHING.search(source)}
     assert parsing == set(READ_OTHER_LIBRARIES)
 
 
-def test_each_term_of_an_interface_is_in_use(sources: dict[str, str]) -> None:
+def test_each_term_in_a_translation_table_is_used_by_an_error(sources: dict[str, str]) -> None:
     names = {repr(value) for value in (None, *pyesdb.StreamState)}
     for source in sources.values():
         for node in ast.walk(ast.parse(source if re.search(r"(advice|named)\(", source) else "")):

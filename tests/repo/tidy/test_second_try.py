@@ -35,11 +35,13 @@ ROOT = Path(__file__).parents[3]
         (pyesdb.Corrupt("damaged"), False),
     ],
 )
-def test_only_timeouts_count_as_timeouts(error: BaseException, expected: bool) -> None:
+def test_only_timeout_errors_are_classified_as_timeouts(
+    error: BaseException, expected: bool
+) -> None:
     assert is_timeout(error) is expected
 
 
-def test_a_wait_for_a_state_that_ends_is_a_timeout() -> None:
+def test_a_failed_deadline_assertion_counts_as_a_timeout() -> None:
     end = time.monotonic()
     with pytest.raises(AssertionError) as caught:
         assert time.monotonic() < end

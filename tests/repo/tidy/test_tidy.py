@@ -74,7 +74,7 @@ def test_locks_have_hashes_and_no_index() -> None:
         assert text.count("--hash=sha256:") >= len(pins), path.name
 
 
-def test_every_lower_bound_is_the_release_that_is_tested() -> None:
+def test_the_lower_bound_of_every_dependency_is_tested() -> None:
     """`make lowest` installs requirements/lowest.txt; after a change of a bound: `make lock`."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     extras = project["optional-dependencies"]
@@ -142,7 +142,7 @@ def nodes_of(path: Path, needle: re.Pattern[str]) -> list[ast.AST]:
     return list(ast.walk(ast.parse(text))) if needle.search(text) else []
 
 
-def test_wall_time_is_read_in_telemetry_only() -> None:
+def test_only_the_telemetry_package_reads_the_wall_clock() -> None:
     """But for the uuid7 default of ids."""
     allowed = {SRC / "model" / "ids.py"}
     needle = re.compile(r"\.\s*(time|time_ns|now|utcnow|today)\b")

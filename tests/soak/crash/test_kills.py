@@ -43,7 +43,7 @@ def passed(report: lab.Report) -> lab.Report:
     return report
 
 
-def test_kills_at_a_few_places_lose_nothing(tmp_path: Path) -> None:
+def test_kills_at_selected_crash_points_lose_nothing(tmp_path: Path) -> None:
     report = passed(lab.run(tmp_path, SEED or "short", len(SHORT), SHORT))
     assert report.kills == len(SHORT)
     assert report.missed == 0, report.told()
@@ -51,7 +51,7 @@ def test_kills_at_a_few_places_lose_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_kill_at_every_place_loses_nothing(tmp_path: Path) -> None:
+def test_a_kill_at_every_crash_point_loses_nothing(tmp_path: Path) -> None:
     report = passed(lab.run(tmp_path, SEED or "slow", len(PLACES), [*PLACES]))
     assert set(report.places) >= set(PLACES)
 
@@ -69,7 +69,7 @@ def test_the_check_detects_lost_events(tmp_path: Path) -> None:
         assert launcher.ask("count")["lost"] == 3
 
 
-def test_the_check_does_not_excuse_a_loss_by_an_earlier_scavenge(tmp_path: Path) -> None:
+def test_the_check_detects_a_loss_that_an_earlier_scavenge_cannot_explain(tmp_path: Path) -> None:
     """The cut of the stream was asked for when the sweep that should have taken it was over."""
     with lab.launched(tmp_path) as launcher:
         launcher.fresh()

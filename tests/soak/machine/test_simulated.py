@@ -154,7 +154,7 @@ def some_append(random: Random, number: int, stream: str) -> c.AppendEvents:
 
 @pytest.mark.parametrize("rates", FAULTS)
 @pytest.mark.parametrize("seed", range(3))
-def test_all_files_end_equal(tmp_path: Path, seed: int, rates: str) -> None:
+def test_all_replicas_end_with_equal_files(tmp_path: Path, seed: int, rates: str) -> None:
     random = Random(seed)
     clock = Clock(random)
     sim = SharedLog(seed, clock, FAULTS[rates])
@@ -180,7 +180,7 @@ def test_all_files_end_equal(tmp_path: Path, seed: int, rates: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_all_files_defer_alike(tmp_path: Path, seed: int) -> None:
+def test_all_replicas_agree_on_deferred_events(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     clock = Clock(random)
     sim = SharedLog(seed, clock, FAULTS["usual"])
@@ -211,7 +211,7 @@ def test_all_files_defer_alike(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_all_files_recover_streams_alike(tmp_path: Path, seed: int) -> None:
+def test_all_replicas_agree_on_stream_recoveries(tmp_path: Path, seed: int) -> None:
     random = Random(seed)
     clock = Clock(random)
     sim = SharedLog(seed, clock, FAULTS["storm"])
@@ -284,7 +284,7 @@ def test_the_same_seed_gives_the_same_run(tmp_path: Path) -> None:
     assert runs[0] == runs[1]
 
 
-def test_a_closed_member_gets_nothing_more(tmp_path: Path) -> None:
+def test_a_closed_member_receives_no_further_entries(tmp_path: Path) -> None:
     sim = SharedLog(2, Clock(Random(2)))
     first, second = (Member(sim, tmp_path / f"{n}.db") for n in range(2))
     for number in range(1, 10):

@@ -69,7 +69,7 @@ class Steps:
         return False
 
 
-def test_a_thousand_idle_subscriptions_cost_an_append_nothing(store: pyesdb.Store) -> None:
+def test_a_thousand_idle_subscriptions_do_not_slow_down_appends(store: pyesdb.Store) -> None:
     def cost() -> int:
         store.append("s", one())
         steps = Steps(store)
@@ -87,7 +87,7 @@ def test_a_thousand_idle_subscriptions_cost_an_append_nothing(store: pyesdb.Stor
     assert store.stats().subscriptions == MANY
 
 
-def test_a_claim_costs_the_same_beside_a_thousand_others(store: pyesdb.Store) -> None:
+def test_a_claim_costs_the_same_with_a_thousand_other_subscriptions(store: pyesdb.Store) -> None:
     def cost(name: str) -> int:
         store.save_subscription(name, select.everything, after="end")
         for _ in range(20):

@@ -161,7 +161,7 @@ def test_followers_are_notified_after_the_commit(store: pyesdb.Store) -> None:
     assert found == [1]
 
 
-def test_a_head_never_decreases() -> None:
+def test_the_signalled_head_position_never_decreases() -> None:
     head = HeadSignal()
     head.on_commit(7)
     head.on_read(5)
@@ -254,7 +254,7 @@ def test_an_interrupted_notification_is_repeated_by_the_next_reader() -> None:
 # -- the cursor
 
 
-def test_a_page_is_bounded(store: pyesdb.Store) -> None:
+def test_the_page_size_of_a_follower_is_limited(store: pyesdb.Store) -> None:
     for _ in range(5):
         store.append("a", new_events(1000))
     follow = following(store._store())
@@ -319,7 +319,7 @@ def test_a_rare_event_is_searched_in_short_reads(
     assert examined[-1] == 2000
 
 
-def test_a_waiting_follower_keeps_no_page(store: pyesdb.Store) -> None:
+def test_a_waiting_follower_holds_no_events_in_memory(store: pyesdb.Store) -> None:
     store.append("a", new_events(50))
     follower = store.follow()
     assert len(positions(iter(lambda: follower.get(0), None))) == 50
@@ -491,7 +491,9 @@ with pyesdb.open(sys.argv[1]) as db:
 """
 
 
-def test_a_commit_that_is_seen_long_after_it_was_written_is_followed(tmp_path: Path) -> None:
+def test_a_follower_gets_a_commit_that_becomes_visible_long_after_it_was_written(
+    tmp_path: Path,
+) -> None:
     """The log is written, then synced, and its commit is to be seen when that has ended."""
     data = tmp_path / "synced"
     with (
@@ -629,7 +631,7 @@ with open(sys.argv[1], "r+b") as file:
 """
 
 
-def test_a_store_may_be_written_while_another_process_holds_its_lock_file(
+def test_a_store_counts_as_possibly_written_while_another_process_holds_its_lock_file(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
     store.append("s", one())
@@ -691,7 +693,9 @@ def test_a_poller_whose_thread_cannot_start_raises_and_starts_on_the_next_call(
     assert None not in found
 
 
-def test_a_poller_stays_when_the_main_thread_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_poller_keeps_running_after_the_main_thread_has_ended(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """No other one may be had for who waits next."""
     monkeypatch.setattr(poller, "LINGER_S", 0.0)
     looking = poller.StorePoller(needed=True)

@@ -41,7 +41,7 @@ with pyesdb.open(sys.argv[1]) as db:
 
 
 @pytest.mark.slow
-def test_descriptors_and_threads_follow_the_stores_in_use(
+def test_descriptors_and_threads_are_bounded_by_the_stores_in_use(
     crowd: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The periodic expiry would close and open stores while this test lists the descriptors.
@@ -197,7 +197,7 @@ def test_writes_of_another_process_are_visible_after_an_idle_close(data_dir: Pat
         assert [event.type for event in store.read("s")] == ["Here", "There", "Here"]
 
 
-def test_idle_stores_close_by_their_own_setting(data_dir: Path) -> None:
+def test_idle_stores_close_after_their_own_idle_close_after_setting(data_dir: Path) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         brief = db.create_store("brief", idle_close_after=5)
         lasting = db.create_store("lasting")

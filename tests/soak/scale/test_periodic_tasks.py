@@ -125,7 +125,7 @@ def test_blocked_tasks_delay_no_other_and_their_threads_end_afterwards() -> None
     duties.stop()
 
 
-def test_the_end_of_a_block_interrupts_its_task_and_removes_it() -> None:
+def test_leaving_the_with_block_interrupts_and_removes_its_task() -> None:
     duties, began, stop = PeriodicTasks(may_overlap=True), threading.Event(), threading.Event()
     with duties.running("long", lambda: began.set() or stop.wait(), 0.001, stop):
         began.wait()

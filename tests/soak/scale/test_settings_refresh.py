@@ -156,7 +156,7 @@ def test_a_failed_expiry_is_retried(clock: Any, db: Any, monkeypatch: pytest.Mon
     assert store.read("s").to_list() == []
 
 
-def test_a_frozen_store_needs_no_expiry(clock: Any, db: Any) -> None:
+def test_expiry_skips_a_frozen_store(clock: Any, db: Any) -> None:
     store, node = db.create_store("ageing", max_age=60), node_of(db)
     store.append("s", NewEvent("E"))
     db.freeze_store("ageing")
@@ -170,7 +170,7 @@ def test_a_frozen_store_needs_no_expiry(clock: Any, db: Any) -> None:
     assert runtime.expiry.is_due
 
 
-def test_a_read_that_outlasts_its_store_leaves_nothing_open(db: Any) -> None:
+def test_a_read_during_the_removal_of_its_store_leaves_no_connection_open(db: Any) -> None:
     """The store ends between the look at its state and the return of the connection."""
     store = db.store("acme")
     assert store.version("s") == 0

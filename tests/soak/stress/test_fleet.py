@@ -70,7 +70,9 @@ def idle(consumer: Child, writers: list[Child]) -> dict[str, Any]:
 
 
 @pytest.mark.stress
-def test_idle_tenants_cost_nothing_and_nothing_grows(data_dir: Path, tmp_path: Path) -> None:
+def test_idle_tenants_use_little_cpu_and_leak_no_memory_or_descriptors(
+    data_dir: Path, tmp_path: Path
+) -> None:
     with pyesdb.open(data_dir) as db:
         for number in range(STORES):
             store = db.create_store(f"t-{number:05}")

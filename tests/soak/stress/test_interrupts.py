@@ -182,7 +182,7 @@ def test_five_hundred_interrupts_do_not_disturb_other_threads(
             )
 
 
-def test_threads_are_not_left_behind(data_dir: Path) -> None:
+def test_interrupted_appends_leak_no_threads(data_dir: Path) -> None:
     before = threading.active_count()
     with pyesdb.open(data_dir, durability="os") as db:
         store = db.store()

@@ -103,7 +103,7 @@ def test_a_purge_during_writes_leaves_the_trash_empty(data_dir: Path) -> None:
 
 
 @pytest.mark.stress
-def test_no_event_lands_in_the_wrong_file_in_a_long_run(
+def test_no_event_is_written_to_the_wrong_file_in_a_long_run(
     data_dir: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     end = time.monotonic() + stress_seconds(0.1)

@@ -97,7 +97,7 @@ def test_memory_does_not_grow_with_the_store(tmp_path: Path) -> None:
     assert highest[1] < 30 << 20
 
 
-def test_stats_take_the_same_steps_whatever_the_number_of_events(tmp_path: Path) -> None:
+def test_the_cost_of_stats_does_not_depend_on_the_number_of_events(tmp_path: Path) -> None:
     taken = []
     for count in (10, 3000):
         lab = Lab(tmp_path / f"{count}.db")

@@ -129,7 +129,7 @@ class Tenants:
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("count", [300, rare(10_000)])
-def test_a_stalled_worker_costs_no_more_than_the_budgets(
+def test_a_stalled_worker_stays_within_the_resource_budgets(
     tmp_path: Path, data_dir: Path, count: int
 ) -> None:
     store_ids, start = [f"t-{number}" for number in range(count)], time.monotonic()

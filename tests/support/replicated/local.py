@@ -20,7 +20,7 @@ TESTS = {
     "test_freezing_a_half_created_store_completes_its_creation": ONE_ENTRY,
     "test_a_call_waits_for_a_store_being_created_until_its_timeout": ONE_ENTRY,
     "test_a_lost_or_damaged_default_store_can_be_replaced": RENEWED,
-    "test_missing_data_is_a_failure_never_a_new_empty_store": RENEWED,
+    "test_a_store_whose_files_are_missing_fails_and_is_not_recreated_empty": RENEWED,
     "test_an_event_that_kills_its_process_is_parked_and_the_rest_are_delivered": (OTHER_PROCESSES),
     "test_a_reader_of_an_unused_store_sees_the_writes_of_another_process": IDLE,
     "test_a_new_store_is_a_single_file_in_wal_mode": IDLE,
@@ -32,10 +32,10 @@ TESTS = {
     "test_a_memory_database_always_has_durability_os": SYNCED,
     "test_a_memory_database_reports_durability_os": SYNCED,
     "test_a_store_restored_into_memory_has_durability_os": SYNCED,
-    "test_defaults_of_open_are_written_into_created_stores": SYNCED,
+    "test_the_durability_and_timeout_of_open_are_stored_in_new_stores": SYNCED,
     "test_four_processes_create_exactly_as_many_stores_as_max_stores_allows": OTHER_PROCESSES,
     "test_a_process_that_has_the_store_open_is_refused_at_once": OTHER_PROCESSES,
-    "test_a_process_with_a_stale_catalog_undoes_nothing": OTHER_PROCESSES,
+    "test_a_process_with_a_stale_catalog_does_not_undo_a_freeze_or_a_setting": OTHER_PROCESSES,
     "test_processes_share_the_events_and_keep_the_order_of_streams": OTHER_PROCESSES,
     "test_a_waiting_consumer_gets_events_that_another_process_appends_or_nacks": OTHER_PROCESSES,
     "test_processes_sell_each_seat_once": OTHER_PROCESSES,
@@ -54,12 +54,12 @@ TESTS = {
     "test_an_ack_that_was_part_of_a_cancelled_claim_is_sent_in_time": LEADER,
     "test_a_get_with_a_short_timeout_does_not_wait_for_a_busy_write_queue": LEADER,
     "test_flush_and_close_have_a_deadline": LEADER,
-    "test_the_timeout_is_the_deadline_of_the_next_call": LEADER,
+    "test_a_changed_timeout_applies_to_the_next_call": LEADER,
     "test_a_damaged_store_is_removed_and_recovered_unchanged": RENEWED,
-    "test_an_event_without_a_name_is_reported_as_damage": (
+    "test_an_event_whose_type_name_is_missing_is_reported_as_damage": (
         "it writes through the connection of the applier"
     ),
-    "test_a_change_opens_no_file_and_reaches_closed_stores_before_their_next_command": IDLE,
+    "test_a_template_change_reaches_closed_stores_at_their_next_command": IDLE,
 }
 
 

@@ -101,7 +101,7 @@ def test_a_full_last_page_has_no_next_page(store: Any, ask: Any) -> None:
     assert [ask(b.Previews(limit=limit)).next for limit in (2, 3)] == [2, None]
 
 
-def test_previews_of_a_stream_are_its_visible_versions(store: Any, ask: Any) -> None:
+def test_previews_of_a_stream_show_only_its_visible_events(store: Any, ask: Any) -> None:
     def versions(**more: Any) -> list[int]:
         return [event.version for event in ask(b.Previews(stream="s", **more)).events]
 
@@ -120,7 +120,7 @@ def test_previews_of_a_stream_are_its_visible_versions(store: Any, ask: Any) -> 
         ask(b.Previews(stream="missing"))
 
 
-def test_times_become_positions(store: Any, ask: Any, clock: Any) -> None:
+def test_times_are_converted_to_positions(store: Any, ask: Any, clock: Any) -> None:
     times = [to_us(clock.now) - 1]
     for count in (2, 0, 3):
         store.append("s", [NewEvent("E")] * count)
@@ -171,7 +171,7 @@ def tree(chain: b.Chain) -> list[str]:
     return ["-" * link.depth + link.event.type for link in chain.links]
 
 
-def test_a_chain_has_causes_and_effects_but_no_siblings(store: Any, ask: Any) -> None:
+def test_related_events_include_causes_and_effects_but_no_siblings(store: Any, ask: Any) -> None:
     root = caused(store, "Root")
     cause = caused(store, "Cause", root)
     this = caused(store, "This", cause, after=300)
@@ -205,7 +205,9 @@ def test_a_search_for_causes_is_bounded_and_can_continue(
     assert tree(chain) == ["Root", "-Cause", "--This", "---Effect", "----Deep"]
 
 
-def test_a_chain_with_too_many_effects_is_marked_as_truncated(store: Any, ask: Any) -> None:
+def test_related_events_are_marked_as_truncated_if_there_are_too_many_effects(
+    store: Any, ask: Any
+) -> None:
     root = caused(store, "Root")
     store.append("s", [NewEvent("Effect").caused_by(root) for _ in range(causes.LINKS_MAX + 1)])
     chain = ask(b.Related(1))

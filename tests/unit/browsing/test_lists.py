@@ -37,7 +37,9 @@ def test_types_are_counted_again_after_a_scavenge(store: Any, ask: Any) -> None:
     assert counts(ask) == {"A": 1, "B": 3}
 
 
-def test_only_new_events_are_counted(store: Any, ask: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repeated_count_reads_only_new_events(
+    store: Any, ask: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     store.append("s", [NewEvent("A")] * 5)
     counts(ask)
     store.append("s", [NewEvent("A")] * 2)

@@ -11,7 +11,7 @@ from pyesdb.model.calls import browsing as b
 ID = UUID("0a1b2c3d-4711-4000-8000-00000000beef")
 
 
-def test_words_are_found_however_they_are_stored(store: Any, ask: Any) -> None:
+def test_text_search_ignores_case_unicode_form_and_json_escapes(store: Any, ask: Any) -> None:
     escaped = rb'{"name": "M\u00fcller", "url": "a\/b", "path": "C:\\tmp", "sum": 1.10}'
     store.append("s", NewEvent("T", escaped, content_type="application/json", id=ID))
     store.append("s", NewEvent("T", b"\xff\\u scan", metadata={"street": "Straße"}))

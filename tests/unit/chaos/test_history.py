@@ -79,7 +79,7 @@ def test_linearizable_histories_are_accepted(found: list[Seen]) -> None:
         [seen(2, 4.5, 5), seen(1, 5.1, 6)],
     ],
 )
-def test_other_histories_are_noticed(found: list[Seen]) -> None:
+def test_a_history_that_is_not_linearizable_is_detected(found: list[Seen]) -> None:
     with pytest.raises(Broken, match="began after the end of"):
         check_order([A, B, LATE, NOT], found, [FIRST, SECOND, Event(3, "s", 2, "late")])
 

@@ -30,7 +30,7 @@ def append(folder: Path, *ids: str) -> None:
         store.append("s", [NewEvent("Written", {"id": id_}) for id_ in ids])
 
 
-def test_an_erased_text_may_remain_only_on_a_removed_node(tmp_path: Path) -> None:
+def test_the_check_allows_erased_text_only_on_a_removed_node(tmp_path: Path) -> None:
     folders = {name: tmp_path / name for name in "abc"}
     append(folders["a"], "another text")
     append(folders["b"], SECRET.text)
@@ -39,7 +39,7 @@ def test_an_erased_text_may_remain_only_on_a_removed_node(tmp_path: Path) -> Non
         check_erased(SECRET, folders, lambda name: name != "b")
 
 
-def test_each_host_must_have_each_acknowledged_event(tmp_path: Path) -> None:
+def test_the_check_requires_each_acknowledged_event_on_each_host(tmp_path: Path) -> None:
     for name in "ab":
         append(tmp_path / name, FIRST.id, SECOND.id)
     append(tmp_path / "c", SECOND.id)
@@ -55,19 +55,19 @@ def test_each_host_must_have_each_acknowledged_event(tmp_path: Path) -> None:
     check_replicas({"shop": "abc"}, writes, tmp_path.joinpath)
 
 
-def test_only_an_append_that_began_later_shows_that_a_store_works() -> None:
+def test_only_an_append_that_began_after_the_fault_counts_as_proof_of_availability() -> None:
     writes = [FIRST, SECOND, UNKNOWN]
     assert stores_without_write(["shop", "idle"], writes, since=2.5) == {"idle"}
     assert stores_without_write(["shop"], writes, since=3.5) == {"shop"}
 
 
 @pytest.mark.parametrize("problem", ["", "it is joining"])
-def test_all_is_well_is_judged_by_the_output_of_the_command(problem: str) -> None:
+def test_the_cluster_counts_as_healthy_only_if_the_status_reports_no_problem(problem: str) -> None:
     node = NodeState("a", "a.example.com:2115", None, "", 0.0, problem)
     assert is_well(ClusterState("shop", (node,), (), "")) == (not problem)
 
 
-def test_a_seed_repeats_the_plan_however_many_numbers_a_fault_draws() -> None:
+def test_a_seed_gives_the_same_plan_however_many_random_numbers_a_fault_uses() -> None:
     def steps(seed: int, extra_draws: int) -> list[object]:
         planned: list[object] = []
         for name, random in islice(plan(seed, ["one", "two", "three"]), 9):
@@ -78,7 +78,7 @@ def test_a_seed_repeats_the_plan_however_many_numbers_a_fault_draws() -> None:
     assert steps(1, 0) == steps(1, 100) != steps(2, 0)
 
 
-def test_a_disturbance_spares_at_least_half_of_the_nodes() -> None:
+def test_a_fault_affects_at_most_half_of_the_nodes() -> None:
     random = Random(1)
     for names in ("ab", "abc", "abcd", "abcde"):
         drawn = [draw(random, names, has_network=True) for _ in range(100)]

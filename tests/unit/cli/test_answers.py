@@ -111,7 +111,7 @@ OF_A_CLUSTER = {
 """test_changing_nodes.py, test_init.py and test_overview.py in tests/cluster run them."""
 
 
-def test_every_command_with_json_has_a_type_and_a_line() -> None:
+def test_every_command_with_json_output_has_an_answer_type_and_a_test_case() -> None:
     found = {name for name, command in commands(main) if has_json(command)}
     elsewhere = WITH_CIPHERS | ENDLESS | OF_A_CLUSTER | {"sub push", "version", "kurrent-position"}
     elsewhere.add("work")  # tests/process/worker/test_all_stores.py

@@ -59,7 +59,7 @@ def refusal(folder: Path, *options: str) -> str:
     return message
 
 
-def test_a_node_needs_only_its_own_folder_wherever_that_is(shop: Path, tmp_path: Path) -> None:
+def test_a_node_folder_is_self_contained_and_can_be_moved(shop: Path, tmp_path: Path) -> None:
     secret = (shop / "cluster.secret").read_text()
     moved = [shutil.move(shop / node, tmp_path / f"machine {node}") for node in "abc"]
     shutil.rmtree(shop)
@@ -71,7 +71,7 @@ def test_a_node_needs_only_its_own_folder_wherever_that_is(shop: Path, tmp_path:
         assert (table["cluster"], Path(table["data"])) == ("shop", folder / "data")
 
 
-def test_each_key_is_in_one_file(shop: Path) -> None:
+def test_each_private_key_is_stored_in_exactly_one_file(shop: Path) -> None:
     files = read_files(shop)
     keys = {name: content for name, content in files.items() if b"PRIVATE KEY" in content}
     assert sorted(keys) == ["a/node.key", "b/node.key", "c/node.key", "ca.key"]
@@ -86,7 +86,7 @@ def test_only_the_owner_can_read_the_files(shop: Path) -> None:
     assert modes == {(True, 0o700), (False, 0o600)}
 
 
-def test_the_printed_address_is_the_clusters(tmp_path: Path) -> None:
+def test_the_printed_address_lists_all_nodes_and_the_certificate_authority(tmp_path: Path) -> None:
     folder = tmp_path / "a & b@c+d?é"
     answer = init(folder, "--nodes", THREE, "--cluster", "shop")
     (document,) = answer.documents
@@ -179,14 +179,14 @@ def test_a_new_address_gets_a_certificate(shop: Path) -> None:
     check_node(shop / "b", host="b.example.com")
 
 
-def test_further_names_are_remembered(shop: Path) -> None:
+def test_additional_host_names_survive_a_certificate_renewal(shop: Path) -> None:
     init(shop, "--name", "events.example.com", "--name", "2001:db8::9")
     init(shop, "--renew")
     for host in ("", "events.example.com", "2001:db8::9"):
         check_node(shop / "b", host=host)
 
 
-def test_a_name_that_the_certificates_lose_is_reported(shop: Path) -> None:
+def test_a_host_name_that_is_dropped_from_the_certificates_is_reported(shop: Path) -> None:
     assert init(shop, "--name", "old.example.com").err == ""
     assert init(shop, "--name", "OLD.example.com", "--name", "new.example.com").err == ""
     warnings = init(shop, "--name", "new.example.com").err
@@ -203,7 +203,7 @@ def test_renewal_replaces_only_the_certificates(tmp_path: Path) -> None:
     assert init(shop).err == ""
 
 
-def test_a_renewed_authority_and_its_predecessor_accept_all_certificates(
+def test_old_and_renewed_certificates_are_valid_under_both_versions_of_the_authority(
     shop: Path, tmp_path: Path
 ) -> None:
     old = shutil.copytree(shop, tmp_path / "old")

@@ -52,7 +52,7 @@ def listed_in(folder: Path) -> str:
 # -- add
 
 
-def test_new_nodes_get_folders_and_the_others_only_the_list(
+def test_adding_nodes_creates_their_folders_and_updates_the_list_in_the_others(
     cluster: ScriptedCluster, shop: Path
 ) -> None:
     shutil.rmtree(shop / "c")  # the operator has moved it to its machine
@@ -73,7 +73,7 @@ def test_new_nodes_get_folders_and_the_others_only_the_list(
     assert (again["joining"], again["updated"], read_files(shop)) == (["d", "e"], [], after)
 
 
-def test_the_list_comes_from_the_cluster(cluster: ScriptedCluster, shop: Path) -> None:
+def test_add_takes_the_member_list_from_the_cluster(cluster: ScriptedCluster, shop: Path) -> None:
     cluster.grow(D)
     run("add", E, "--folder", shop)
     assert listed_in(shop / "e") == f"{THREE},{D},{E}"
@@ -162,7 +162,7 @@ def test_a_cancelled_addition_fails(cluster: ScriptedCluster) -> None:
 # -- remove
 
 
-def test_a_removal_is_complete_when_the_log_server_is_out(
+def test_a_removal_waits_until_the_log_server_has_left_the_cluster(
     cluster: ScriptedCluster, shop: Path
 ) -> None:
     run("add", D, E, "--folder", shop)
@@ -203,7 +203,9 @@ def test_an_undone_drain_cancels_the_removal(cluster: ScriptedCluster, shop: Pat
     assert listed_in(shop / "a") == f"{THREE},{D}"
 
 
-def test_an_older_list_decides_nothing(cluster: ScriptedCluster) -> None:
+def test_an_outdated_member_list_is_ignored_while_waiting_for_a_removal(
+    cluster: ScriptedCluster,
+) -> None:
     without = cluster.list
     cluster.grow(D)
     active = cluster.list
@@ -230,7 +232,7 @@ def test_a_refused_token_ends_the_waiting(cluster: ScriptedCluster) -> None:
 
 
 @pytest.mark.parametrize("words", [("add", D), ("remove", "c")])
-def test_an_old_node_is_named_as_the_reason(
+def test_the_error_advises_an_upgrade_if_a_node_is_too_old(
     cluster: ScriptedCluster, words: tuple[str, str]
 ) -> None:
     cluster.errors[URL] = pyesdb.NewerFormat("unknown call")
@@ -267,5 +269,5 @@ def test_the_status_shows_a_change_of_members(cluster: ScriptedCluster) -> None:
     assert run("status").lines[-1] == "all is well"
 
 
-def test_init_warns_of_an_even_number(tmp_path: Path) -> None:
+def test_init_warns_of_an_even_number_of_nodes(tmp_path: Path) -> None:
     assert "a cluster of 4 nodes" in init(tmp_path / "shop", "--nodes", f"{THREE},{D}").err

@@ -33,7 +33,7 @@ def test_the_sample_file_has_every_setting_commented_out(tmp_path: Path) -> None
         assert SETTINGS[name].default in (value, None), name
 
 
-def test_durations_are_spelled_as_they_are_read() -> None:
+def test_formatted_durations_can_be_parsed_again() -> None:
     for seconds in (0.25, 1, 59, 90, 900, 3600, 5400, 86_400, 2_592_000):
         assert parse_duration(format_duration(seconds), "max_age") == seconds
     assert [format_duration(s) for s in (15, 900, 3600, 86_400)] == ["15s", "15min", "1h", "1d"]
@@ -95,7 +95,7 @@ def test_show_names_unknown_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
-def test_no_key_is_shown(tmp_path: Path) -> None:
+def test_config_show_prints_no_encryption_settings(tmp_path: Path) -> None:
     file = tmp_path / "pyesdb.toml"
     file.write_text('[encryption]\nkey_env = "KEY_OF_ALL"\n')
     for words in (("--json",), ()):
@@ -131,7 +131,7 @@ def test_a_bad_setting_creates_nothing(words: list[str], code: str, shell: Shell
     assert not (shell.data / "stores" / "acme").exists()
 
 
-def test_text_may_be_json(shell: Shell) -> None:
+def test_a_text_setting_may_be_given_as_a_json_string(shell: Shell) -> None:
     shell("store", "create", "a", "--set", 'description="Acme"', "--tags", '["eu", "x,y"]')
     shell("store", "create", "b", "--description", '"Acme" Inc.')
     with pyesdb.open(shell.data, read_only=True) as db:

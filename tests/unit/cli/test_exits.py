@@ -94,7 +94,7 @@ def test_an_interrupt_exits_130(shell: Shell, monkeypatch: pytest.MonkeyPatch) -
     assert shell("store", "list", code=130).err.strip() == "interrupted"
 
 
-def test_advice_exists_only_for_real_errors() -> None:
+def test_the_advice_table_names_only_existing_errors() -> None:
     known = {error.__name__ for error in every_error()} | set(transfer.__all__)
     assert set(failures.NEXT) <= known
 

@@ -110,7 +110,7 @@ def test_the_advice_for_converting_a_file_is_printed_in_full(tmp_path: Path) -> 
     assert "to_json(orient='records', lines=True)" in answer.err
 
 
-def test_text_of_a_code_page_needs_its_name(tmp_path: Path) -> None:
+def test_a_file_in_a_code_page_needs_the_encoding_option(tmp_path: Path) -> None:
     shell = Shell(tmp_path / "data")
     file = tmp_path / "x.jsonl"
     file.write_bytes(text(EVENT).encode("cp1252"))

@@ -18,7 +18,7 @@ def halls(shell: Shell) -> Shell:
     return shell
 
 
-def test_the_filters_choose_the_stores_that_change(halls: Shell) -> None:
+def test_the_prefix_and_tag_options_select_the_stores_to_change(halls: Shell) -> None:
     frozen = halls("store", "freeze", "--prefix", "hall-", "--tag", "gold")
     assert frozen.lines == ["hall-a is frozen"]
     with pyesdb.open(halls.data) as db:
@@ -47,7 +47,7 @@ def test_a_failing_store_is_named_and_stops_no_other(halls: Shell, command: str)
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_an_unclear_choice_is_refused(shell: Shell, command: str) -> None:
+def test_a_missing_or_ambiguous_store_selection_is_refused(shell: Shell, command: str) -> None:
     for words in [], ["--prefix", ""], ["--tag", ""], ["shop", "--prefix", "hall-"]:
         assert "--prefix" in shell("store", *command.split(), *words, code=2).err
 

@@ -72,7 +72,7 @@ def test_an_event_as_json_has_the_documented_keys(filled: Shell) -> None:
     ]  # fmt: skip
 
 
-def test_stores_are_separate(filled: Shell) -> None:
+def test_the_store_option_selects_the_store_to_read(filled: Shell) -> None:
     filled("store", "create", "other")
     filled("append", "a", "Odd", '{"n": 7}', "--store", "other")
     assert numbers(filled, "--all", "--store", "other") == [7]

@@ -15,7 +15,7 @@ def test_a_redaction_does_what_its_preview_showed(shell: Shell) -> None:
     assert shell("read", "a", "--json").documents[0]["data"] == []
 
 
-def test_an_incomplete_line_is_a_usage_error() -> None:
+def test_incomplete_or_conflicting_options_are_a_usage_error() -> None:
     for line in "--set a=1", "1 --all --set a=1", "1", "1 --set a", "1 --set a=1 --set a=2":
         answer = run_here("redact", *line.split(), "--reason", "7")
         assert (answer.code, "Specify" in answer.err) == (2, True)

@@ -61,7 +61,7 @@ def options_of_serve(*words: str, **variables: str) -> dict[str, Any]:
     return seen
 
 
-def test_the_table_has_every_persistent_option() -> None:
+def test_the_serve_table_has_a_key_for_every_persistent_option() -> None:
     elsewhere = {
         "--kurrent",
         "--backup-to",
@@ -99,7 +99,7 @@ def test_options_and_variables_override_the_table(file: Path) -> None:
     assert options_of_serve("--data", "of-option", **variables)["data"] == "of-option"
 
 
-def test_the_variables_of_an_administrator_do_not_matter(file: Path) -> None:
+def test_serve_ignores_the_url_variable_of_an_administrator(file: Path) -> None:
     seen = options_of_serve(PYESDB_CONFIG=str(file), PYESDB_URL="pyesdb://a.example.com")
     assert seen["data"] == str(file.parent / "data")
     assert seen["cluster"].secret == "the secret of the file"

@@ -149,7 +149,9 @@ def test_scavenge_reports_remaining_data_and_the_remedy(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["file", "bucket", "url", "copy"])
-def test_a_second_store_with_subscriptions_is_frozen_or_warns(shell: Shell, way: str) -> None:
+def test_copying_or_restoring_a_store_with_subscriptions_warns_unless_it_is_frozen(
+    shell: Shell, way: str
+) -> None:
     file, url = str(shell.data.parent / "acme.backup"), (shell.data.parent / "bucket").as_uri()
     command = {
         "file": ("restore", file, "--as"),

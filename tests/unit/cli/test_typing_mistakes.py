@@ -40,7 +40,9 @@ def test_the_directory_option_has_two_names(shell: Shell) -> None:
 
 
 @pytest.mark.parametrize("option", ["--older-than", "--idle-for"])
-def test_a_policy_that_removes_needs_a_unit(shell: Shell, option: str) -> None:
+def test_a_cleanup_that_removes_stores_needs_a_duration_with_a_unit(
+    shell: Shell, option: str
+) -> None:
     shell("store", "create", "a")
     assert "30d" in shell("store", "clean", "--action", "remove", option, "30", code=2).err
     shell("store", "clean", "--action", "remove", option, "30d")
@@ -48,7 +50,7 @@ def test_a_policy_that_removes_needs_a_unit(shell: Shell, option: str) -> None:
     assert "a" in shell("store", "list").out
 
 
-def test_a_list_is_given_by_commas_or_by_more_than_one_option(shell: Shell) -> None:
+def test_a_list_option_accepts_commas_or_repetition(shell: Shell) -> None:
     shell("store", "create", "a", "--tags", "eu", "--tags", "gold,vip", "--max-bytes", "10 MB")
     found = config(shell, "a")
     assert (found.tags, found.max_bytes) == (("eu", "gold", "vip"), 10_000_000)
@@ -62,7 +64,7 @@ def test_a_list_is_given_by_commas_or_by_more_than_one_option(shell: Shell) -> N
     assert "10MB" in shell("store", "update", "a", "--max-bytes", "10 apples", code=2).err
 
 
-def test_a_year_as_position_prints_a_warning(shell: Shell) -> None:
+def test_a_position_that_looks_like_a_year_prints_a_warning(shell: Shell) -> None:
     shell("append", "s", "T")
     assert "2024-01-01" in shell("read", "s", "--as-of", "2024").err
     assert shell("read", "s", "--as-of", "1").err == ""
@@ -95,7 +97,7 @@ def test_the_catalog_is_listed_with_its_last_write(shell: Shell) -> None:
     assert [row["store"] for row in listed] == ["$system", "a", "default"]
 
 
-def test_a_table_that_is_too_wide_labels_every_value() -> None:
+def test_a_table_that_is_too_wide_is_printed_as_labelled_rows() -> None:
     from rich.console import Console
 
     headers = ("store", "events", "streams", "subscriptions")
@@ -123,7 +125,7 @@ def test_a_warning_is_one_line_of_text_or_json(
     assert (described["code"], described["kind"]) == ("warning", "UserWarning")
 
 
-def test_a_time_or_duration_in_words_gets_a_form_that_works(shell: Shell) -> None:
+def test_the_error_for_a_time_or_duration_in_words_suggests_a_valid_form(shell: Shell) -> None:
     assert "'1d ago'" in shell("append", "s", "T", "--time", "yesterday", code=2).err
     shell("append", "s", "T", "--time", "1d ago")
     assert "365d" in shell("store", "create", "a", "--max-age", "2 years", code=2).err

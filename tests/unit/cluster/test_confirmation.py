@@ -67,7 +67,7 @@ def test_entries_of_later_periods_are_not_expected_in_a_stream(
     assert clamp_to_period(Progress(*progress), 10, end) == limited
 
 
-def test_only_a_running_node_of_an_earlier_release_counts_without_an_answer() -> None:
+def test_a_node_of_an_earlier_release_is_reported_with_unknown_progress() -> None:
     async def request(*_: object) -> bytes:
         raise LeaderUnavailable("no responders")
 
@@ -81,7 +81,7 @@ def test_only_a_running_node_of_an_earlier_release_counts_without_an_answer() ->
     assert asyncio.run(roll_call.ask(Question("stream", "shop", 7))) == {"b": UNKNOWN}
 
 
-def test_a_stream_is_replaced_by_one_node_after_all_have_answered() -> None:
+def test_the_newest_node_is_chosen_only_after_all_nodes_have_answered() -> None:
     answers = {"c": Progress(7, 70), "b": Progress(7, 70)}
     assert newest_node("cba", answers | {"a": Progress(5, 50)}) == "b"
     for third in {}, {"a": UNKNOWN}, {"a": Progress(5, 80)}, {"a": Progress(7, 60)}:

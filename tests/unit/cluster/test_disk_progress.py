@@ -66,13 +66,13 @@ def test_only_the_roll_call_that_began_a_read_gets_its_result(files: Files) -> N
     assert files.result("first", 7, "blocked") == Progress(3)
 
 
-def test_a_damaged_file_and_a_starting_node_are_not_awaited(files: Files) -> None:
+def test_a_roll_call_does_not_wait_for_a_damaged_file_or_a_starting_node(files: Files) -> None:
     assert files.result("roll", 7, "damaged") is None
     files.disk.read = None
     assert files.ask("roll", {8: "shop"}) == {}
 
 
-def test_a_file_that_hangs_is_left_out_until_its_read_ends(files: Files) -> None:
+def test_a_roll_call_skips_a_hanging_file_until_its_read_ends(files: Files) -> None:
     assert files.ask("first", {7: "blocked"}) == {7: None}
     files.blocked.get()
     files.now = STALLED_S - 1
@@ -86,7 +86,7 @@ def test_a_file_that_hangs_is_left_out_until_its_read_ends(files: Files) -> None
     assert progress == Progress(2)
 
 
-def test_a_disk_that_hangs_is_left_out_for_all_stores(files: Files) -> None:
+def test_a_roll_call_skips_all_stores_of_a_hanging_disk(files: Files) -> None:
     files.ask("roll", dict.fromkeys(range(THREADS), "blocked"))
     for _ in range(THREADS):
         files.blocked.get()
@@ -95,5 +95,5 @@ def test_a_disk_that_hangs_is_left_out_for_all_stores(files: Files) -> None:
     assert files.ask("roll", {100: "shop", 101: "bank"}) == {}
 
 
-def test_an_earlier_release_gets_only_results_and_at_least_one(files: Files) -> None:
+def test_a_request_of_an_earlier_release_gets_only_the_finished_results(files: Files) -> None:
     assert files.ask("", {7: "blocked", 8: "shop"}) == {8: Progress(1)}

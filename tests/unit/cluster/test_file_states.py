@@ -22,7 +22,7 @@ def loaded(base: Path) -> FileStates:
     return cache
 
 
-def test_a_state_counts_only_for_its_stamp(tmp_path: Path) -> None:
+def test_a_cached_state_is_valid_only_while_its_file_stamp_matches(tmp_path: Path) -> None:
     saved(tmp_path, {1: CLOSED})
     cache = loaded(tmp_path)
     assert cache.get(1, CLOSED.stamp) == CLOSED
@@ -30,7 +30,7 @@ def test_a_state_counts_only_for_its_stamp(tmp_path: Path) -> None:
     assert cache.get(2, CLOSED.stamp) is None
 
 
-def test_a_file_with_a_log_and_a_removed_store_are_not_saved(tmp_path: Path) -> None:
+def test_states_of_removed_stores_and_of_files_with_a_wal_are_not_saved(tmp_path: Path) -> None:
     cache = saved(tmp_path, {1: CLOSED, 2: WITH_LOG})
     assert cache.get(2, WITH_LOG.stamp) == WITH_LOG
     cache.forget(1)
@@ -39,7 +39,7 @@ def test_a_file_with_a_log_and_a_removed_store_are_not_saved(tmp_path: Path) -> 
     assert [cache.get(1, CLOSED.stamp), cache.get(2, WITH_LOG.stamp)] == [None, None]
 
 
-def test_a_damaged_file_loses_its_states_and_never_alters_one(tmp_path: Path) -> None:
+def test_a_damaged_cache_file_is_discarded_and_never_yields_a_wrong_state(tmp_path: Path) -> None:
     saved(tmp_path, {1: CLOSED})
     whole = (tmp_path / FILE).read_bytes()
     for place in range(len(whole)):

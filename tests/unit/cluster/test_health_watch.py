@@ -85,7 +85,7 @@ def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Network
         yield network
 
 
-def test_only_a_node_that_stays_without_a_majority_is_not_ready(network: Network) -> None:
+def test_a_node_becomes_unready_only_after_it_stays_without_a_majority(network: Network) -> None:
     network.isolated = "c"
     assert network.beat(MISSED_MAX + 2) == ""
     assert [health.penalty for health in network.health.values()] == [1, 1, 2]
@@ -129,7 +129,9 @@ def test_a_node_that_returns_is_ready_after_it_has_compared_its_replicas(
     assert network.beat(1) == ""
 
 
-def test_a_disk_is_stalled_from_a_long_sync_until_a_quick_one(network: Network) -> None:
+def test_a_disk_counts_as_stalled_after_a_long_sync_until_the_next_quick_one(
+    network: Network,
+) -> None:
     assert network.sync("a", STALLED_BEATS - 1) == ""
     assert network.sync("a", STALLED_BEATS) == "a"
     assert [health.penalty for health in network.health.values()] == [1, 0, 0]
@@ -139,18 +141,20 @@ def test_a_disk_is_stalled_from_a_long_sync_until_a_quick_one(network: Network) 
 
 
 @pytest.mark.parametrize("names", ["ab", "abc"])
-def test_slow_disks_of_most_nodes_make_no_node_unready(network: Network, names: str) -> None:
+def test_no_node_becomes_unready_if_the_disks_of_most_nodes_are_slow(
+    network: Network, names: str
+) -> None:
     assert network.sync(names, STALLED_BEATS) == network.sync(names, LONG) == ""
     network.sync("bc", 0)
     assert network.beat(LONG) == "a"
 
 
-def test_a_stalled_node_stays_if_the_majority_needs_it(network: Network) -> None:
+def test_a_node_with_a_stalled_disk_stays_ready_if_the_majority_needs_it(network: Network) -> None:
     network.isolated = "c"
     assert network.sync("a", LONG) == "c"
 
 
-def test_a_full_disk_and_a_wrong_clock_only_move_native_clients(
+def test_a_full_disk_or_a_wrong_clock_lowers_the_priority_of_a_node_but_keeps_it_ready(
     network: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(disk_probe, "write_synced", Mock(side_effect=OSError(errno.ENOSPC, "")))

@@ -52,12 +52,12 @@ def test_a_node_stops_claiming_full_connectivity_before_a_peer_is_unreachable() 
     assert 10 <= found[-1] < 10 + MISSED_MAX
 
 
-def test_a_node_whose_server_is_disabled_does_not_offer_to_lead() -> None:
+def test_a_node_with_a_disabled_log_server_does_not_offer_to_become_leader() -> None:
     assert beats_that_hear_all(["abc"] * 10)
     assert not beats_that_hear_all(["abc"] * 10, is_disabled=True)
 
 
-def test_the_others_hear_a_returning_node_as_soon_as_it_hears_them() -> None:
+def test_a_returning_node_gets_heartbeats_as_soon_as_it_sends_one() -> None:
     nodes: dict[str, Heartbeats] = {}
     sent: list[bytes] = []
 

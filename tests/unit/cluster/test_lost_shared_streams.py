@@ -150,14 +150,16 @@ def test_each_period_ends_at_the_last_entry_that_any_node_applies(
             assert world.logs[store].last == max(node.files[store] for node in world.nodes), seed
 
 
-def test_a_thousand_periods_end_with_five_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_five_requests_end_the_periods_of_a_thousand_stores(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(abandoned_streams, "_SYNCING_S", 3600.0)
     world = World(monkeypatch, 1000)
     world.run(2)
     assert (world.stores_in(KEY), world.requests) == ({STUCK}, 5)
 
 
-def test_a_stream_without_periods_is_retired_when_it_is_missed_twice(
+def test_an_unused_stream_is_retired_after_two_checks_find_it_missing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = World(monkeypatch, 0)
@@ -177,7 +179,7 @@ def test_a_damaged_stream_stays_usable_while_a_node_is_down(
     assert not world.abandoned
 
 
-def test_a_stream_that_stays_without_a_leader_is_only_retired(
+def test_a_stream_that_stays_without_a_leader_is_retired_but_not_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = World(monkeypatch, 2)
@@ -190,7 +192,7 @@ def test_a_stream_that_stays_without_a_leader_is_only_retired(
     assert (world.listed.streams, world.requests, world.exists) == ((), 0, True)
 
 
-def test_ended_periods_leave_their_record_only_if_a_replica_has_them() -> None:
+def test_ended_periods_are_removed_from_the_record_only_if_a_replica_has_their_entries() -> None:
     later = Period("own", 7)
     record = LogRecord(3, (Period("older", 0), Period(KEY, 2), Period(KEY, 4), later), None)
     assert without_stream(record, KEY, {"a": copy(6), "b": copy(3)}) is None
@@ -199,7 +201,7 @@ def test_ended_periods_leave_their_record_only_if_a_replica_has_them() -> None:
     assert rest == replace(record, periods=(later,))
 
 
-def test_a_recovery_writes_again_only_if_the_record_ends_with_the_lost_period() -> None:
+def test_a_recovery_retries_only_if_the_record_still_ends_with_the_lost_period() -> None:
     period = Period(KEY, 5)
     lost = LogRecord(3, (Period("older", 0), period), None)
     assert has_same_end(lost, LogRecord(4, (period,), None), 7)

@@ -134,7 +134,7 @@ def test_an_address_that_only_one_node_reaches_is_refused() -> None:
         ("203.0.113.1", {}, "0.0.0.0"),
     ],
 )
-def test_a_node_listens_with_the_protocol_by_which_the_others_reach_it(
+def test_a_node_listens_on_the_ip_version_by_which_the_others_reach_it(
     monkeypatch: pytest.MonkeyPatch, host: str, known: dict[str, str], expected: str
 ) -> None:
     def resolve(name: str, *_: object, **__: object) -> list[tuple[tuple[str, int]]]:

@@ -40,7 +40,7 @@ def remain(missing: MissingReplicas, reachable: str = "bc") -> bool:
     return missing.has_any
 
 
-def test_a_node_waits_for_its_own_stores_once(node: Mock) -> None:
+def test_a_node_waits_for_its_missing_replicas_only_once(node: Mock) -> None:
     missing = MissingReplicas(node, lambda: OTHERS, Mock(), is_new=False)
     assert missing.has_any
     assert remain(missing)

@@ -35,7 +35,7 @@ class JetStream:
 
 
 @pytest.mark.parametrize("shares", [False, True])
-def test_a_key_has_the_kind_and_the_expiry_of_its_stream(shares: bool) -> None:
+def test_a_stream_key_encodes_the_kind_and_the_expiry_of_its_stream(shares: bool) -> None:
     stream = new_streams.new_stream_key(5_000_000, 5, is_shared=shares)
     assert recordable_until(stream.key) == stream.until == 5_000_000 + LIFE_US
     assert is_shared(stream.key) is shares
@@ -60,7 +60,7 @@ def test_a_key_is_requested_once_even_if_the_answer_is_lost() -> None:
 
 
 @pytest.mark.parametrize("are_stuck", [False, True])
-def test_only_stuck_requests_let_more_than_a_few_be_in_flight(
+def test_concurrent_stream_creations_are_limited_unless_they_are_stuck(
     monkeypatch: pytest.MonkeyPatch, are_stuck: bool
 ) -> None:
     monkeypatch.setattr(new_streams, "STUCK_S", 0.0 if are_stuck else 3600.0)
@@ -89,7 +89,7 @@ def test_only_stuck_requests_let_more_than_a_few_be_in_flight(
     ],
     ids=["node is down", "node has returned", "old refusal", "server has no space"],
 )
-def test_a_stream_lacks_a_running_node_only_if_jetstream_keeps_refusing_it(
+def test_a_stream_gets_fewer_replicas_only_if_jetstream_keeps_refusing_a_running_node(
     monkeypatch: pytest.MonkeyPatch, steps: list[tuple[int, str, int | None]]
 ) -> None:
     """Each step has a time, the running nodes, and the replicas of the stream that is created."""

@@ -41,7 +41,7 @@ def test_one_thread_runs_quick_jobs_and_answers_them_together(
     monkeypatch.undo()
 
 
-def test_a_blocked_job_holds_back_no_answer(relay: Relay, gate: threading.Event) -> None:
+def test_a_blocked_job_delays_no_other_answer(relay: Relay, gate: threading.Event) -> None:
     answers: SimpleQueue[list[str]] = SimpleQueue()
 
     def answer_without_the_turn() -> None:
@@ -54,7 +54,7 @@ def test_a_blocked_job_holds_back_no_answer(relay: Relay, gate: threading.Event)
 
 
 @pytest.mark.slow
-def test_many_blocked_jobs_are_passed_in_few_steps(
+def test_many_blocked_jobs_delay_the_next_job_by_only_a_few_steps(
     relay: Relay, gate: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps: list[int] = []
@@ -66,7 +66,9 @@ def test_many_blocked_jobs_are_passed_in_few_steps(
 
 
 @pytest.mark.slow
-def test_slow_jobs_are_shared(relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_jobs_are_spread_over_several_threads(
+    relay: Relay, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "THREADS_MAX", 1)  # no thread is added for a lack of progress
     threads: set[int] = set()
 
@@ -79,7 +81,7 @@ def test_slow_jobs_are_shared(relay: Relay, monkeypatch: pytest.MonkeyPatch) -> 
     assert len(threads) >= 8
 
 
-def test_a_thread_that_was_blocked_leaves_the_queue_to_its_successor(
+def test_a_thread_that_was_blocked_leaves_the_queue_to_the_thread_that_replaced_it(
     relay: Relay, gate: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "LATE_S", 3600.0)

@@ -63,7 +63,9 @@ def setting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
     return setting
 
 
-def test_a_replica_that_is_ahead_is_awaited_until_it_has_stopped(setting: Setting) -> None:
+def test_a_replica_that_is_ahead_of_its_log_keeps_the_comparison_open_until_it_halts(
+    setting: Setting,
+) -> None:
     assert not setting.is_finished()
     setting.now = 100 * LEADER_S
     setting.runtime = Mock(health=Mock(is_halted=False, problem=None), applier=Mock(newest=5))
@@ -72,7 +74,9 @@ def test_a_replica_that_is_ahead_is_awaited_until_it_has_stopped(setting: Settin
     assert setting.is_finished()
 
 
-def test_a_busy_replica_is_compared_by_the_entry_that_it_had_at_first(setting: Setting) -> None:
+def test_a_busy_replica_is_compared_at_the_entry_that_it_had_when_the_check_began(
+    setting: Setting,
+) -> None:
     assert not setting.is_finished()
     setting.entry, setting.last = 9, 5
     assert setting.is_finished()
@@ -92,7 +96,9 @@ def test_an_unreadable_replica_is_not_awaited(setting: Setting) -> None:
     assert setting.is_finished()
 
 
-def test_logs_without_a_leader_are_awaited_only_as_long_as_an_election(setting: Setting) -> None:
+def test_the_comparison_waits_for_a_leaderless_log_only_as_long_as_an_election_takes(
+    setting: Setting,
+) -> None:
     setting.has_leader, setting.last = False, 5
     assert not setting.is_finished()
     setting.node.system.catch_up.side_effect = LeaderUnavailable("no leader")

@@ -35,7 +35,7 @@ def test_a_reply_without_a_number_does_not_acknowledge_an_entry(answer: bytes) -
         to_ack(answer)
 
 
-def test_an_update_repeats_the_settings_that_a_node_does_not_read() -> None:
+def test_a_stream_update_preserves_settings_that_the_node_does_not_know() -> None:
     stream = log("ab", 2)
     stream.whole_config["deny_delete"] = True
     mover, _, ask = moving(placed("   "), lambda **_: [stream])

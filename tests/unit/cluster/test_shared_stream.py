@@ -97,7 +97,7 @@ async def test_no_store_continues_on_a_stream_that_lacks_its_entries(seed: int) 
 
 
 @simulated
-async def test_a_node_that_kept_running_neither_resends_nor_applies_after_an_election() -> None:
+async def test_a_running_node_neither_resends_nor_applies_a_lost_entry_after_an_election() -> None:
     cluster = Cluster(0)
     late, *others = cluster.nodes
     await cluster.write()
@@ -117,7 +117,7 @@ async def test_a_node_that_kept_running_neither_resends_nor_applies_after_an_ele
 
 @seeded
 @simulated
-async def test_the_files_of_stores_that_have_not_started_count(seed: int) -> None:
+async def test_a_roll_call_includes_the_files_of_stores_that_are_not_open(seed: int) -> None:
     cluster = Cluster(seed)
     late, *others = cluster.nodes
     await lose_entries(cluster, others, 1)
@@ -193,7 +193,7 @@ async def test_a_roll_call_that_missed_a_node_is_repeated_if_no_entry_has_follow
 
 
 @simulated
-async def test_a_node_that_has_reported_a_loss_is_awaited_for_a_while_without_heartbeats() -> None:
+async def test_stores_wait_a_limited_time_for_a_node_that_reported_a_loss_and_stopped() -> None:
     cluster = Cluster(0)
     ahead, writer, _ = cluster.nodes
     await lose_entries(cluster, [ahead], 1, 2)
@@ -270,7 +270,7 @@ async def test_a_node_that_sends_heartbeats_and_never_answers_is_left_out() -> N
 
 @seeded
 @simulated
-async def test_of_five_nodes_only_the_replicas_of_a_store_confirm_it(seed: int) -> None:
+async def test_in_a_cluster_of_five_only_the_hosts_of_a_store_confirm_its_log(seed: int) -> None:
     cluster = Cluster(seed, "abcde", stores=8)
     late, *having = cluster.random.sample(cluster.replicas(1), 3)
     await lose_entries(cluster, [replica.node for replica in having], 1)
@@ -285,7 +285,7 @@ async def test_of_five_nodes_only_the_replicas_of_a_store_confirm_it(seed: int) 
 
 @seeded
 @simulated
-async def test_a_replica_that_has_diverged_stops_alone(seed: int) -> None:
+async def test_a_diverged_replica_stops_without_stopping_the_others(seed: int) -> None:
     cluster = Cluster(seed)
     ahead = cluster.random.choice(cluster.nodes)
     await lose_entries(cluster, [ahead], 1)
@@ -306,7 +306,9 @@ async def test_a_replica_that_has_diverged_stops_alone(seed: int) -> None:
 
 @seeded
 @simulated
-async def test_one_file_is_enough_if_its_node_returns_before_the_next_write(seed: int) -> None:
+async def test_an_entry_on_only_one_replica_survives_if_its_node_returns_before_a_new_write(
+    seed: int,
+) -> None:
     cluster = Cluster(seed)
     ahead, other, _ = cluster.nodes
     await lose_entries(cluster, [ahead], 1)
@@ -354,7 +356,7 @@ async def test_stores_continue_if_nothing_is_lost_regardless_of_the_clocks(seed:
 
 @pytest.mark.slow
 @simulated
-async def test_a_thousand_stores_resume_after_one_question_to_each_node() -> None:
+async def test_a_thousand_stores_resume_after_one_request_to_each_node() -> None:
     cluster = Cluster(0, stores=1000)
     cluster.loses_requests = False
     await cluster.write()
@@ -386,7 +388,7 @@ async def test_no_store_waits_for_a_node_that_hangs() -> None:
 
 @seeded
 @simulated
-async def test_the_old_messages_of_a_lagging_server_replace_no_entry(seed: int) -> None:
+async def test_old_messages_of_a_lagging_server_overwrite_no_entry(seed: int) -> None:
     cluster = Cluster(seed)
     late, *others = cluster.nodes
     await lose_entries(cluster, others, 1)
@@ -454,7 +456,7 @@ async def test_a_starting_node_indexes_no_message_that_only_a_follower_has(kept:
 
 
 @simulated
-async def test_a_leader_that_has_kept_a_lost_message_shifts_no_entry() -> None:
+async def test_a_lost_message_that_a_leader_still_has_does_not_renumber_entries() -> None:
     """Its message 2 has a part of store 1, but the nodes have applied a part of store 2."""
     cluster = Cluster(0)
     node = await write_and_kill(cluster, 3)
@@ -478,7 +480,7 @@ async def test_a_sender_that_has_missed_an_election_stops_no_reader() -> None:
 
 @pytest.mark.parametrize("reader", ["index", "store"])
 @simulated
-async def test_a_stream_that_cannot_supply_a_message_is_unusable(reader: str) -> None:
+async def test_a_stream_with_a_missing_message_is_marked_unusable(reader: str) -> None:
     cluster = Cluster(0)
     node = cluster.nodes[0]
     for _ in range(3):
@@ -501,7 +503,7 @@ async def test_a_stream_that_cannot_supply_a_message_is_unusable(reader: str) ->
 
 @pytest.mark.parametrize("body", [b"", b"text", b"\x92\x01\x91\x01", b"\x93\x01\x90\x01"])
 @simulated
-async def test_no_part_after_a_malformed_message_is_counted(body: bytes) -> None:
+async def test_a_malformed_message_stops_the_stream(body: bytes) -> None:
     cluster = Cluster(0)
     await cluster.write()
     cluster.commit(body)

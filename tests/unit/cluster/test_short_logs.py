@@ -62,7 +62,7 @@ async def crash(cluster: Cluster, *, is_damaged: bool) -> list[Node]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_files_win_over_a_log_that_has_lost_its_end(run: Run, seed: int) -> None:
+def test_replicas_keep_entries_that_the_log_has_lost(run: Run, seed: int) -> None:
     async def test() -> None:
         cluster = Cluster(seed)
         for count in range(3):
@@ -134,7 +134,9 @@ def test_two_nodes_continue_if_nothing_is_lost_regardless_of_the_clocks(
 
 
 @pytest.mark.parametrize("seed", SEEDS[:5])
-def test_one_file_is_enough_if_its_node_returns_before_the_next_write(run: Run, seed: int) -> None:
+def test_an_entry_on_only_one_replica_survives_if_its_node_returns_before_a_new_write(
+    run: Run, seed: int
+) -> None:
     async def test() -> None:
         cluster = Cluster(seed)
         late, second, third = await crash(cluster, is_damaged=False)
@@ -159,7 +161,7 @@ def test_one_file_is_enough_if_its_node_returns_before_the_next_write(run: Run, 
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_lagging_server_that_leads_before_its_node_runs_changes_no_entry(
+def test_no_entry_changes_if_a_lagging_server_becomes_leader_before_its_node_runs(
     run: Run, seed: int
 ) -> None:
     async def test() -> None:

@@ -105,7 +105,7 @@ class Refusing(Server):
 
 
 @pytest.mark.parametrize("state", [State.NO_LEADER, State.FULL])
-def test_a_log_is_open_again_after_an_outage_that_no_batch_has_outlived(
+def test_a_log_reopens_after_an_outage_in_which_all_batches_expired(
     state: State, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def test() -> None:
@@ -132,7 +132,7 @@ def test_a_log_is_open_again_when_a_batch_was_stored_without_an_acknowledgement(
     run(test)
 
 
-def test_a_new_leader_gets_the_batch_that_the_previous_one_never_answers() -> None:
+def test_a_batch_that_the_previous_leader_never_answered_is_resent_to_the_new_leader() -> None:
     sent: list[bytes] = []
 
     class Silent(Server):
@@ -150,7 +150,7 @@ def test_a_new_leader_gets_the_batch_that_the_previous_one_never_answers() -> No
     run(test)
 
 
-def test_a_new_leader_gets_the_first_request_that_the_previous_one_never_answers() -> None:
+def test_a_request_that_the_previous_leader_never_answered_is_resent_to_the_new_leader() -> None:
     asked: list[str] = []
 
     class Silent(Server):
@@ -186,7 +186,7 @@ def test_a_missing_entry_is_read_again_after_an_election() -> None:
     run(test)
 
 
-def test_a_replica_stays_too_old_regardless_of_its_servers() -> None:
+def test_a_replica_that_is_behind_its_log_stays_behind_when_the_log_state_changes() -> None:
     class Shortened(Server):
         async def ask(self, _: str) -> dict[str, Any]:
             return {"state": {"first_seq": 500, "last_seq": 900}}
@@ -248,7 +248,7 @@ class Short(Server):
         ({"leader": "a-1"}, State.SHORT),
     ],
 )
-def test_only_a_leader_can_report_lost_entries_and_they_may_come_back(
+def test_entries_count_as_lost_only_if_the_leader_reports_it_and_they_can_reappear(
     monkeypatch: pytest.MonkeyPatch, group: dict[str, Any], meanwhile: State
 ) -> None:
     async def test() -> None:
@@ -262,7 +262,7 @@ def test_only_a_leader_can_report_lost_entries_and_they_may_come_back(
     assert server.store.log.status[::2] == (State.OPEN, None)
 
 
-def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
+def test_a_shorter_log_with_a_newer_entry_is_marked_as_diverged_at_once() -> None:
     async def test() -> None:
         server.store.log.start(2, 20, server.store.deliver)
         await until(lambda: bool(server.store.log.status.error or server.store.numbers))
@@ -278,7 +278,7 @@ def test_a_shorter_log_with_a_later_entry_has_another_history_at_once() -> None:
 @pytest.mark.parametrize(
     ("other", "state"), [(Progress(9, 90, 4), State.BEHIND), (Progress(1, 10), State.UNCONFIRMED)]
 )
-def test_a_stream_that_has_lost_its_close_is_not_followed(
+def test_a_stream_that_has_lost_its_close_entry_is_not_followed(
     monkeypatch: pytest.MonkeyPatch, other: Progress, state: State
 ) -> None:
     async def test() -> None:

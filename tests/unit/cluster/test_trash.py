@@ -19,7 +19,7 @@ from pyesdb.model.results import CopyState
 from tests.support.replicated.nodes import replicate
 
 
-def test_a_replica_is_missing_if_another_node_has_more_of_it() -> None:
+def test_a_replica_counts_as_missing_if_it_lacks_entries_that_another_node_has() -> None:
     copies = {
         "a": [CopyState("x", 1, 5, ""), CopyState("y", 2, 3, "")],
         "b": [CopyState("x", 1, 4, ""), CopyState("z", 3, 0, "", "it is damaged")],
@@ -31,7 +31,7 @@ def test_a_replica_is_missing_if_another_node_has_more_of_it() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_erased", [False, True])
-def test_a_store_that_leaves_the_trash_during_its_copy_does_not_return(
+def test_a_store_that_is_erased_while_its_replica_is_copied_does_not_reappear(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_erased: bool
 ) -> None:
     replicate(monkeypatch)

@@ -22,7 +22,7 @@ from pyesdb.cluster.upkeep.truncation import FULL_BYTES, STUCK_BYTES, first_need
         (STUCK_BYTES, {"a": 100, "b": 6, "c": 5, "former": 100}, 0),
     ],
 )
-def test_only_entries_that_a_majority_has_are_removed(
+def test_truncation_removes_only_entries_that_a_majority_has(
     size: int, entries: dict[str, int | None], first: int
 ) -> None:
     """`entries`: of the nodes that run; None: it has no copy that can be used."""

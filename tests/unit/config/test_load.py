@@ -170,7 +170,7 @@ def test_a_bad_variable_is_refused_by_name(name: str, text: str) -> None:
         load(None, {name: text})
 
 
-def test_the_table_of_encryption_is_kept_apart(file: Path) -> None:
+def test_the_encryption_table_is_separate_from_the_settings(file: Path) -> None:
     file.write_text('[encryption]\nkey_file = "/keys/{store}"\n')
     found = load(file, {})
     assert (found.given, found.encryption) == ({}, {"key_file": "/keys/{store}"})

@@ -57,7 +57,7 @@ def count(db: pyesdb.Database) -> int:
     return len(db.store("acme").read_all().to_list())
 
 
-def test_a_log_that_is_newer_than_its_file_is_refused(
+def test_a_wal_that_is_newer_than_its_database_file_is_refused(
     live: pyesdb.Database, tmp_path: Path
 ) -> None:
     copy = tmp_path / "copy"
@@ -77,7 +77,7 @@ def test_a_log_that_is_newer_than_its_file_is_refused(
     assert count(live) == 155
 
 
-def test_a_file_that_is_newer_than_its_log_is_refused(
+def test_a_database_file_that_is_newer_than_its_wal_is_refused(
     live: pyesdb.Database, tmp_path: Path
 ) -> None:
     log = (tmp_path / "live" / LOG).read_bytes()
@@ -90,7 +90,7 @@ def test_a_file_that_is_newer_than_its_log_is_refused(
         count(db)
 
 
-def test_a_complete_copy_is_verified_once_and_used_beside_the_original(
+def test_a_complete_copy_is_verified_once_and_is_independent_of_the_original(
     live: pyesdb.Database, tmp_path: Path, verified: list[Path]
 ) -> None:
     copy = tmp_path / "copy"
@@ -133,7 +133,9 @@ def test_a_directory_after_a_power_cut_is_not_mistaken_for_a_copy(
     assert count(live) == 50
 
 
-def test_a_refused_copy_can_be_read(live: pyesdb.Database, tmp_path: Path) -> None:
+def test_a_refused_copy_can_still_be_opened_read_only(
+    live: pyesdb.Database, tmp_path: Path
+) -> None:
     copy = tmp_path / "copy"
     checkpoint(tmp_path / "live")
     write(live.store("acme"), 1)

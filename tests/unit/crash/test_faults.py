@@ -144,7 +144,9 @@ def test_a_flipped_byte_fails_that_store_only(data_dir: Path) -> None:
         assert len(db.store("good").read("s").to_list()) == 51
 
 
-def test_a_defect_fails_only_its_own_command(victim: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_error_fails_only_its_own_command(
+    victim: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     real = applier.apply
 
     def apply(tx: Any, entry: Any) -> Any:

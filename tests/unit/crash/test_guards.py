@@ -37,7 +37,9 @@ def db(data_dir: Path) -> Any:
 
 
 @pytest.mark.parametrize(("durability", "wanted"), [("fsync", 2), ("os", 1)])
-def test_the_writer_waits_for_the_disk(db: Any, durability: str, wanted: int) -> None:
+def test_the_writer_uses_the_sync_pragmas_of_its_durability(
+    db: Any, durability: str, wanted: int
+) -> None:
     store = db.create_store("x", durability=durability)
     store.append("s", NewEvent("E"))
     connection = applier_of(store).file.connection
@@ -84,7 +86,7 @@ def test_a_removed_store_moves_to_the_trash_before_its_id_is_reused(
     assert list((data_dir / "trash").iterdir()) == []
 
 
-def test_a_store_created_between_the_check_and_the_event_has_one_creator(
+def test_only_one_of_two_racing_creations_of_a_store_succeeds(
     db: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     append_new_store = stores.append_new_store
@@ -137,7 +139,7 @@ def test_create_succeeds_although_the_store_is_replaced_at_once(
 
 
 @pytest.mark.parametrize("place", ["file made", "unsealed"])
-def test_a_directory_being_moved_arrives_before_its_store_is_removed(
+def test_a_removal_waits_until_the_directory_of_the_store_has_been_moved_into_place(
     db: Any, data_dir: Path, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
     """Else it arrives where the next store of this id is being made, and is set aside."""
@@ -176,7 +178,7 @@ def test_a_directory_being_moved_arrives_before_its_store_is_removed(
 
 
 @pytest.mark.parametrize("purge", [False, True])
-def test_a_store_that_cannot_be_created_can_be_removed(
+def test_a_half_created_store_can_be_removed_on_a_full_disk(
     db: Any, monkeypatch: pytest.MonkeyPatch, purge: bool
 ) -> None:
     """A crash left it half-made, and now the disk is full."""
@@ -286,7 +288,7 @@ def test_a_batch_shares_one_commit(db: Any, monkeypatch: pytest.MonkeyPatch) -> 
     assert len(tokens) == 1
 
 
-def test_an_interrupted_leader_is_replaced(db: Any) -> None:
+def test_other_threads_continue_after_the_batch_leader_is_interrupted(db: Any) -> None:
     store = db.create_store("x")
     store.append("s", NewEvent("E"))
     with ThreadPoolExecutor(1) as pool:
@@ -297,7 +299,7 @@ def test_an_interrupted_leader_is_replaced(db: Any) -> None:
             assert found.position == store.version("s") + 1
 
 
-def test_an_interrupted_caller_stores_nothing_later(db: Any) -> None:
+def test_an_interrupted_append_is_not_stored_later(db: Any) -> None:
     """What an interrupted append did is settled when the interrupt comes out of it."""
     store = db.create_store("x")
     store.append("s", NewEvent("E"))
@@ -358,7 +360,7 @@ def test_a_thread_that_waits_for_a_lock_file_is_not_overtaken(tmp_path: Path) ->
     lock.close()
 
 
-def test_a_call_that_needs_a_busy_store_exclusively_gets_its_turn(db: Any) -> None:
+def test_a_call_that_needs_exclusive_access_to_a_busy_store_is_not_starved(db: Any) -> None:
     """Its writers leave no gap in which a call that only tries finds the lock free."""
     db.create_store("x")
     node = db._backend.node
@@ -456,7 +458,7 @@ def command_line(*arguments: str) -> str:
             process.kill()
 
 
-def test_the_command_of_a_process_fits_in_a_message() -> None:
+def test_the_command_line_of_a_process_is_shortened_for_error_messages() -> None:
     line = command_line(
         "-c", "import time\nprint(1, flush=True)\ntime.sleep(60)\n" + "x = 1\n" * 99
     )
@@ -464,7 +466,7 @@ def test_the_command_of_a_process_fits_in_a_message() -> None:
     assert (len(line), line.count("\n")) == (80, 0)
 
 
-def test_a_program_in_a_deep_folder_is_recognized(tmp_path: Path) -> None:
+def test_the_command_line_of_a_process_omits_the_folder_of_its_program(tmp_path: Path) -> None:
     program = tmp_path / ("d" * 100) / "worker.py"
     program.parent.mkdir()
     program.write_text("import time\nprint(1, flush=True)\ntime.sleep(60)\n")

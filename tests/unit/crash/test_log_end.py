@@ -68,14 +68,14 @@ def test_removing_a_store_keeps_the_commits_after_a_damaged_page(data_dir: Path)
             db.store("x").read("s").to_list()
 
 
-def test_an_entry_is_added_to_a_log_that_was_never_synced(torn: Path) -> None:
+def test_an_entry_can_be_committed_to_a_torn_wal_that_was_never_synced(torn: Path) -> None:
     commit.commit_into(torn, [catalog_command(Seal, ("", 1), 1, True, 1)], None, durability="os")
     with closing(files.open_reader(torn)) as reader:
         assert files.identity_of(reader)["sealed"] == 1
 
 
 @pytest.mark.usefixtures("torn")
-def test_a_store_whose_commits_are_not_synced_is_sealed_whatever_its_log_lost(
+def test_a_store_with_durability_os_can_be_removed_although_its_wal_is_torn(
     data_dir: Path,
 ) -> None:
     with pyesdb.open(data_dir) as db:
@@ -111,7 +111,7 @@ def test_a_wal_that_could_not_be_checked_keeps_commits_after_a_damaged_page(
             db.store("x").append("s", NewEvent("E"))
 
 
-def test_a_selection_is_not_copied_without_the_commits_after_a_damaged_page(
+def test_copying_a_selection_fails_if_the_wal_has_commits_after_a_damaged_page(
     data_dir: Path,
 ) -> None:
     left_with_a_flipped_page(data_dir, "fsync")
@@ -135,7 +135,7 @@ def test_a_read_only_handle_reads_up_to_the_damage_and_refuses_a_backup(
         assert not (tmp_path / "backup").exists()
 
 
-def test_a_read_only_handle_finds_the_log_of_a_killed_process_whole(
+def test_a_read_only_handle_reads_the_whole_wal_of_a_killed_process(
     data_dir: Path, tmp_path: Path
 ) -> None:
     path = killed(data_dir, "fsync")
@@ -149,7 +149,7 @@ def test_a_read_only_handle_finds_the_log_of_a_killed_process_whole(
 
 
 @pytest.mark.parametrize("how", [Compactor.truncate_wal_tail, Compactor.empty_wal])
-def test_no_space_is_freed_by_cutting_off_commits_after_a_damaged_page(
+def test_freeing_space_never_truncates_a_wal_with_commits_after_a_damaged_page(
     data_dir: Path, how: Callable[[Compactor], bool]
 ) -> None:
     """A full disk: the logs of other stores are shortened, also of those that nobody has used."""
@@ -217,7 +217,7 @@ def test_the_size_of_a_new_wal_is_not_read_before_every_commit(
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_preparing_a_close_empties_the_log_unless_it_must_be_kept(
+def test_the_wal_is_emptied_before_a_close_unless_it_must_be_kept(
     tmp_path: Path, is_kept: bool
 ) -> None:
     with pyesdb.open(tmp_path) as db:

@@ -13,7 +13,7 @@ from pyesdb.platform import locks
 
 
 @pytest.mark.parametrize("name", [".DS_Store", "._data", "lost+found", "desktop.ini"])
-def test_entries_of_the_system_do_not_count(tmp_path: Path, name: str) -> None:
+def test_files_that_the_operating_system_creates_are_ignored(tmp_path: Path, name: str) -> None:
     (tmp_path / name).touch()
     (tmp_path / ".notes").touch()
     with pytest.raises(pyesdb.NotADatabase):
@@ -28,7 +28,7 @@ def test_entries_of_the_system_do_not_count(tmp_path: Path, name: str) -> None:
     assert name not in str(operations.doctor(tmp_path).findings)
 
 
-def test_the_doctor_names_litestream(tmp_path: Path) -> None:
+def test_doctor_reports_a_store_that_litestream_replicates(tmp_path: Path) -> None:
     pyesdb.open(tmp_path).close()
     (tmp_path / "stores/default/.store.db-litestream").mkdir()
     assert "Litestream replicates" in str(operations.doctor(tmp_path).findings)
@@ -58,7 +58,9 @@ def test_sql_without_an_executable_fails_permanently(
 
 @pytest.mark.skipif(not hasattr(fcntl, "F_OFD_GETLK"), reason="no locks of descriptors")
 @pytest.mark.parametrize("kind", [fcntl.F_UNLCK, fcntl.F_RDLCK])
-def test_locks_have_the_layout_of_macos(monkeypatch: pytest.MonkeyPatch, kind: int) -> None:
+def test_locks_on_macos_use_the_struct_layout_of_macos(
+    monkeypatch: pytest.MonkeyPatch, kind: int
+) -> None:
     def kernel(_descriptor: int, _command: int, lock: bytes) -> bytes:
         assert struct.unpack("qqihh", lock) == (128, 1, 0, fcntl.F_WRLCK, 0)
         return struct.pack("qqihh", 128, 1, 0, kind, 0)

@@ -151,7 +151,7 @@ def test_the_error_for_a_read_only_handle_explains_the_repair(left: Path) -> Non
         assert numbers(db.store("acme")) == EXPECTED
 
 
-def test_pages_that_a_power_cut_tore_are_taken_from_the_log(
+def test_pages_torn_by_a_power_cut_are_read_from_the_wal(
     left: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Their checksums are left alone: the next checkpoint writes these pages again."""
@@ -303,7 +303,9 @@ def with_counter(left: Path) -> Path:
     [COUNT, "INSERT INTO tool VALUES ('b', zeroblob(20000))", "DROP TABLE tool", "ANALYZE"],
 )
 @pytest.mark.parametrize("first", ["backup", "verify"])
-def test_a_tool_may_change_its_own_tables(with_counter: Path, change: str, first: str) -> None:
+def test_another_program_may_change_tables_that_it_has_added(
+    with_counter: Path, change: str, first: str
+) -> None:
     if "DROP" in change and sqlite3.sqlite_version == apsw.sqlite_lib_version():
         pytest.skip("the header shows another program only if that has another release of SQLite")
     use(file_of(with_counter), change)
@@ -317,7 +319,9 @@ def test_a_tool_may_change_its_own_tables(with_counter: Path, change: str, first
 
 @pytest.mark.parametrize("change", [COUNT, "DROP TABLE tool", "ANALYZE"])
 @pytest.mark.parametrize("damaged", [b"adbada", b"bobbob"])
-def test_a_tools_table_excuses_no_damage(with_counter: Path, change: str, damaged: bytes) -> None:
+def test_damage_is_found_although_another_program_has_added_a_table(
+    with_counter: Path, change: str, damaged: bytes
+) -> None:
     file = file_of(with_counter)
     use(file, change)
     file.write_bytes(content := file.read_bytes().replace(b"adaada", damaged, 1))
@@ -325,13 +329,15 @@ def test_a_tools_table_excuses_no_damage(with_counter: Path, change: str, damage
     assert file.read_bytes() == content
 
 
-def test_tables_that_a_store_creates_later_are_its_own(with_counter: Path) -> None:
+def test_only_the_tables_of_another_program_count_as_foreign(with_counter: Path) -> None:
     with closing(files.open_without_checkpoint(file_of(with_counter))) as connection:
         assert set(other_programs.added_roots(connection)) == {"tool", "sqlite_autoindex_tool_1"}
 
 
 @pytest.mark.parametrize("tables", [1, 2])
-def test_new_tables_may_displace_pages_of_the_store(left: Path, tables: int) -> None:
+def test_a_store_is_repaired_after_added_tables_have_moved_its_pages(
+    left: Path, tables: int
+) -> None:
     for visit in range(10 // tables):
         with pyesdb.open(left) as db:
             db.store("acme").set_stream_metadata("order-2", max_count=100 + visit)

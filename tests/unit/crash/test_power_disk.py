@@ -37,7 +37,7 @@ def test_a_gap_reads_as_zeros_and_a_size_change_truncates() -> None:
     assert written(b"abc", [Size(5)]) == b"abc\0\0"
 
 
-def test_synced_content_is_in_every_image() -> None:
+def test_synced_content_survives_every_simulated_power_cut() -> None:
     file = File(b"first")
     file.pending.append(Write(5, b" second"))
     file.sync()

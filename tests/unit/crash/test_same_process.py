@@ -97,7 +97,9 @@ def test_a_file_that_is_opened_while_it_closes_is_locked_again(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("index", [bytes(32768), b"\1" * 32768])
-def test_the_files_of_a_power_cut_are_read_without_writing(tmp_path: Path, index: bytes) -> None:
+def test_a_read_only_handle_reads_files_after_a_power_cut_without_changing_them(
+    tmp_path: Path, index: bytes
+) -> None:
     """The index of the log was never synced; a lock of ours must not call it valid."""
     left = tmp_path / "left"
     with pyesdb.open(tmp_path / "live") as db:
@@ -140,7 +142,7 @@ def always_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("always_looked_at")
-def test_a_log_that_was_deleted_by_hand_is_saved(tmp_path: Path) -> None:
+def test_events_are_saved_when_the_wal_is_deleted_by_hand(tmp_path: Path) -> None:
     """Before the next append is answered; SQLite would write on into a file without a name."""
     with pyesdb.open(tmp_path) as db:
         store = db.create_store("acme")
@@ -159,7 +161,7 @@ def test_a_log_that_was_deleted_by_hand_is_saved(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("always_looked_at")
-def test_a_log_that_was_replaced_is_noticed_before_the_answer(tmp_path: Path) -> None:
+def test_an_append_fails_if_the_wal_was_replaced(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path) as db:
         store = db.create_store("acme")
         log = tmp_path / "stores" / "acme" / "store.db-wal"

@@ -49,12 +49,14 @@ def lead_closed_stores(leaders: pool.WritePool, count: int, together: int = 1) -
     return names
 
 
-def test_closed_stores_sync_together_on_a_slow_disk(leaders: pool.WritePool) -> None:
+def test_commits_of_closed_stores_are_synced_in_parallel_on_a_slow_disk(
+    leaders: pool.WritePool,
+) -> None:
     sync(leaders, [SLOW] * 30)
     assert "pyesdb-slow-disk" in lead_closed_stores(leaders, 4, together=4)
 
 
-def test_a_whole_sweep_syncs_together_on_a_slow_disk(
+def test_all_stores_of_a_sweep_are_synced_in_parallel_on_a_slow_disk(
     leaders: pool.WritePool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pool, "PATIENCE_S", WAIT_S)
@@ -75,14 +77,14 @@ def test_a_whole_sweep_syncs_together_on_a_slow_disk(
     ("durations", "was_open"),
     [([], True), ([SLOW] * 10, True), ([SLOW] * 30 + [FAST], True), ([SLOW] * 99, False)],
 )
-def test_a_fast_disk_needs_only_the_leaders(
+def test_a_fast_disk_needs_no_extra_write_threads(
     leaders: pool.WritePool, durations: list[float], *, was_open: bool
 ) -> None:
     sync(leaders, durations, was_open=was_open)
     assert lead_closed_stores(leaders, 6) == {"pyesdb-write"}
 
 
-def test_the_leaders_continue_if_no_thread_starts(
+def test_commits_continue_if_no_extra_thread_can_start(
     leaders: pool.WritePool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sync(leaders, [SLOW] * 30)

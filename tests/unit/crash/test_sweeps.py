@@ -265,7 +265,9 @@ def test_tasks_of_many_stores_lose_nothing(data_dir: Path) -> None:
     asyncio.run(main())
 
 
-def test_busy_leaders_accumulate_no_requests_to_lead(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_busy_store_does_not_accumulate_requests_for_write_threads(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     leaders, requests, turns = pool.WritePool(), [], []
     monkeypatch.setattr(leaders, "run", lambda work: requests.append(work) or True)
 

@@ -20,7 +20,7 @@ def test_a_new_key_is_printed() -> None:
 
 
 @pytest.mark.encryption
-def test_a_store_is_rekeyed_through_the_lines_of_its_key_file(tmp_path: Path) -> None:
+def test_rekey_uses_the_keys_listed_in_the_key_file(tmp_path: Path) -> None:
     keys, config, data = tmp_path / "x.key", tmp_path / "pyesdb.toml", tmp_path / "data"
     config.write_text(f'[encryption]\nkey_file = "{tmp_path}/{{store}}.key"\nrequired = false\n')
     place = ("--data", str(data), "--config", str(config))

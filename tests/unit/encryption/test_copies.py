@@ -111,7 +111,7 @@ def test_a_copy_is_encrypted_with_the_key_of_its_own_id(
     assert found_in(data_dir, SECRETS) == []
 
 
-def test_without_its_key_a_store_its_backups_and_its_trash_are_unreadable(
+def test_a_store_its_backups_and_its_trash_are_unreadable_without_the_key(
     open_db: Open, tmp_path: Path, keys: dict[str, Any]
 ) -> None:
     """Crypto-shredding: the key is erased, and with it the store, its backups and its trash."""
@@ -151,7 +151,7 @@ def test_a_store_recovered_under_another_id_needs_its_key_for_that_id(
         assert numbers(db.store("y")) == [0, 1, 2]
 
 
-def test_a_round_does_not_link_a_backup_with_an_old_key(
+def test_a_backup_with_an_old_key_is_not_reused_after_a_rekey(
     open_db: Open, keys: dict[str, Any], tmp_path: Path
 ) -> None:
     with open_db() as db:

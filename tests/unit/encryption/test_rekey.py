@@ -51,7 +51,7 @@ def test_a_store_gets_a_new_key_and_the_old_one_opens_nothing(
         db.store("x").read("needle-stream")
 
 
-def test_a_store_with_commits_after_a_damaged_page_keeps_its_file(
+def test_rekey_fails_and_keeps_the_file_if_commits_follow_a_damaged_page(
     open_db: Open, keys: dict[str, Any], data_dir: Path
 ) -> None:
     """The new file would not have them, and replaces the old one."""
@@ -82,7 +82,7 @@ def test_a_plain_store_gets_its_first_key(
     assert found_in(data_dir, SECRETS) == []
 
 
-def test_the_current_key_must_be_offered_too(open_db: Open, keys: dict[str, Any]) -> None:
+def test_rekeying_needs_the_current_key_too(open_db: Open, keys: dict[str, Any]) -> None:
     with open_db() as db:
         fill(db.create_store("x"), 3)
     keys["x"] = B
@@ -139,7 +139,7 @@ def test_rekeying_is_safe_while_threads_write_and_read(
 
 
 @pytest.mark.parametrize("exclusive", [False, True])
-def test_an_append_after_the_copy_waits_for_the_new_file(
+def test_an_append_during_a_rekey_waits_for_the_new_file(
     open_db: Open, keys: dict[str, Any], monkeypatch: pytest.MonkeyPatch, exclusive: bool
 ) -> None:
     with open_db(exclusive=exclusive) as db, ThreadPoolExecutor(1) as pool:

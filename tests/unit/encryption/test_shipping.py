@@ -17,7 +17,7 @@ from tests.support.shipping import Site, bucket_content, journal_content
 pytestmark = pytest.mark.encryption
 
 
-def test_entries_are_encrypted_and_a_new_key_gets_a_new_base(
+def test_shipped_entries_are_encrypted_and_a_new_key_causes_a_new_base_backup(
     tmp_path: Path, clock: Clock, keys: dict[str, Any]
 ) -> None:
     config: Any = {"encryption": {"key": keys.get}}

@@ -13,7 +13,7 @@ from tests.support.encryption.fixtures import A, Open
 pytestmark = pytest.mark.encryption
 
 
-def test_the_key_reaches_the_child_but_not_its_arguments(
+def test_the_sql_process_gets_the_key_without_it_appearing_in_its_arguments(
     open_db: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     started: list[Any] = []

@@ -64,7 +64,7 @@ def outcome(call: Callable[..., Any], events: list[StoredEvent], record: Trackin
     suppress_health_check=list(HealthCheck),
 )  # fmt: skip
 @given(st.lists(saves | selections | logs, max_size=25))
-def test_the_recorder_answers_like_the_in_memory_recorder(calls: list[Any]) -> None:
+def test_the_recorder_behaves_like_the_in_memory_recorder_of_the_library(calls: list[Any]) -> None:
     model = POPOProcessRecorder()
     datastore = PyesdbDatastore(":memory:", "s")
     recorders = [PyesdbProcessRecorder(datastore)]

@@ -208,7 +208,7 @@ def test_versions_stay_correct_for_more_aggregates_than_are_cached(
     assert all(versions(recorder.select_events(id_, gt=0, lte=2)) == [1, 2] for id_ in ids)
 
 
-def test_a_stale_writer_can_append_after_the_recreated_aggregate(
+def test_a_stale_writer_can_append_to_a_recreated_aggregate_at_its_current_version(
     recorder: PyesdbProcessRecorder, stranger: PyesdbProcessRecorder
 ) -> None:
     stranger.insert_events([event(A, 1), event(A, 2)])
@@ -241,7 +241,9 @@ def test_a_tombstone_is_a_conflict(recorder: PyesdbProcessRecorder) -> None:
 # -- several aggregates in one save
 
 
-def test_ids_are_positions_in_the_order_given(recorder: PyesdbProcessRecorder) -> None:
+def test_notification_ids_are_positions_and_are_returned_in_input_order(
+    recorder: PyesdbProcessRecorder,
+) -> None:
     assert recorder.insert_events([event(A, 1), event(B, 1), event(A, 2)]) == [1, 3, 2]
     log = recorder.select_notifications(None, 9)
     assert [(n.id, n.originator_id, n.originator_version) for n in log] == [
@@ -251,7 +253,7 @@ def test_ids_are_positions_in_the_order_given(recorder: PyesdbProcessRecorder) -
     ]
 
 
-def test_a_save_of_several_is_all_or_nothing(recorder: PyesdbProcessRecorder) -> None:
+def test_saving_several_aggregates_is_atomic(recorder: PyesdbProcessRecorder) -> None:
     recorder.insert_events([event(B, 1)])
     with pytest.raises(IntegrityError):
         recorder.insert_events([event(A, 1), event(B, 1)], tracking=Tracking("up", 1))
@@ -317,7 +319,7 @@ def test_a_view_in_the_store_counts_each_notification_once(datastore: PyesdbData
 # -- notifications and subscriptions
 
 
-def test_topics_are_a_filter(recorder: PyesdbProcessRecorder) -> None:
+def test_notifications_can_be_filtered_by_topic(recorder: PyesdbProcessRecorder) -> None:
     recorder.insert_events([event(A, n, f"T{n % 3}") for n in range(1, 10)])
     found = recorder.select_notifications(2, 4, stop=8, topics=["T0", "T2"])
     assert [(n.id, n.topic) for n in found] == [(2, "T2"), (3, "T0"), (5, "T2"), (6, "T0")]
@@ -581,7 +583,9 @@ def test_dcb_conditions_refuse_conflicting_appends(datastore: PyesdbDatastore) -
     assert recorder.read().head == 3
 
 
-def test_dcb_reads_are_fixed_when_they_start(datastore: PyesdbDatastore) -> None:
+def test_a_dcb_read_excludes_events_that_are_appended_after_it_starts(
+    datastore: PyesdbDatastore,
+) -> None:
     recorder = PyesdbDCBRecorder(datastore)
     assert recorder.read().head is None
     recorder.append([DCBEvent("A", b"%d" % n) for n in range(1500)])

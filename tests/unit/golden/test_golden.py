@@ -135,7 +135,9 @@ def test_appends_continue_at_the_end_of_each_fixture(golden: tuple[Path, dict[st
 
 
 @pytest.mark.parametrize("golden", [number for number in FORMATS if number >= 4], indirect=True)
-def test_keys_redactions_and_replacements_still_count(golden: tuple[Path, dict[str, Any]]) -> None:
+def test_event_keys_redactions_and_replaced_subscriptions_of_a_fixture_still_apply(
+    golden: tuple[Path, dict[str, Any]],
+) -> None:
     with pyesdb.open(golden[0]) as db:
         store = db.store("revised")
         append_keyed(store, 2, 3)
@@ -149,7 +151,7 @@ def test_keys_redactions_and_replacements_still_count(golden: tuple[Path, dict[s
         assert store.verify().ok
 
 
-def test_the_machine_decides_as_recorded_and_continues_the_chain(
+def test_new_commands_on_a_fixture_give_the_recorded_outcomes_and_hash_chain(
     golden: tuple[Path, dict[str, Any]],
 ) -> None:
     base, seen = golden

@@ -38,7 +38,7 @@ def test_a_gap_is_a_fault_and_applies_nothing(lab: Lab) -> None:
     assert stored(lab.append("s"))[1] == 1
 
 
-def test_entries_are_numbered_in_the_file_and_the_chain_is_marked_each_thousand(lab: Lab) -> None:
+def test_the_hash_chain_is_recorded_at_every_thousandth_entry(lab: Lab) -> None:
     chains: dict[int, bytes] = {}
     for _ in range(2100):
         lab.send()
@@ -51,7 +51,7 @@ def test_entries_are_numbered_in_the_file_and_the_chain_is_marked_each_thousand(
     assert lab.tx.state.chain == chains[2100]
 
 
-def test_the_chain_depends_on_order_time_content_and_outcome(tmp_path: Any) -> None:
+def test_the_hash_chain_depends_on_order_time_content_and_outcome(tmp_path: Any) -> None:
     def chain(name: str, *moves: tuple[str, int]) -> bytes:
         lab = Lab(tmp_path / name)
         for stream, later in moves:

@@ -45,7 +45,7 @@ def state(lab: Lab) -> tuple[int, list[Any]]:
     return cursor, lab.rows("SELECT position, state, consumer, attempt FROM delivery ORDER BY 1")
 
 
-def test_the_command_claims_the_events_of_its_entry_and_names_the_held_ones(lab: Lab) -> None:
+def test_claim_new_claims_the_events_of_its_entry_and_lists_the_held_ones(lab: Lab) -> None:
     subscribe(lab)
     claim = append(lab, "s", [event("A", id=7, tags=["x"], metadata=b'{"m":1}'), event("B")])
     assert claim is not None
@@ -55,7 +55,7 @@ def test_the_command_claims_the_events_of_its_entry_and_names_the_held_ones(lab:
     assert state(lab) == (3, [(2, 1, FEED, 1), (3, 1, FEED, 1)])
 
 
-def test_the_command_claims_a_short_backlog_without_an_append(lab: Lab) -> None:
+def test_claim_new_claims_a_short_backlog_without_an_append(lab: Lab) -> None:
     subscribe(lab)
     lab.append("s", 2)
     claim = claiming(lab)
@@ -74,7 +74,7 @@ def test_the_command_claims_a_short_backlog_without_an_append(lab: Lab) -> None:
         (select.event_type("A") | (select.tags("x") & select.payload({"n": 1})), None),
     ],
 )
-def test_the_command_selects_unless_the_selector_needs_the_data(
+def test_claim_new_applies_the_selector_unless_it_needs_the_event_data(
     lab: Lab, selector: Selector, expected: Any
 ) -> None:
     subscribe(lab, selector)
@@ -82,7 +82,7 @@ def test_the_command_selects_unless_the_selector_needs_the_data(
     assert (claim and claim.positions, state(lab)[0]) == (expected, 0 if expected is None else 3)
 
 
-def test_the_command_skips_system_events(lab: Lab) -> None:
+def test_claim_new_skips_system_events(lab: Lab) -> None:
     subscribe(lab)
     claim = append(lab, "$internal")
     assert claim is not None
@@ -101,12 +101,16 @@ def test_the_command_skips_system_events(lab: Lab) -> None:
     ],
     ids=["many", "data", "metadata", "window", "limit", "epoch"],
 )
-def test_the_command_claims_all_or_nothing(lab: Lab, settings: Any, new: Any, fields: Any) -> None:
+def test_claim_new_claims_all_events_or_none(
+    lab: Lab, settings: Any, new: Any, fields: Any
+) -> None:
     subscribe(lab, **settings)
     assert (append(lab, "s", new, **fields), state(lab)) == (None, (0, []))
 
 
-def test_the_limit_counts_held_events_but_the_acks_still_apply(lab: Lab) -> None:
+def test_held_events_count_towards_the_limit_and_acks_apply_even_if_it_is_exceeded(
+    lab: Lab,
+) -> None:
     subscribe(lab)
     append(lab, "s", 3)
     assert append(lab, "s", limit=2, acks=(1,)) is None
@@ -123,7 +127,7 @@ def test_no_event_overtakes_an_earlier_one_of_its_stream(lab: Lab, obstacle: str
     assert append(lab, "s") is None
 
 
-def test_without_an_order_streams_do_not_block(lab: Lab) -> None:
+def test_without_ordering_a_held_event_does_not_block_its_stream(lab: Lab) -> None:
     subscribe(lab, order="none")
     append(lab, "s", consumer=OTHER)
     assert positions(append(lab, "s")) == ([], [2])
@@ -143,7 +147,7 @@ def test_a_replaced_subscription_takes_acks_but_delivers_no_events(lab: Lab) -> 
     assert (append(lab, "t", acks=(1,)), state(lab)) == (None, (1, []))
 
 
-def test_the_command_is_refused_like_any_other(lab: Lab) -> None:
+def test_claim_new_is_refused_if_expired_frozen_or_without_a_subscription(lab: Lab) -> None:
     assert refused(lab.send(claiming(lab))[0]) == "subscription_removed"
     subscribe(lab)
     lab.append("s")
@@ -153,7 +157,7 @@ def test_the_command_is_refused_like_any_other(lab: Lab) -> None:
     assert (refused(lab.send(claiming(lab))[0]), state(lab)) == ("store_frozen", (0, []))
 
 
-def test_the_command_leaves_no_record(lab: Lab) -> None:
+def test_claim_new_stores_no_deduplication_record(lab: Lab) -> None:
     subscribe(lab)
     records = lab.rows("SELECT count(*) FROM command")
     append(lab, "s")

@@ -54,7 +54,7 @@ def test_a_condition_finds_the_matching_events(filled: Lab, name: str, known: st
         assert outcome.fields["position"] in found
 
 
-def test_a_condition_is_checked_at_the_head_before_its_own_command(filled: Lab) -> None:
+def test_a_condition_ignores_the_events_of_its_own_command(filled: Lab) -> None:
     new = [event("New", tags=["z"])]
     assert stored(filled.append("c", new, condition=select.event_type("New")))[0] == 1
 
@@ -132,14 +132,16 @@ COSTLY = (select.tags("a", "b") | select.tags("a", "rare")) & select.event_type(
 
 
 @pytest.mark.usefixtures("unrecorded")
-def test_a_tag_without_later_events_answers_a_condition_early(crowded: Lab) -> None:
+def test_a_condition_on_a_tag_without_later_events_needs_no_scan(crowded: Lab) -> None:
     assert stored(crowded.append("t", 1, condition=COSTLY, after=2))[0] == 1
     assert refused(crowded.append("t", 1, condition=COSTLY, after=1)) == "limit_exceeded"
 
 
 @pytest.mark.usefixtures("unrecorded")
 @pytest.mark.parametrize("known", ["remembered", "reopened"])
-def test_a_scavenged_tag_answers_early_with_or_without_the_cache(crowded: Lab, known: str) -> None:
+def test_a_condition_on_a_scavenged_tag_needs_no_scan_with_or_without_the_cache(
+    crowded: Lab, known: str
+) -> None:
     from pyesdb.model import commands as c
 
     crowded.append("gone", [event("Common", tags=["rare"])])

@@ -101,7 +101,9 @@ def test_settings_apply_from_the_next_command_and_after_reopening(lab: Lab) -> N
 
 
 @pytest.mark.parametrize("settings", [{"nonsense": 1}, {"max_events": "many"}, {"max_age": 1.5}])
-def test_settings_of_a_later_release_apply_nothing(lab: Lab, settings: dict[str, object]) -> None:
+def test_unknown_settings_of_a_later_release_fail_the_whole_entry(
+    lab: Lab, settings: dict[str, object]
+) -> None:
     end = lab.end()
     with pytest.raises(NewerFormat, match="upgrade"):
         lab.send(lab.appending(("s", ANY, events(1))), lab.make(c.Configure, 1, settings))
@@ -214,7 +216,9 @@ def test_a_frozen_store_refuses_changes_until_it_is_thawed(lab: Lab) -> None:
     assert stored(lab.append("s"))[1] == 2
 
 
-def test_a_duplicate_of_a_refused_call_stays_refused_and_a_new_call_is_decided(lab: Lab) -> None:
+def test_a_log_duplicate_of_a_refused_call_stays_refused_and_a_retry_is_decided_again(
+    lab: Lab,
+) -> None:
     """A copy has the same expiry. The caller was told that nothing is stored."""
     call = lab.appending(("s", ANY, events(1)))
     lab.freeze(True)

@@ -196,7 +196,7 @@ def test_other_content_under_an_id_that_succeeded_is_a_mismatch(lab: Lab) -> Non
     assert lab.versions("s") == [0]
 
 
-def test_a_refusal_binds_only_this_content(lab: Lab) -> None:
+def test_a_refused_command_id_can_be_reused_with_other_content(lab: Lab) -> None:
     used, new = lab.id(), events(1)
     late = lab.appending(("s", 4, new), id=used)
     first = lab.send(late)[0]
@@ -216,7 +216,7 @@ def test_a_late_duplicate_gets_its_recorded_refusal_although_it_would_succeed_no
     assert lab.versions("s") == [0]
 
 
-def test_every_command_is_recorded_not_only_appends(lab: Lab) -> None:
+def test_commands_other_than_appends_are_deduplicated_too(lab: Lab) -> None:
     lab.append("s")
     delete = lab.make(c.DeleteStream, "s", ANY)
     first = lab.send(delete)[0]

@@ -34,14 +34,14 @@ def names(lab: Lab) -> set[str]:
     return {name for t in tables for (name,) in lab.rows(f"SELECT name FROM {t}") if name >= " "}
 
 
-def test_only_unused_names_are_forgotten(gone: Lab) -> None:
+def test_only_unused_names_are_erased(gone: Lab) -> None:
     assert value(gone.send(forget(gone))[0]) == 3
     assert names(gone) == {"kept", "T", "both"}
     assert value(gone.send(forget(gone))[0]) == 0
 
 
 @pytest.mark.parametrize("known", ["in one entry", "remembered", "reopened"])
-def test_a_forgotten_stream_continues_its_versions(gone: Lab, known: str) -> None:
+def test_a_stream_whose_name_was_erased_continues_its_versions(gone: Lab, known: str) -> None:
     back: Any = gone.appending(("gone", ANY, [event("Mine", tags=["mine"])]))
     if known == "in one entry":
         outcome = gone.send(forget(gone), back)[1]
@@ -65,7 +65,7 @@ def test_ids_are_never_reused(gone: Lab) -> None:
     assert [new for (new,) in after] == [old + 1 for (old,) in before]
 
 
-def test_a_tombstone_outlives_its_name(gone: Lab) -> None:
+def test_a_tombstone_still_applies_after_its_name_is_erased(gone: Lab) -> None:
     gone.do(c.DeleteStream, "gone", ANY, True)
     assert refused(gone.send(forget(gone), gone.appending(("gone", ANY, [event()])))[1]) == (
         "stream_tombstoned"

@@ -17,7 +17,7 @@ EXTRAS: list[dict[str, Any]] = [
 ]
 
 
-def test_one_event_of_many_keeps_its_optional_field(data_dir: Path) -> None:
+def test_an_optional_field_of_one_event_in_a_large_append_is_stored(data_dir: Path) -> None:
     def fields(event: Any) -> tuple[object, ...]:
         return event.id, event.data, event.tags, dict(event.metadata), event.content_type
 

@@ -57,12 +57,14 @@ def steps_of(lab: Lab, work: Callable[[], object]) -> int:
     return next(counted)
 
 
-def test_a_lone_append_changes_three_pages(new: Lab) -> None:
+def test_a_single_append_changes_three_pages(new: Lab) -> None:
     assert pages_of(new, new.appending(("s", ANY, events(1)))) == 3
 
 
 @pytest.mark.usefixtures("short_index_runs")
-def test_a_run_leaves_no_recent_event_tag_or_record(new: Lab) -> None:
+def test_an_index_run_moves_all_recent_events_tags_and_records_to_the_main_indexes(
+    new: Lab,
+) -> None:
     for _ in range(3):
         new.append("s", events(1, tags=["a"]))
     assert recent(new) == [4, 5, 6]
@@ -73,7 +75,7 @@ def test_a_run_leaves_no_recent_event_tag_or_record(new: Lab) -> None:
     assert new.rows("PRAGMA integrity_check") == [("ok",)]
 
 
-def test_events_are_indexed_at_once_where_waiting_saves_nothing(new: Lab) -> None:
+def test_large_appends_and_batches_are_indexed_at_once(new: Lab) -> None:
     new.append("s", events(20))
     new.append("s", [event(data=b"1" * 2000)])
     new.append("s", [event(tags=[f"t{n}" for n in range(20)])])
@@ -83,7 +85,7 @@ def test_events_are_indexed_at_once_where_waiting_saves_nothing(new: Lab) -> Non
     assert len(recent(new)) == 8
 
 
-def test_another_process_decides_by_recent_events(new: Lab) -> None:
+def test_decisions_after_a_reopen_take_recent_events_into_account(new: Lab) -> None:
     same = events(1, "New", tags=["new"])
     command = new.appending(("s", 2, same))
     first = new.send(command)[0]
@@ -100,14 +102,14 @@ def test_another_process_decides_by_recent_events(new: Lab) -> None:
     assert stored(new.append("s", 1, 14)) == (1, 15, 16)
 
 
-def test_a_recent_record_is_recalled_after_a_restart(new: Lab) -> None:
+def test_a_recent_command_record_is_found_after_a_restart(new: Lab) -> None:
     command = new.appending(("s", ANY, events(1)))
     new.send(command)
     new.reopen()
     assert refused(new.append("s", id=command.id)) == "command_mismatch"
 
 
-def test_new_ids_in_any_order_do_not_scan_recent_events(new: Lab) -> None:
+def test_a_new_command_id_does_not_cause_a_scan_of_recent_events(new: Lab) -> None:
     def steps(id_: int) -> int:
         command = new.appending(("s", ANY, events(1)), id=id_.to_bytes(16))
         counted = steps_of(new, lambda: new.send(command))
@@ -121,7 +123,9 @@ def test_new_ids_in_any_order_do_not_scan_recent_events(new: Lab) -> None:
     assert steps(999) <= first + 10
 
 
-def test_a_scavenge_of_recent_events_leaves_no_tag_and_keeps_the_record(new: Lab) -> None:
+def test_a_scavenge_of_recent_events_deletes_their_tags_and_keeps_the_command_record(
+    new: Lab,
+) -> None:
     command = new.appending(("gone", ANY, events(1, tags=["secret"])))
     new.send(command)
     new.append("s")
@@ -134,7 +138,7 @@ def test_a_scavenge_of_recent_events_leaves_no_tag_and_keeps_the_record(new: Lab
     assert again.duplicate
 
 
-def test_a_name_in_a_record_can_be_erased_beside_recent_events(new: Lab) -> None:
+def test_a_stream_name_is_erased_from_a_command_record_while_recent_events_exist(new: Lab) -> None:
     wrong = new.appending(("secret", 7, events(1)))
     new.send(wrong, new.appending(("s", ANY, events(2))))
     quoting = "SELECT count(*) FROM records WHERE instr(outcome, CAST('secret' AS BLOB))"
@@ -144,7 +148,7 @@ def test_a_name_in_a_record_can_be_erased_beside_recent_events(new: Lab) -> None
     assert recent(new) == [4, 5]
 
 
-def test_an_old_recent_record_can_be_erased(new: Lab) -> None:
+def test_an_expired_record_among_the_recent_commands_can_be_erased(new: Lab) -> None:
     command = new.appending(("s", ANY, events(1)))
     new.send(command)
     new.now += 1000 * SECOND
@@ -153,7 +157,7 @@ def test_an_old_recent_record_can_be_erased(new: Lab) -> None:
 
 
 @pytest.mark.usefixtures("unrecorded")  # a fork rewrites the state of an earlier chain
-def test_a_fork_can_end_among_recent_events(new: Lab) -> None:
+def test_a_copy_can_end_among_recent_events(new: Lab) -> None:
     for _ in range(3):
         new.append("s", events(1, tags=["a"]))
     new.close()
@@ -163,7 +167,7 @@ def test_a_fork_can_end_among_recent_events(new: Lab) -> None:
 
 
 @pytest.mark.usefixtures("unrecorded")
-def test_replicas_that_index_at_different_moments_end_alike(
+def test_replicas_that_index_at_different_times_end_in_the_same_state(
     new: Lab, other: Lab, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deduplication, "PRUNE_EVERY", 10)
@@ -195,7 +199,7 @@ def test_replicas_that_index_at_different_moments_end_alike(
         ("stream_at", ("s",), [(1, 0, 0, 0, 1, 2, 2)]),
     ],
 )
-def test_an_open_reader_follows_the_migration(
+def test_an_open_reader_keeps_working_after_the_migration(
     lab: Lab, name: str, args: tuple[object, ...], found: list[object]
 ) -> None:
     lab.append("s", events(1, tags=["a"]))
@@ -210,7 +214,7 @@ def test_an_open_reader_follows_the_migration(
 
 
 @pytest.mark.usefixtures("unrecorded")
-def test_an_open_writer_follows_the_migration(lab: Lab) -> None:
+def test_an_open_writer_keeps_working_after_the_migration(lab: Lab) -> None:
     lab.append("s")
     with closing(Lab(lab.path)) as second:
         second.made = 100

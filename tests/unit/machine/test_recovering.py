@@ -72,12 +72,12 @@ def test_a_deletion_from_before_the_upgrade_is_not_undone(lab: Lab) -> None:
     assert recover(lab) == "unrecorded"
 
 
-def test_a_client_cannot_bypass_the_audit(lab: Lab) -> None:
+def test_a_client_cannot_send_the_recover_stream_command_directly(lab: Lab) -> None:
     with pytest.raises(pyesdb.AccessDenied):
         admit(lab.make(c.RecoverStream, "s"))
 
 
-def test_one_entry_appends_deletes_and_recovers(new: Lab) -> None:
+def test_one_entry_can_append_to_delete_and_recover_a_stream(new: Lab) -> None:
     command = new.make(c.RecoverStream, "s")
     append, delete = new.appending(("s", ANY, events(2))), new.make(c.DeleteStream, "s", ANY)
     outcome = new.send(append, delete, command)[-1]
@@ -87,7 +87,7 @@ def test_one_entry_appends_deletes_and_recovers(new: Lab) -> None:
     assert new.stream("s") == (1, 2, 0)
 
 
-def test_a_recovery_between_two_steps_of_a_scavenge(new: Lab) -> None:
+def test_a_recovery_during_a_scavenge_restores_the_remaining_events(new: Lab) -> None:
     new.append("s", 5)
     new.do(c.DeleteStream, "s", ANY)
     new.do(c.Scavenge, 0, 2)
@@ -97,7 +97,7 @@ def test_a_recovery_between_two_steps_of_a_scavenge(new: Lab) -> None:
     assert is_intact(new)
 
 
-def test_an_event_before_a_gap_stays_hidden(new: Lab) -> None:
+def test_a_recovery_does_not_restore_events_before_a_scavenged_gap(new: Lab) -> None:
     new.append("s", 6)
     settle(new, claim_all(new), deferred={2})
     new.do(c.TruncateStream, "s", 5)
@@ -109,7 +109,7 @@ def test_an_event_before_a_gap_stays_hidden(new: Lab) -> None:
 
 
 @pytest.mark.parametrize("is_truncated", [False, True])
-def test_an_erased_name_does_not_return(new: Lab, is_truncated: bool) -> None:
+def test_a_stream_whose_name_was_erased_cannot_be_recovered(new: Lab, is_truncated: bool) -> None:
     new.append("ada", 2)
     new.do(c.TruncateStream, "ada", 2 if is_truncated else 0)
     new.do(c.DeleteStream, "ada", ANY)
@@ -128,7 +128,7 @@ def test_a_stream_without_visible_events_becomes_active_again(new: Lab) -> None:
     assert new.stream("s") == (0, 2, 0)
 
 
-def test_max_age_applies_by_the_earlier_clock(new: Lab) -> None:
+def test_a_recovery_applies_max_age_by_the_earlier_of_two_clocks(new: Lab) -> None:
     for name in "s", "t":
         new.append(name, 2)
         new.do(c.DeleteStream, name, ANY)
@@ -140,7 +140,7 @@ def test_max_age_applies_by_the_earlier_clock(new: Lab) -> None:
     assert recover(new).events == 2  # the refusal has kept the record
 
 
-def test_the_limits_of_the_store_hide_a_part(new: Lab) -> None:
+def test_a_recovery_reports_events_that_the_retention_of_the_store_hides(new: Lab) -> None:
     new.append("s", 2)
     new.now += 1000 * SECOND
     new.append("s", 3)
@@ -205,7 +205,9 @@ def test_a_recovery_during_a_decision_leaves_no_wrong_snapshot(before_version: i
 
 
 @pytest.mark.parametrize("is_in_flight", [False, True])
-def test_the_result_names_the_data_that_the_deletion_dropped(new: Lab, is_in_flight: bool) -> None:
+def test_the_result_reports_the_snapshots_and_deferred_events_that_the_deletion_dropped(
+    new: Lab, is_in_flight: bool
+) -> None:
     new.append("s", 2)
     snapshot(new, "sum", 1)
     positions = claim_all(new)
@@ -218,7 +220,7 @@ def test_the_result_names_the_data_that_the_deletion_dropped(new: Lab, is_in_fli
     assert (snapshots(new), new.rows("SELECT * FROM delivery")) == ([], [])
 
 
-def test_a_deadline_outlives_a_truncation_and_its_recovery(new: Lab) -> None:
+def test_a_deferred_event_stays_deferred_after_a_truncation_and_its_recovery(new: Lab) -> None:
     new.append("s", 2)
     settle(new, claim_all(new), deferred={1})
     new.do(c.TruncateStream, "s", 2)
@@ -228,7 +230,7 @@ def test_a_deadline_outlives_a_truncation_and_its_recovery(new: Lab) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_a_recovery_shows_exactly_the_tail_that_is_left(new: Lab, seed: int) -> None:  # noqa: PLR0912
+def test_a_recovery_restores_all_unscavenged_events(new: Lab, seed: int) -> None:  # noqa: PLR0912
     """Compare with a model, between random scavenge steps, deadlines and redactions."""
     random, seen = Random(seed), Counter[str]()
     first, last, is_deleted = 0, -1, False

@@ -132,7 +132,7 @@ def test_no_statement_scans_a_large_table(planned: Any, name: str) -> None:
     assert not large, plan
 
 
-def test_repeated_rows_are_searched_too(planned: Any) -> None:
+def test_statements_with_repeated_rows_scan_no_table(planned: Any) -> None:
     for name in ("streams_by_name", "types_by_name", "tags_by_name", "records", "events_at"):
         assert not scans(planned(repeat_rows(name, 5))), name
 
@@ -212,12 +212,12 @@ SEVERAL = {
 
 
 @pytest.mark.parametrize("name", SEVERAL)
-def test_each_of_several_rows_is_looked_up(planned: Any, name: str) -> None:
+def test_a_statement_with_repeated_rows_uses_an_index_for_each_row(planned: Any, name: str) -> None:
     plan = planned(repeat_rows(name, 5))
     assert any(SEVERAL[name] in line for line in plan), plan
 
 
-def test_the_queue_of_a_stream_takes_three_lookups(planned: Any) -> None:
+def test_the_queue_of_a_stream_is_read_with_covering_index_lookups(planned: Any) -> None:
     wanted = "COVERING INDEX delivery_behind (subscription=? AND stream=? AND state=?)"
     assert sum(wanted in line for line in planned(statement("stream_queue"))) == 2 * 3
 
@@ -268,7 +268,9 @@ PICKS = {
 
 @pytest.mark.parametrize("order", ["ASC", "DESC"])
 @pytest.mark.parametrize("name", PICKS)
-def test_walks_of_a_selector_seek_and_come_in_order(planned: Any, name: str, order: str) -> None:
+def test_selector_queries_use_an_index_and_need_no_sort(
+    planned: Any, name: str, order: str
+) -> None:
     walk = StreamWalk if name == "pick_stream" else IndexWalk
     filters = " ".join(statement(part) for part in ("and_tag", "and_type"))
     plan = planned(f"{statement(name)} {filters} ORDER BY d.{walk.order} {order} LIMIT 10")
@@ -277,6 +279,6 @@ def test_walks_of_a_selector_seek_and_come_in_order(planned: Any, name: str, ord
 
 
 @pytest.mark.parametrize("name", [name for name in texts() if name.startswith("and_")])
-def test_filters_of_a_walk_are_looked_up(planned: Any, name: str) -> None:
+def test_selector_filters_scan_no_table(planned: Any, name: str) -> None:
     plan = planned(f"{statement('pick_any')} {statement(name)} ORDER BY d.position LIMIT 10")
     assert not scans(plan), plan

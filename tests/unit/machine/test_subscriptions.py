@@ -109,7 +109,7 @@ def park(position: int) -> c.Nack:
 A_CLAUSE, OTHER = Clause(types=("A",)), Clause(types=("B",))
 
 
-def test_saving_again_is_no_op_or_conflict(lab: Lab) -> None:
+def test_saving_a_subscription_again_is_a_no_op_or_a_conflict(lab: Lab) -> None:
     def save(settings: dict[str, Any], *clauses: Clause, **more: Any) -> Outcome:
         return lab.do(c.SaveSubscription, "sub", clauses, 0, settings, **more)
 
@@ -135,7 +135,9 @@ def test_saving_again_is_no_op_or_conflict(lab: Lab) -> None:
     ],
     ids=str,
 )
-def test_settings_of_a_later_release_apply_nothing(lab: Lab, settings: dict[str, Any]) -> None:
+def test_unknown_settings_of_a_later_release_are_not_applied(
+    lab: Lab, settings: dict[str, Any]
+) -> None:
     with pytest.raises(NewerFormat, match="upgrade"):
         lab.do(c.SaveSubscription, "sub", (), 0, settings)
     value(lab.do(c.SaveSubscription, "sub", (), 0, {}))
@@ -145,14 +147,14 @@ def test_settings_of_a_later_release_apply_nothing(lab: Lab, settings: dict[str,
     assert lab.end() == end
 
 
-def test_streams_cannot_be_parked_without_an_order(lab: Lab) -> None:
+def test_parking_whole_streams_is_refused_without_ordering(lab: Lab) -> None:
     settings = {"order": "none", "on_poison": "park_stream"}
     assert refused(lab.do(c.SaveSubscription, "sub", (), 0, settings)) == "invalid_config"
     value(lab.do(c.SaveSubscription, "sub", (), 0, {}))
     assert refused(lab.do(c.UpdateSubscription, "sub", settings)) == "invalid_config"
 
 
-def test_the_end_is_the_head_when_the_command_is_applied(lab: Lab) -> None:
+def test_a_start_at_the_end_means_the_head_when_the_command_is_applied(lab: Lab) -> None:
     saving = lab.make(c.SaveSubscription, "sub", (), c.AT_END, {})
     lab.send(lab.appending(("s", ANY, events(3))), saving)
     assert lab.rows("SELECT cursor FROM subscription") == [(3,)]
@@ -175,7 +177,9 @@ def test_the_end_is_the_head_when_the_command_is_applied(lab: Lab) -> None:
     ],
     ids=lambda command: command[0].__name__,
 )
-def test_without_a_subscription_everything_is_refused(lab: Lab, command: tuple[Any, ...]) -> None:
+def test_commands_for_a_missing_subscription_are_refused(
+    lab: Lab, command: tuple[Any, ...]
+) -> None:
     wanted = "subscription_not_found" if command[1] == "none" else "subscription_removed"
     assert refused(lab.do(*command)) == wanted
 
@@ -210,7 +214,7 @@ def test_a_claim_that_found_nothing_moves_the_cursor_too(lab: Lab) -> None:
     assert desk.cursor == 8  # never beyond the head
 
 
-def test_a_cursor_beyond_the_head_does_not_come_back(lab: Lab) -> None:
+def test_a_cursor_beyond_the_head_is_not_moved_back_by_a_claim(lab: Lab) -> None:
     desk = Desk(lab)
     lab.do(c.ResetSubscription, "sub", 100)
     assert desk.claim(A, to=8, cursor=100) == []
@@ -256,7 +260,7 @@ def test_only_the_holder_of_a_stream_gets_its_next_events(lab: Lab) -> None:
     assert desk.claim(B) == [(7, 1)]
 
 
-def test_events_that_wait_after_a_retry_are_claimed_with_it(lab: Lab) -> None:
+def test_events_blocked_by_a_retry_are_claimed_together_with_the_retried_event(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1)
     desk.claim(B, 3, 5, 7)
@@ -277,7 +281,7 @@ def test_waiting_events_are_claimed_only_up_to_the_next_parked_one(lab: Lab) -> 
     assert desk.claim(B) == [(5, 1), (7, 1)]
 
 
-def test_without_order_nothing_waits(lab: Lab) -> None:
+def test_without_ordering_no_event_waits_for_another(lab: Lab) -> None:
     desk = Desk(lab, order="none")
     desk.claim(A, 1)
     assert desk.claim(B, 2, 3) == [(2, 1), (3, 1)]
@@ -304,7 +308,7 @@ def test_an_ack_counts_only_from_the_holder_of_the_event(lab: Lab) -> None:
     assert desk.states() == {2: IN_FLIGHT}
 
 
-def test_nacks_of_one_stream_all_count(lab: Lab) -> None:
+def test_several_nacks_for_one_stream_each_count_an_attempt(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 3, 5)
     assert desk.settle(A, (), retry(1), retry(3)) == 2
@@ -321,7 +325,7 @@ def test_undelivered_events_are_returned_without_an_attempt(lab: Lab) -> None:
     assert desk.claim(B) == [(2, 1), (3, 1)]
 
 
-def test_a_retry_counts_waits_for_its_delay_and_blocks_later_events(lab: Lab) -> None:
+def test_a_retry_counts_an_attempt_and_blocks_later_events_until_its_delay_ends(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2, 3, 5)
     desk.settle(A, (), retry(1, 10 * SECOND))
@@ -344,7 +348,7 @@ def test_skip_unblocks_the_stream(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("max_retries", [0, 1, 3])
-def test_poison_is_parked_after_max_retries(lab: Lab, max_retries: int) -> None:
+def test_a_failing_event_is_parked_after_max_retries(lab: Lab, max_retries: int) -> None:
     desk = Desk(lab, max_retries=max_retries)
     attempts = []
     desk.claim(A, 1, 3)
@@ -360,7 +364,7 @@ def test_poison_is_parked_after_max_retries(lab: Lab, max_retries: int) -> None:
     assert desk.claim(B, 5) == []
 
 
-def test_with_park_event_the_stream_continues(lab: Lab) -> None:
+def test_parking_only_the_event_lets_its_stream_continue(lab: Lab) -> None:
     desk = Desk(lab, on_poison="park_event")
     desk.claim(A, 1)
     desk.claim(B, 3)
@@ -374,7 +378,7 @@ def test_with_park_event_the_stream_continues(lab: Lab) -> None:
     assert desk.claim(A) == [(1, 1)]
 
 
-def test_only_a_lost_consumer_costs_its_events_an_attempt(lab: Lab) -> None:
+def test_an_attempt_is_counted_for_a_lost_consumer_but_not_for_a_closed_one(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1)
     assert desk.gone(A, well=False) == 1
@@ -417,7 +421,9 @@ def test_events_of_a_lost_consumer_are_redelivered_together_on_request(lab: Lab)
 
 
 @pytest.mark.parametrize("max_retries", [0, 2])
-def test_only_the_fatal_event_of_a_batch_in_flight_is_parked(lab: Lab, max_retries: int) -> None:
+def test_only_the_event_that_kills_its_consumer_is_parked_from_a_batch(
+    lab: Lab, max_retries: int
+) -> None:
     desk = Desk(lab, max_retries=max_retries)
     desk.claim(A, 1, 2, 3, 4)  # 2 kills whoever handles it
     handled: list[int] = []
@@ -497,7 +503,7 @@ ENDS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_after_a_late_ack_the_new_holder_keeps_the_event_until_it_ends(lab: Lab, end: str) -> None:
+def test_after_a_late_ack_the_stream_waits_until_the_new_holder_is_done(lab: Lab, end: str) -> None:
     desk = lost(lab, (A, 1), max_retries=1)
     assert desk.claim(B) == [(1, 2)]
     desk.settle(A, (1,))
@@ -510,7 +516,7 @@ def test_after_a_late_ack_the_new_holder_keeps_the_event_until_it_ends(lab: Lab,
     assert desk.claim(C) == [(3, 1)]
 
 
-def test_events_after_an_expired_one_are_revoked_without_an_attempt(lab: Lab) -> None:
+def test_events_after_an_expired_lease_are_released_without_counting_an_attempt(lab: Lab) -> None:
     desk = Desk(lab, ack_timeout=30 * SECOND)
     desk.claim(A, 1)
     lab.now += 20 * SECOND
@@ -611,7 +617,7 @@ def test_switching_to_park_event_unblocks_parked_streams(lab: Lab) -> None:
     assert desk.claim(B) == [(3, 1)]
 
 
-def test_reclaimed_events_are_skipped(lab: Lab) -> None:
+def test_scavenged_events_are_skipped(lab: Lab) -> None:
     desk = Desk(lab)
     value(lab.do(c.ResetSubscription, "sub", 8))
     lab.do(c.TruncateStream, "s", 2)
@@ -657,7 +663,7 @@ def test_the_cost_of_claims_and_acks_does_not_grow_with_waiting_events(lab: Lab)
     assert costs[1] < costs[0] * 1.2
 
 
-def test_a_claim_for_a_replaced_subscription_only_settles(lab: Lab) -> None:
+def test_a_claim_for_a_replaced_subscription_applies_acks_but_delivers_nothing(lab: Lab) -> None:
     desk = Desk(lab)
     desk.claim(A, 1, 2)
     replacing = lab.make(c.SaveSubscription, "new", (), 0, {}, replaces=("sub",))
@@ -668,7 +674,9 @@ def test_a_claim_for_a_replaced_subscription_only_settles(lab: Lab) -> None:
     assert desk.gone(A, well=True) == 1
 
 
-def test_a_selector_is_widened_only_by_types_and_that_ends_the_old_claims(lab: Lab) -> None:
+def test_a_selector_can_only_be_widened_by_event_types_and_that_invalidates_old_claims(
+    lab: Lab,
+) -> None:
     def widen(selector: Selector) -> Outcome:
         return lab.do(c.WidenSubscription, "sub", selector.clauses)
 

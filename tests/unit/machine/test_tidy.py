@@ -65,7 +65,7 @@ def test_an_index_of_many_events_is_built_in_steps(lab: Lab) -> None:
     assert payloads(lab) == []
 
 
-def test_an_index_that_is_being_dropped_keeps_nothing_of_removed_events(lab: Lab) -> None:
+def test_a_scavenge_removes_rows_from_an_index_that_is_being_dropped(lab: Lab) -> None:
     lab.append("s", numbered(0, MANY))
     lab.configure(indexed_payload=["a"])
     finish(lab)
@@ -77,7 +77,7 @@ def test_an_index_that_is_being_dropped_keeps_nothing_of_removed_events(lab: Lab
     assert payloads(lab) == []
 
 
-def test_small_work_is_done_at_once(lab: Lab) -> None:
+def test_a_small_index_is_built_at_once(lab: Lab) -> None:
     lab.append("s", numbered(0, 100))
     lab.configure(indexed_payload=["a", "b"])
     assert not left(lab)

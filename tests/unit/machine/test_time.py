@@ -55,16 +55,18 @@ def test_exactly_at_max_age_an_event_is_still_visible(aged: Lab) -> None:
 
 
 @pytest.mark.parametrize(("own", "log"), [(YEAR, 3 * HOUR + 1), (3 * HOUR + 1, YEAR)])
-def test_one_wrong_clock_deletes_nothing(aged: Lab, own: int, log: int) -> None:
+def test_expiry_hides_no_extra_event_if_only_one_clock_is_ahead(
+    aged: Lab, own: int, log: int
+) -> None:
     """Either clock alone is a year ahead: only what both say is hidden."""
     assert expire(aged, START + own, START + log) == 1  # version 0 is more than 2.5 hours old
 
 
-def test_a_clock_set_back_deletes_nothing(aged: Lab) -> None:
+def test_expiry_hides_no_event_if_the_clock_is_set_back(aged: Lab) -> None:
     assert expire(aged, START - YEAR, START + 4 * HOUR) == 0
 
 
-def test_a_fully_expired_stream_is_empty_and_continues(aged: Lab) -> None:
+def test_a_fully_expired_stream_is_empty_and_continues_its_versions(aged: Lab) -> None:
     assert expire(aged, START + YEAR, START + YEAR) == 4
     aged.append("s")
     assert aged.stream("s")[1] == 4
@@ -98,7 +100,7 @@ def test_expiry_continues_past_its_limit_in_further_steps(lab: Lab) -> None:
     assert {lab.stream(f"s{n}")[1] for n in range(5)} == {1}
 
 
-def test_expiry_of_many_events_finds_the_boundary(lab: Lab) -> None:
+def test_expiry_finds_the_first_unexpired_event_among_many(lab: Lab) -> None:
     """Also where events of one moment, hidden ones and reclaimed ones lie in between."""
     for step in range(50):
         lab.send(lab.appending(("s", ANY, events(1 + step % 3))), at=START + step * HOUR)

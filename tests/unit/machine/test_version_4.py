@@ -62,14 +62,14 @@ def test_other_content_is_not_a_duplicate(new: Lab, rules: str) -> None:
     assert not is_duplicate(send(new, rules, 2))
 
 
-def test_kurrent_refuses_an_append_that_only_begins_as_a_repetition(new: Lab) -> None:
+def test_kurrent_rules_refuse_an_append_that_repeats_only_its_first_events(new: Lab) -> None:
     send(new, "kurrent", 1, 2)
     for expected in ANY, EXISTS, 0:
         assert refused(send(new, "kurrent", 2, 3, expected=expected)) == "wrong_expected_version"
     assert stored(send(new, "cloudevents", 2, 3)) == (1, 2, 3)
 
 
-def test_an_expected_version_locates_the_repeated_events(new: Lab) -> None:
+def test_a_repeated_event_is_a_duplicate_only_at_its_original_version(new: Lab) -> None:
     send(new, "kurrent", 1, 2)
     assert refused(send(new, "kurrent", 1, expected=0)) == "wrong_expected_version"
     assert stored(send(new, "kurrent", 1, expected=1)) == (1, 2, 3)
@@ -79,7 +79,7 @@ def test_an_expected_version_locates_the_repeated_events(new: Lab) -> None:
 
 
 @both_rules
-def test_a_repetition_does_not_bring_an_erased_event_back(new: Lab, rules: str) -> None:
+def test_a_repeated_append_does_not_restore_an_erased_event(new: Lab, rules: str) -> None:
     send(new, rules, 1)
     new.do(c.DeleteStream, "s", ANY)
     new.do(c.Scavenge, 0, 100)
@@ -89,7 +89,7 @@ def test_a_repetition_does_not_bring_an_erased_event_back(new: Lab, rules: str) 
     assert verify_file(new.path).ok
 
 
-def test_keys_are_valid_and_kept_for_the_window(new: Lab) -> None:
+def test_event_keys_expire_after_the_deduplication_window(new: Lab) -> None:
     send(new, "cloudevents", 1, 2)
     new.now += 899 * SECOND
     assert stored(send(new, "cloudevents", 1, 3))[0] == 1
@@ -98,7 +98,7 @@ def test_keys_are_valid_and_kept_for_the_window(new: Lab) -> None:
     assert new.rows("SELECT position FROM event_key ORDER BY 1") == [(3,), (4,)]
 
 
-def test_a_copy_of_an_earlier_state_knows_only_its_own_events(new: Lab) -> None:
+def test_a_truncated_copy_has_keys_only_for_the_events_that_it_contains(new: Lab) -> None:
     send(new, "cloudevents", 1)
     send(new, "cloudevents", 2)
     new.close()
@@ -114,14 +114,14 @@ def test_verify_finds_a_key_without_its_event(new: Lab) -> None:
 
 
 @pytest.mark.parametrize("digests", [[], [(b"short", bytes(16))], [(bytes(16), bytes(16))] * 2])
-def test_malformed_keys_are_not_admitted(lab: Lab, digests: Any) -> None:
+def test_malformed_event_keys_are_refused(lab: Lab, digests: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match="two digests"):
         admit(replace(keyed(lab, "kurrent", 1), keys=c.EventKeys("kurrent", digests)))
 
 
 @pytest.mark.parametrize("setting", ["max_events", "max_bytes", "max_streams", "max_event_bytes"])
 @pytest.mark.parametrize("version", [3, 4])
-def test_a_raised_limit_admits_a_new_call_but_no_duplicate(
+def test_after_a_limit_is_raised_a_retry_succeeds_but_a_log_duplicate_stays_refused(
     lab: Lab, setting: str, version: int
 ) -> None:
     lab.do(c.RaiseMachine, version)
@@ -148,7 +148,7 @@ def test_a_new_store_has_the_schema_of_a_migrated_one(lab: Lab, tmp_path: Path) 
 
 
 @both_rules
-def test_a_frozen_store_acknowledges_a_repetition(new: Lab, rules: str) -> None:
+def test_a_frozen_store_acknowledges_a_repeated_append(new: Lab, rules: str) -> None:
     send(new, rules, 1)
     new.freeze(True)
     assert is_duplicate(send(new, rules, 1))
@@ -166,7 +166,9 @@ def test_a_command_id_is_bound_to_its_events_but_not_to_their_metadata(new: Lab)
 
 
 @pytest.mark.parametrize(("stream", "data"), [("other", b"1"), ("s", b"7")])
-def test_an_older_request_binds_its_stream_and_data(new: Lab, stream: str, data: bytes) -> None:
+def test_the_id_of_a_request_from_before_the_upgrade_is_bound_to_its_stream_and_data(
+    new: Lab, stream: str, data: bytes
+) -> None:
     older = new.appending((stream, ANY, [event(id=1, data=data)]))
     new.send(older)
     command = keyed(new, "cloudevents", 1, data=b"1")

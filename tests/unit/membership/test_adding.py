@@ -49,7 +49,7 @@ def test_a_joining_node_waits_until_each_running_member_knows_it(make_world: Mak
 
 
 @pytest.mark.parametrize("machine", [4, 5])
-def test_an_unknown_node_is_a_guest_and_blocks_erasures(
+def test_a_running_node_that_is_not_a_member_blocks_erasures(
     make_world: MakeWorld, machine: int
 ) -> None:
     world = make_world(machine=machine)
@@ -69,7 +69,9 @@ def test_an_unknown_node_is_a_guest_and_blocks_erasures(
     world.settle()
 
 
-def test_a_stopped_guest_is_removed_through_a_node_that_never_saw_it(make_world: MakeWorld) -> None:
+def test_a_stopped_unlisted_node_can_be_removed_through_a_node_that_never_saw_it(
+    make_world: MakeWorld,
+) -> None:
     world = make_world()
     world.start("d", "abcd")
     world.tick(2)
@@ -124,7 +126,7 @@ def test_before_the_upgrade_a_new_node_waits_until_all_nodes_list_it(make_world:
     world.settle()
 
 
-def test_a_new_node_with_a_wrong_list_turns_no_member_into_a_guest(make_world: MakeWorld) -> None:
+def test_a_new_node_with_a_wrong_list_removes_no_member(make_world: MakeWorld) -> None:
     world = make_world(machine=4, old="b")
     world.start("d", "acd")
     world.tick(3)
@@ -140,14 +142,16 @@ def test_before_the_upgrade_new_nodes_do_not_admit_each_other(make_world: MakeWo
     assert is_guest(world, "d")
 
 
-def test_nodes_of_an_earlier_release_count_as_agreeing(make_world: MakeWorld) -> None:
+def test_nodes_of_an_earlier_release_do_not_block_the_admission_of_a_node(
+    make_world: MakeWorld,
+) -> None:
     world = make_world(machine=4, old="ab")
     world.lose_disk("c")
     world.start("c")
     world.run_until(lambda: not is_guest(world, "c"))
 
 
-def test_a_node_that_returns_to_an_earlier_release_no_longer_omits_a_new_node(
+def test_a_new_node_is_admitted_once_all_nodes_of_an_earlier_release_list_it(
     make_world: MakeWorld,
 ) -> None:
     world = make_world(machine=4, old="ab")
@@ -242,7 +246,7 @@ def test_a_single_node_keeps_its_logs_if_a_replica_cannot_be_synced(
     assert world.servers.generation == 1
 
 
-def test_a_growth_continues_after_a_crash_before_the_logs_are_deleted(
+def test_growing_from_one_node_continues_after_a_crash_before_the_logs_are_deleted(
     make_world: MakeWorld,
 ) -> None:
     world = make_world("a")
@@ -273,7 +277,7 @@ def test_new_nodes_may_start_while_the_single_node_is_down(make_world: MakeWorld
     world.settle()
 
 
-def test_a_growth_never_abandons_its_new_logs(make_world: MakeWorld) -> None:
+def test_growing_from_one_node_never_abandons_the_new_logs(make_world: MakeWorld) -> None:
     world = make_world("a")
     world["a"].plan = lambda: SimpleNamespace(all_anew=True)
     begin_growth(world)
@@ -281,7 +285,7 @@ def test_a_growth_never_abandons_its_new_logs(make_world: MakeWorld) -> None:
     assert (world.servers.generation, world.servers.logs) == (2, {}), "it has called recover"
 
 
-def test_a_restored_snapshot_of_the_single_node_finds_the_grown_cluster(
+def test_a_node_restored_from_a_single_node_snapshot_rejoins_the_grown_cluster(
     make_world: MakeWorld,
 ) -> None:
     world = make_world("a")
@@ -298,7 +302,9 @@ def test_a_restored_snapshot_of_the_single_node_finds_the_grown_cluster(
     world.settle()
 
 
-def test_a_member_that_has_created_a_database_of_its_own_stops(make_world: MakeWorld) -> None:
+def test_a_member_that_has_started_its_own_new_database_refuses_to_start(
+    make_world: MakeWorld,
+) -> None:
     membership = make_world("a")["a"].membership
     membership.on_request(changes.first_list("shop", "another", map(address_of, "bcd")))
     membership.prepare_start()

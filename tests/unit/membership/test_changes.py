@@ -27,7 +27,7 @@ def test_a_repeated_change_returns_the_same_list() -> None:
     assert changes.with_leaving(leaving, ["d"]) == changes.with_leaving(leaving, ["x"]) == leaving
 
 
-def test_a_name_that_is_added_again_is_another_member() -> None:
+def test_a_node_name_that_is_added_again_counts_as_a_new_member() -> None:
     first = add(listing("abc"), "d")
     second = add(changes.with_leaving(first, ["d"]), "d")
     assert [members.nodes[3].added for members in (first, second)] == [2, 4]
@@ -55,7 +55,7 @@ def test_one_change_runs_at_a_time() -> None:
 
 
 @pytest.mark.parametrize(("names", "most"), [("a", 2), ("abc", 2), ("abcd", 2), ("abcde", 3)])
-def test_new_nodes_cannot_outvote_the_members(names: str, most: int) -> None:
+def test_fewer_nodes_may_be_added_at_once_than_would_form_a_majority(names: str, most: int) -> None:
     assert len(add(listing(names), "wxyz"[:most]).names("joining")) == most
     with pytest.raises(RequestError, match=f"at most {most} nodes at a time"):
         add(listing(names), "wxyz"[: most + 1])
@@ -83,7 +83,7 @@ def test_a_single_node_never_grows_to_two() -> None:
     assert changes.with_leaving(add(listing("a"), "bc"), ["b", "c"]).names() == {"a"}
 
 
-def test_a_new_address_keeps_the_member() -> None:
+def test_a_member_keeps_its_state_when_its_address_changes() -> None:
     members = add(listing("abc"), "d")
     node = changes.with_address(members, Member("d", "elsewhere")).nodes[3]
     assert (node.host, node.state, node.added, node.moved) == ("elsewhere", "joining", 2, 3)

@@ -15,7 +15,7 @@ from tests.support.membership.nodes import SECRET, address_of
 REQUEST = EraseTraces("shop-1", 1, 7)
 
 
-def test_a_node_without_traces_does_not_confirm_while_the_members_differ() -> None:
+def test_a_node_with_nothing_to_erase_does_not_confirm_while_the_member_lists_differ() -> None:
     erasure = MagicMock()  # every other step succeeds
     assert Erasure.erase_traces(erasure, REQUEST) == ""
     erasure.check_members.side_effect = Unavailable("The members are not settled.")

@@ -65,7 +65,7 @@ def test_half_of_the_nodes_are_removed_together(make_world: MakeWorld, names: st
     remove(make_world(names), names[3:])
 
 
-def test_a_node_stays_while_the_majority_needs_its_server(make_world: MakeWorld) -> None:
+def test_a_node_is_not_removed_while_the_majority_needs_its_server(make_world: MakeWorld) -> None:
     world = make_world("abcd")
     down = spare(world)[0]
     leaving = max(set("bcd") - {down})
@@ -93,7 +93,7 @@ def test_an_addition_is_not_cancelled_while_the_majority_needs_its_server(
         world.remove("d", via)
 
 
-def test_a_node_stays_until_most_other_hosts_are_current(make_world: MakeWorld) -> None:
+def test_a_node_is_not_removed_until_most_other_hosts_are_current(make_world: MakeWorld) -> None:
     world = make_world("abcd")
     for name in "bc":
         copies = world[name].copies
@@ -105,7 +105,7 @@ def test_a_node_stays_until_most_other_hosts_are_current(make_world: MakeWorld) 
     assert (world["a"].describe().nodes[3].left, world.names("leaving")) == (0, "d")
 
 
-def test_a_node_stays_while_it_has_a_log(make_world: MakeWorld) -> None:
+def test_a_node_is_not_removed_while_it_hosts_a_log(make_world: MakeWorld) -> None:
     world = make_world("abcd")
     name = max(server.node for server in world.servers.logs[1])
     for node in world.processes.values():
@@ -140,7 +140,7 @@ def test_refused_removals_change_nothing(make_world: MakeWorld) -> None:
     assert (world.names("active"), world.catalog[-1].drained) == ("abcde", set())
 
 
-def test_most_of_the_remaining_nodes_must_run(make_world: MakeWorld) -> None:
+def test_a_removal_needs_a_majority_of_the_remaining_nodes_running(make_world: MakeWorld) -> None:
     world = make_world("abcde")
     for name in "de":
         world["a"].drain(name, drained=True)
@@ -179,7 +179,7 @@ def test_a_removal_is_checked_again_after_a_concurrent_one(make_world: MakeWorld
     assert world.names("active") == "abc"
 
 
-def test_a_list_that_the_catalog_has_lost_is_recorded_again(make_world: MakeWorld) -> None:
+def test_a_member_list_that_the_catalog_has_lost_is_recorded_again(make_world: MakeWorld) -> None:
     world = make_world("abcd")
     before = world.catalog[-1]
     remove(world, "d")
@@ -204,7 +204,7 @@ def test_a_member_without_a_catalog_does_not_delay_a_removal(make_world: MakeWor
 # -- directories
 
 
-def test_a_removed_directory_stops_when_it_hears_of_its_removal(make_world: MakeWorld) -> None:
+def test_a_removed_node_stops_when_it_learns_of_its_removal(make_world: MakeWorld) -> None:
     world = make_world("abcde")
     world.stop(name := spare(world)[0])
     remove(world, name)
@@ -229,7 +229,7 @@ def test_a_name_that_is_added_again_needs_an_empty_directory(make_world: MakeWor
     assert name in world["a"].placement.active_nodes
 
 
-def test_a_removed_directory_does_not_replace_the_server_of_its_successor(
+def test_a_removed_node_does_not_replace_the_server_of_a_new_node_with_its_name(
     make_world: MakeWorld,
 ) -> None:
     world = make_world("abcde")
@@ -250,7 +250,7 @@ def test_a_removed_directory_does_not_replace_the_server_of_its_successor(
     assert {server, removed.server} <= set(world.servers.group)
 
 
-def test_a_removed_directory_from_before_the_upgrade_is_refused(make_world: MakeWorld) -> None:
+def test_a_node_that_was_removed_before_the_upgrade_is_refused(make_world: MakeWorld) -> None:
     world = make_world("abcde", machine=4)
     world.tick(2)
     snapshots = {name: (home.path / MEMBERS_FILE).read_text() for name, home in world.homes.items()}

@@ -40,14 +40,14 @@ def test_a_new_list_of_nodes_takes_effect_when_all_remaining_members_have_it(
     assert world["a"].describe().warnings == (even_size_warning(4),)
 
 
-def test_a_member_that_is_down_has_not_agreed(make_world: MakeWorld) -> None:
+def test_a_new_node_list_does_not_take_effect_while_a_member_is_down(make_world: MakeWorld) -> None:
     world = make_world("abcde")
     world.stop("d")
     restart(world, "abc", "abcd")
     assert world.names("active") == "abcde"
 
 
-def test_a_stopped_node_is_hidden_only_once_it_is_drained(make_world: MakeWorld) -> None:
+def test_the_status_omits_a_stopped_node_only_once_it_is_drained(make_world: MakeWorld) -> None:
     world = make_world("abcd")
     restart(world, "a", "abc")
     world.stop("d")
@@ -59,7 +59,9 @@ def test_a_stopped_node_is_hidden_only_once_it_is_drained(make_world: MakeWorld)
     assert [node.name for node in world["a"].describe().nodes] == [*"abc"]
 
 
-def test_an_unchanged_settings_file_undoes_no_command(make_world: MakeWorld) -> None:
+def test_an_unchanged_settings_file_does_not_undo_an_addition_or_a_removal(
+    make_world: MakeWorld,
+) -> None:
     world = make_world("abcd")
     world.add("e")
     world.start("e", "abcde")
@@ -104,7 +106,7 @@ def test_a_settings_file_that_was_edited_before_a_removal_does_not_undo_it(
     assert world.names() == "abc"
 
 
-def test_the_next_restart_may_remove_a_node_that_the_settings_have_added(
+def test_a_node_that_was_added_by_the_settings_can_be_removed_by_the_settings(
     make_world: MakeWorld,
 ) -> None:
     world = make_world()
@@ -206,7 +208,7 @@ def test_an_emptied_directory_forgets_that_it_was_removed() -> None:
     assert not MemberView("a", at_start(view.saved, THREE, is_new=True)).is_removed
 
 
-def test_the_saved_file_is_read_again(tmp_path: Path) -> None:
+def test_the_saved_member_list_round_trips_through_its_file(tmp_path: Path) -> None:
     assert read_saved(tmp_path) is None
     saved = view_after(THREE, MOVED).saved
     write_saved(tmp_path, saved)

@@ -71,7 +71,7 @@ def samples() -> list[c.Command]:
     return [msgspec.structs.replace(command, expires=EXPIRES) for command in made]
 
 
-def test_there_is_a_sample_of_each_kind() -> None:
+def test_the_samples_cover_every_kind_of_command() -> None:
     kinds = {type(command) for command in samples()}
     assert kinds | {*NODE, c.Adopt} == set(get_args(c.Command))
     for command in samples():
@@ -175,7 +175,7 @@ def test_sizes_and_digests_of_a_client_are_not_trusted() -> None:
 
 
 @pytest.mark.parametrize("kind", [*NODE, c.Adopt])
-def test_commands_of_the_node_are_refused(kind: type[Any]) -> None:
+def test_internal_commands_are_refused_from_clients(kind: type[Any]) -> None:
     wanted = kind.__struct_fields__[3:]
     command = kind(ID, ID, EXPIRES, *[0 for _ in wanted])
     with pytest.raises(pyesdb.AccessDenied, match=kind.__name__):

@@ -30,7 +30,7 @@ def test_slower_attempts_get_longer_pauses(monkeypatch: pytest.MonkeyPatch) -> N
         assert attempts[:6] == pytest.approx([2, 4, 8, 16, 32, 32])
 
 
-def test_a_caller_near_its_deadline_tries_most_often(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pauses_get_shorter_as_the_deadline_approaches(monkeypatch: pytest.MonkeyPatch) -> None:
     pauses = longest_pauses(monkeypatch, 0.02)
     assert pauses[-1] < pauses[0] / 2
     assert len(pauses) > 50

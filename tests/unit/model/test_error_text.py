@@ -21,7 +21,9 @@ def send(error: pyesdb.PyesdbError) -> pyesdb.PyesdbError:
 
 
 @pytest.mark.parametrize("kind", [pyesdb.StoreFailed, pyesdb.AccessDenied, pyesdb.DeadlineExceeded])
-def test_marks_survive_pickling_and_the_wire(kind: type[pyesdb.PyesdbError]) -> None:
+def test_the_marked_parts_of_a_message_survive_pickling_and_the_wire(
+    kind: type[pyesdb.PyesdbError],
+) -> None:
     error = kind("a " + private("b", "c", store="d") + advice(": e", "f"), retry_after=1.0)
     for other in (pickle.loads(pickle.dumps(error)), copy.deepcopy(error), send(error)):
         assert (type(other), type(str(other)), str(other)) == (kind, str, "a b: e")
@@ -58,6 +60,6 @@ def test_a_newer_client_learns_that_the_server_is_too_old() -> None:
         "an append must name each of its streams once",
     ],
 )
-def test_only_the_wording_of_earlier_releases_is_read(text: str) -> None:
+def test_only_the_error_text_of_earlier_releases_is_parsed(text: str) -> None:
     assert isinstance(decode_error(Failed(1, "request_error", text)), pyesdb.NewerFormat)
     assert type(send(pyesdb.RequestError(text))) is pyesdb.RequestError

@@ -98,7 +98,7 @@ def test_a_bad_version_is_refused_at_once(version: Any) -> None:
         EventTypes().upcast("Placed", from_version=version)
 
 
-def test_an_upcaster_must_be_a_function_and_stays_one() -> None:
+def test_the_upcast_decorator_requires_a_function_and_returns_it_unchanged() -> None:
     types = EventTypes()
     with pytest.raises(RequestError, match="function"):
         types.upcast("Placed", from_version=1)(5)  # type: ignore[type-var]
@@ -127,7 +127,9 @@ def test_an_empty_registry_is_valid(db: pyesdb.Database) -> None:
 
 
 @pytest.mark.parametrize("types", [5, [Placed], {"Placed": Placed}, EventTypes])
-def test_types_must_be_event_types(db: pyesdb.Database, types: Any) -> None:
+def test_the_types_argument_must_be_an_event_types_registry(
+    db: pyesdb.Database, types: Any
+) -> None:
     with pytest.raises(RequestError, match="EventTypes"):
         db.store(types=types)
 
@@ -251,7 +253,7 @@ class Shown(Hidden):
         return value.get_secret_value()
 
 
-def test_a_secret_that_pydantic_hides_is_refused_not_stored_as_asterisks(
+def test_a_pydantic_secret_is_refused_instead_of_being_stored_as_asterisks(
     db: pyesdb.Database,
 ) -> None:
     types = EventTypes()
@@ -375,7 +377,7 @@ def test_a_new_name_needs_no_upcaster_for_versions_before_the_rename() -> None:
         ),
     ],
 )
-def test_a_skipped_name_gets_a_warning_whose_advice_works(
+def test_a_type_name_that_skips_an_upcaster_gets_a_warning_with_working_advice(
     caplog: pytest.LogCaptureFixture,
     old: Any,
     total: int,
@@ -403,7 +405,7 @@ def test_a_skipped_name_gets_a_warning_whose_advice_works(
         ((3, {1: same, 2: same}), (2, {}), "'Old' is at version 2 and has no upcaster"),
     ],
 )
-def test_other_gaps_of_a_renamed_class_are_refused(
+def test_a_missing_upcaster_of_a_renamed_class_is_refused(
     db: pyesdb.Database, new: Any, old: Any, gap: str
 ) -> None:
     assert gap in problems(db, with_names(New=new, Old=old))

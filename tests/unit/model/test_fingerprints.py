@@ -30,7 +30,7 @@ DESCRIBED: dict[str, tuple[Any, str]] = {
 
 
 @pytest.mark.parametrize("name", DESCRIBED)
-def test_a_function_is_described_the_same_by_every_python(name: str) -> None:
+def test_the_fingerprint_of_a_function_is_the_same_on_every_python(name: str) -> None:
     function, expected = DESCRIBED[name]
     assert digest(of_value(function, code=True)) == expected
 
@@ -50,7 +50,7 @@ class Counting:
         return state + self.step
 
 
-def test_a_dispatching_method_is_described_the_same_by_every_python() -> None:
+def test_the_fingerprint_of_a_dispatching_method_is_the_same_on_every_python() -> None:
     methods = Counting(1).evolve, Counting(2).evolve, Counting.evolve
     assert [digest(of_value(method, code=True)) for method in methods] == [
         "25ba5f1225eb6966",
@@ -77,7 +77,7 @@ def test_snapshots_of_0_1_0_are_found_by_their_names() -> None:
     assert tuple(found) == FORMER[sys.version_info[:2]]
 
 
-def test_the_schema_in_legacy_snapshot_names_matches_msgspec_0_22() -> None:
+def test_legacy_snapshot_names_use_the_same_schema_as_msgspec_0_22() -> None:
     written = msgspec.json.encode(legacy_schema(states.Order))
     assert sha256(written).hexdigest()[:16] == "0f520fa456b18c27", written
 

@@ -24,6 +24,6 @@ def test_a_secret_is_masked(text: str, masked: str) -> None:
     "address",
     ["pyesdb://TOKEN@HOST", "kurrentdb://USER:PASSWORD@HOST:PORT", "kurrentdb://STORE:TOKEN@PROXY"],
 )
-def test_a_placeholder_stays(address: str) -> None:
+def test_a_placeholder_for_a_secret_is_not_masked(address: str) -> None:
     advice = f"Write it as {address}, and retry."
     assert mask_secrets(advice) == advice

@@ -34,7 +34,7 @@ def test_an_interrupt_leaves_the_lock_free(make: Any) -> None:
     assert step > 2
 
 
-def test_a_guarded_lock_excludes_and_serves_a_condition() -> None:
+def test_a_signal_safe_lock_is_exclusive_and_works_with_a_condition_variable() -> None:
     lock: Any = mutexes.SignalSafeLock(threading.Lock())
     condition = threading.Condition(lock)
     with lock:

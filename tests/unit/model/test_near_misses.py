@@ -66,7 +66,7 @@ def payload(path: str, value: object) -> Selector:
         (select.tags("of:inv*"), "positions: 1 2."),
     ],
 )
-def test_a_near_miss_gets_the_form_that_works(
+def test_the_warning_for_a_selector_that_nearly_matches_suggests_the_correct_form(
     shop: pyesdb.Store, selector: Selector, advice: str
 ) -> None:
     [warning] = explain_misses(selector, lambda wider: shop.read_all(select=wider))
@@ -90,7 +90,7 @@ def test_a_near_miss_gets_the_form_that_works(
         pyesdb.Query(payload("customer.id", number) for number in range(100, 300)),
     ],
 )
-def test_a_literal_match_and_a_clear_miss_get_no_warning(
+def test_an_exact_match_and_a_clear_miss_get_no_warning(
     shop: pyesdb.Store, selector: Selector
 ) -> None:
     assert warnings_of(shop, selector, data={"*": 0}) == ()

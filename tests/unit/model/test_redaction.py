@@ -25,7 +25,7 @@ DEEP = b"[" * 5000 + b"]" * 5000
         pytest.param("a", b'{"b":%b,"a":@}' % DEEP, id="deep"),
     ],
 )
-def test_all_other_bytes_stay(path: str, template: bytes) -> None:
+def test_a_redaction_leaves_all_other_bytes_unchanged(path: str, template: bytes) -> None:
     for old in b'"x,]"', b"-1.5E+3", b'{"k":[null]}':
         data = template.replace(b"@", old)
         result = redact(data, b"", {f"data.{path}": b"true"})
@@ -40,7 +40,7 @@ def test_data_without_the_path_is_unchanged(data: bytes) -> None:
     assert redact(data, b"", {"data.a": b"0"}) is None
 
 
-def test_the_mark_lists_the_outermost_paths_and_is_never_replaced() -> None:
+def test_the_redaction_marker_lists_the_outermost_paths_and_cannot_be_redacted() -> None:
     content = b'{"users":{"ada":1}}', b'{"by":"ada"} '
     for path in "data.users.ada", "metadata.*", "data.users":
         result = redact(*content, {path: b"0"})
@@ -51,13 +51,13 @@ def test_the_mark_lists_the_outermost_paths_and_is_never_replaced() -> None:
     assert redacted_paths(b'{"$redacted":true}') == ()
 
 
-def test_the_mark_loses_a_key_that_a_wildcard_has_erased() -> None:
+def test_the_redaction_marker_drops_a_key_that_a_wildcard_has_erased() -> None:
     result = redact(b'{"users":{"ada":0}}', b'{"$redacted":["data.users.ada"]}', {"data.*": b"0"})
     assert result is not None
     assert redacted_paths(result.metadata) == ("data.*",)
 
 
-def test_a_wildcard_cannot_inflate_an_event() -> None:
+def test_a_wildcard_redaction_cannot_grow_an_event_past_its_size_limit() -> None:
     with pytest.raises(LimitExceeded):
         redact(b"[%b0]" % (b"0," * 100), b"", {"data.*": b'"%b"' % (b"x" * 20_000)})
 

@@ -37,7 +37,7 @@ def codes() -> set[str]:
     return {code for text in texts for code in re.findall(r'refuse\(\s*"(\w+)"', text)}
 
 
-def test_every_refusal_has_a_text_with_its_facts() -> None:
+def test_every_refusal_has_a_message_that_includes_its_fields() -> None:
     assert len(codes()) > 12
     for code in codes():
         fields = FIELDS.get(code, {})

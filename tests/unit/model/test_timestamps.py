@@ -151,7 +151,7 @@ def test_an_ambiguous_local_time_is_refused(text: str, cause: str) -> None:
 
 @pytest.mark.parametrize("hour", [0, 1])
 @pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin", "Asia/Kathmandu", "America/Sao_Paulo"])
-def test_a_printed_time_is_read_back(zone: str, hour: int) -> None:
+def test_a_printed_time_can_be_parsed_again(zone: str, hour: int) -> None:
     moment, own = datetime(2024, 10, 27, hour, 30, tzinfo=UTC), ZoneInfo(zone)
     assert parse_time(when(moment.astimezone(own)), own) == moment
     assert parse_time(formats.moment(moment, own), own) == moment

@@ -22,7 +22,7 @@ def test_a_traceparent_is_added_to_any_object(metadata: bytes) -> None:
 
 
 @pytest.mark.parametrize("value", [PARENT, None, 3, "other", PARENT.replace("cd", "00")])
-def test_the_writers_value_stays_and_counts_if_it_is_valid(value: object) -> None:
+def test_a_traceparent_set_by_the_writer_is_kept_and_used_if_it_is_valid(value: object) -> None:
     metadata = json.dumps({"cloudevent": {"traceparent": value}}).encode()
     assert with_traceparent(metadata, PARENT) == metadata
     assert traceparent_in(metadata) == (PARENT if value == PARENT else "")

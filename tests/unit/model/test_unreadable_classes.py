@@ -43,7 +43,7 @@ def problems(cls: type) -> str:
 
 
 @pytest.mark.parametrize("cls", [Taxed, Invoice])
-def test_a_default_that_takes_the_object_is_named_with_the_other_problems(cls: type) -> None:
+def test_an_attrs_default_with_takes_self_is_reported_as_a_problem(cls: type) -> None:
     assert "set it in __attrs_post_init__" in problems(cls)
     with pytest.raises(pyesdb.InvalidEvent, match="takes_self"):
         decode_as(b"{}", cls, "the data")
@@ -67,7 +67,7 @@ def test_an_annotation_that_only_type_checkers_know_is_reported() -> None:
 
 
 @lazy_annotations
-def test_a_reset_hook_may_have_such_an_annotation() -> None:
+def test_a_reset_hook_may_have_an_annotation_that_only_type_checkers_resolve() -> None:
     projection: Any = Projection("totals")
 
     @projection.reset

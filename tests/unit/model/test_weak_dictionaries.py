@@ -11,7 +11,7 @@ class Value:
     """Something that can have a weak reference."""
 
 
-def test_values_may_be_added_and_dropped_between_any_two_lines() -> None:
+def test_iteration_is_safe_while_another_thread_adds_and_drops_values() -> None:
     """A trace function stands in for the other thread."""
     kept, dropped = [Value(), Value()], [Value() for _ in range(3)]
     weak = WeakValueDictionary(enumerate([*kept, *dropped]))

@@ -126,7 +126,9 @@ def test_an_exception_in_a_task_ends_the_schedule() -> None:
         every(0.0, duty, stop=threading.Event())
 
 
-def test_another_history_under_the_same_id_is_left_alone(two: Any, tmp_path: Path) -> None:
+def test_backups_of_another_store_with_the_same_id_are_not_rotated_out(
+    two: Any, tmp_path: Path
+) -> None:
     """A second database with the same directory; a store that was removed and made anew."""
     target = tmp_path / "backups"
     back_up(two, target, keep=1)

@@ -320,7 +320,9 @@ def test_a_catalog_of_another_database_contributes_no_settings(tmp_path: Path) -
         assert len(db.store("orders").read("s").to_list()) == 9
 
 
-def test_the_settings_in_a_file_win_over_the_remains_of_the_catalog(data_dir: Path) -> None:
+def test_a_rebuild_prefers_the_settings_in_a_store_file_to_the_damaged_catalog(
+    data_dir: Path,
+) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         db.save_template("small", max_events=50, max_streams=7)
         db.create_store("a", max_count=2, timeout=7, max_age=60, template="small")

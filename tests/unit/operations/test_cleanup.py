@@ -75,7 +75,9 @@ def test_a_store_must_meet_all_conditions(aged: Any) -> None:
     assert ids(clean_up(aged, kept, now=aged.now, dry_run=True)) == ["empty"]
 
 
-def test_a_store_written_to_meanwhile_stays(aged: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_store_that_is_written_during_the_cleanup_is_not_removed(
+    aged: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A write between the look and the freeze: the second look sees it."""
     looked = module.last_write_time
 
@@ -165,7 +167,7 @@ def test_now_must_have_a_time_zone(aged: Any) -> None:
 @pytest.mark.parametrize("listed", ["running", "frozen"])
 @pytest.mark.parametrize("status", ["running", "frozen"])
 @pytest.mark.parametrize("fails", [False, True])
-def test_a_store_that_stays_keeps_its_latest_status(
+def test_a_store_that_is_not_removed_keeps_its_latest_status(
     aged: Any, monkeypatch: pytest.MonkeyPatch, listed: str, status: str, fails: bool
 ) -> None:
     written_at = module.last_write_time

@@ -61,7 +61,7 @@ def test_a_healthy_database_has_no_finding_and_is_unchanged(data: Path) -> None:
 
 
 @pytest.mark.parametrize("has_joined", [False, True])
-def test_a_cluster_node_keeps_its_logs_and_passes(tmp_path: Path, has_joined: bool) -> None:
+def test_doctor_accepts_the_log_folder_of_a_cluster_node(tmp_path: Path, has_joined: bool) -> None:
     base = tmp_path / "node"
     (base / "log").mkdir(parents=True)
     base.chmod(0o700)
@@ -76,7 +76,7 @@ def test_a_cluster_node_keeps_its_logs_and_passes(tmp_path: Path, has_joined: bo
         assert found(base)[0] == "hint database: these files do not belong to pyesdb: notes"
 
 
-def test_a_folder_named_log_is_foreign_outside_a_cluster(data: Path) -> None:
+def test_doctor_reports_a_log_folder_outside_a_cluster(data: Path) -> None:
     (data / "log").mkdir()
     assert found(data) == ["hint database: these files do not belong to pyesdb: log"]
 
@@ -93,7 +93,7 @@ def test_the_folders_of_a_key_change_belong_to_the_database(data: Path, tmp_path
                 db.backup_store("acme", data / own / "x")
 
 
-def test_folders_that_do_not_exist_yet_are_no_finding(data: Path) -> None:
+def test_missing_optional_folders_are_not_reported(data: Path) -> None:
     for name in ("trash", "drafts"):
         shutil.rmtree(data / name)
     assert found(data) == []

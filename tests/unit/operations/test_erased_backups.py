@@ -41,9 +41,7 @@ def rounds(db: Any, folder: Path, count: int, keep: int = 2) -> list[int]:
     return left
 
 
-def test_backups_of_an_erased_store_are_deleted_at_the_pace_of_rotation(
-    shop: Any, folder: Path
-) -> None:
+def test_backups_of_an_erased_store_are_deleted_one_per_round(shop: Any, folder: Path) -> None:
     rounds(shop, folder, 3, keep=3)
     shop.remove_store("acme", purge=True)
     assert rounds(shop, folder, 1, keep=3) == [2]
@@ -52,7 +50,7 @@ def test_backups_of_an_erased_store_are_deleted_at_the_pace_of_rotation(
     assert not (folder / "acme").exists()
 
 
-def test_a_restore_of_everything_names_the_file_that_it_leaves_out(
+def test_a_restore_of_all_stores_names_the_erased_store_that_it_skips(
     shop: Any, folder: Path, tmp_path: Path
 ) -> None:
     rounds(shop, folder, 1)
@@ -65,7 +63,7 @@ def test_a_restore_of_everything_names_the_file_that_it_leaves_out(
     assert run_here(*remedy, *new).out.startswith("acme is running: 1 event")
 
 
-def test_the_original_database_omits_erased_stores_before_the_next_round(
+def test_a_restore_into_the_original_database_omits_stores_erased_since_the_last_round(
     shop: Any, folder: Path, data_dir: Path
 ) -> None:
     rounds(shop, folder, 1)
@@ -82,7 +80,7 @@ def test_a_store_in_the_trash_keeps_its_backups(shop: Any, folder: Path) -> None
     assert "acme" in newest_backups(folder)
 
 
-def test_a_store_whose_time_in_the_trash_is_over_keeps_its_backups(shop: Any, folder: Path) -> None:
+def test_a_store_that_expires_from_the_trash_keeps_its_backups(shop: Any, folder: Path) -> None:
     shop.update_store("acme", trash_keep=0)
     rounds(shop, folder, 1)
     shop.remove_store("acme")
@@ -92,7 +90,7 @@ def test_a_store_whose_time_in_the_trash_is_over_keeps_its_backups(shop: Any, fo
 
 
 @pytest.mark.parametrize("is_created_again", [False, True])
-def test_a_purge_from_the_trash_marks_the_backups(
+def test_a_purge_from_the_trash_marks_the_backups_for_deletion(
     shop: Any, folder: Path, is_created_again: bool
 ) -> None:
     rounds(shop, folder, 1)
@@ -103,7 +101,7 @@ def test_a_purge_from_the_trash_marks_the_backups(
     assert rounds(shop, folder, 2) == [1, 0]
 
 
-def test_a_purge_by_an_earlier_release_marks_the_backups(
+def test_a_purge_by_an_earlier_release_marks_the_backups_for_deletion(
     shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -165,7 +163,7 @@ def test_backups_under_a_previous_id_are_deleted_too(shop: Any, folder: Path) ->
     assert rounds(shop, folder, 2) == [1, 0]
 
 
-def test_older_backups_of_another_database_stay_and_are_left_out(
+def test_backups_from_another_database_are_kept_but_not_restored_after_an_erasure(
     shop: Any, folder: Path, tmp_path: Path
 ) -> None:
     rounds(shop, folder, 1)
@@ -179,7 +177,7 @@ def test_older_backups_of_another_database_stay_and_are_left_out(
     assert "acme" not in newest_backups(folder)
 
 
-def test_backups_stay_while_a_store_restored_from_them_has_none(
+def test_backups_of_an_erased_store_stay_until_the_store_restored_from_them_has_its_own(
     shop: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_: object, **__: object) -> None:
@@ -193,7 +191,7 @@ def test_backups_stay_while_a_store_restored_from_them_has_none(
     assert len(backups_in(folder, "acme")) == 1
 
 
-def test_a_damaged_mark_still_counts(shop: Any, folder: Path) -> None:
+def test_a_damaged_erasure_marker_is_still_respected(shop: Any, folder: Path) -> None:
     rounds(shop, folder, 1)
     shop.remove_store("acme", purge=True)
     rounds(shop, folder, 1)
@@ -203,7 +201,9 @@ def test_a_damaged_mark_still_counts(shop: Any, folder: Path) -> None:
     assert rounds(shop, folder, 2) == [1, 0]
 
 
-def test_a_server_counts_a_round_for_each_interval(clock: Clock, shop: Any, folder: Path) -> None:
+def test_a_server_deletes_one_backup_of_an_erased_store_per_interval(
+    clock: Clock, shop: Any, folder: Path
+) -> None:
     def check() -> int:
         BackupSchedule(shop, folder, every_s=3600, keep=2).back_up_due()  # as after a restart
         return len(backups_in(folder, "acme"))

@@ -16,7 +16,9 @@ from tests.support.earlier_catalogs import catalogs_beginning_after
 
 
 @pytest.mark.parametrize("store_id", ["default", "acme"])
-def test_the_same_steps_in_two_databases_make_two_histories(tmp_path: Path, store_id: str) -> None:
+def test_cursors_and_tokens_of_one_database_are_refused_by_another(
+    tmp_path: Path, store_id: str
+) -> None:
     with pyesdb.open(tmp_path / "one") as one, pyesdb.open(tmp_path / "two") as two:
         stores = [db.create_store(store_id, exist_ok=True) for db in (one, two)]
         results = [store.append("s", NewEvent("E")) for store in stores]
@@ -50,7 +52,7 @@ def test_incarnations_stay_exact_in_json_after_many_rebuilds(
 
 @pytest.mark.parametrize("store_id", ["default", "acme"])
 @catalogs_beginning_after(0)
-def test_a_restore_between_catalogs_of_earlier_releases_makes_a_new_history(
+def test_a_store_restored_between_databases_of_earlier_releases_gets_a_new_history(
     tmp_path: Path, store_id: str
 ) -> None:
     """Both begin at position 1. A default store is created after the unused one is removed."""
@@ -65,7 +67,9 @@ def test_a_restore_between_catalogs_of_earlier_releases_makes_a_new_history(
             restored.follow(after=next(source.read("s")).cursor)
 
 
-def test_a_cursor_past_the_end_is_refused_and_a_position_is_not(tmp_path: Path) -> None:
+def test_following_past_the_end_is_refused_for_a_cursor_but_not_for_a_position(
+    tmp_path: Path,
+) -> None:
     with pyesdb.open(tmp_path) as db:
         store = db.store()
         store.append("s", NewEvent("E"))

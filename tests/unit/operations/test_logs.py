@@ -62,7 +62,7 @@ def new_worker(model: Path, failing: str = "") -> Worker:
 
 
 @pytest.mark.parametrize("count", [2, pytest.param(20, marks=pytest.mark.slow)])
-def test_work_on_all_stores_gets_one_line(
+def test_work_on_many_stores_is_logged_as_one_line(
     site: Site, take: Take, tmp_path: Path, count: int
 ) -> None:
     ids = [f"t-{number}" for number in range(count)]
@@ -95,7 +95,9 @@ def test_work_on_all_stores_gets_one_line(
     check(take(), "store", "Erased the expired files", stores=count)
 
 
-def test_later_bases_are_summed_up(site: Site, take: Take, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_later_base_backups_are_logged_as_one_summary(
+    site: Site, take: Take, monkeypatch: pytest.MonkeyPatch
+) -> None:
     site.shipper.ship()
     take()
     site.write("a", PERSONAL)
@@ -111,7 +113,7 @@ def test_later_bases_are_summed_up(site: Site, take: Take, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("step", [(bases, "_upload"), (PackWriter, "_save_receipt")])
-def test_a_base_that_the_bucket_lacks_is_not_logged(
+def test_a_base_backup_whose_upload_failed_is_not_logged(
     site: Site, take: Take, monkeypatch: pytest.MonkeyPatch, step: tuple[object, str]
 ) -> None:
     site.shipper.ship()
@@ -153,7 +155,9 @@ def test_only_a_finished_restore_is_logged(site: Site, take: Take, tmp_path: Pat
     assert take() == []
 
 
-def test_a_server_sums_up_its_downloads(site: Site, take: Take, tmp_path: Path) -> None:
+def test_a_server_logs_several_backup_downloads_as_one_summary(
+    site: Site, take: Take, tmp_path: Path
+) -> None:
     for store_id in "abc":
         site.write(store_id, PERSONAL, ship=False)
     with serving(site.db, open_to_all=True) as server, pyesdb.open(server.url()) as client:
@@ -218,7 +222,7 @@ def test_a_failed_rebuild_is_not_counted(site: Site, take: Take, tmp_path: Path)
     assert PERSONAL not in str(caught.value)
 
 
-def test_a_worker_logs_its_start_and_stop_but_no_stream(
+def test_a_worker_logs_its_start_and_stop_but_no_stream_name(
     site: Site, take: Take, caplog: pytest.LogCaptureFixture
 ) -> None:
     site.write("t-a", PERSONAL, ship=False)

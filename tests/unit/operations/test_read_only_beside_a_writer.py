@@ -96,7 +96,7 @@ def test_a_read_waits_while_the_log_has_only_its_header(
     assert log.stat().st_size == 0
 
 
-def test_a_backup_is_retried(
+def test_a_backup_is_retried_while_a_writer_opens_the_store(
     data_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(files, "_WRITER_S", 0.0)

@@ -10,7 +10,7 @@ from pyesdb.model.calls.administration import AddToken
 from pyesdb.operations import add_token
 
 
-def test_a_new_store_id_and_a_new_token_are_checked_first(data_dir: Path) -> None:
+def test_invalid_arguments_are_reported_before_the_read_only_error(data_dir: Path) -> None:
     pyesdb.open(data_dir, durability="os").close()
     with pyesdb.open(data_dir, read_only=True) as db:
         for store_id in ("Not Valid", "", "$x"):

@@ -104,7 +104,7 @@ def test_a_failed_scavenge_is_repeated_before_the_next_round(
 
 
 @pytest.mark.slow
-def test_serve_follows_the_setting(data_dir: Path, tmp_path: Path) -> None:
+def test_serve_scavenges_at_the_configured_interval(data_dir: Path, tmp_path: Path) -> None:
     settings = tmp_path / "pyesdb.toml"
     settings.write_text('scavenge_every = "0.1s"\n')
     command = [*COMMAND, "serve", "--port", "0", "--data", data_dir, "--config", settings]

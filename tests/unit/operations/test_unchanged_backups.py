@@ -36,14 +36,18 @@ def one_round(db: pyesdb.Database, folder: Path, keep: int = 2) -> BackedUp:
     return row
 
 
-def test_rounds_stay_in_order_while_the_clock_stands_still(shop: Any, tmp_path: Path) -> None:
+def test_backup_names_stay_in_order_when_the_clock_does_not_advance(
+    shop: Any, tmp_path: Path
+) -> None:
     with frozen_clock():
         paths = [one_round(shop, tmp_path, keep=1).info.path for _ in range(4)]
     assert paths == sorted(set(paths))
     assert backups_in(tmp_path / "backups", "a") == [Path(paths[-1])]
 
 
-def test_an_idle_store_always_has_a_backup(shop: Any, tmp_path: Path) -> None:
+def test_an_unchanged_store_keeps_a_current_backup_through_a_hard_link(
+    shop: Any, tmp_path: Path
+) -> None:
     first = one_round(shop, tmp_path, keep=1)
     inode = Path(first.info.path).stat().st_ino
     rows = [one_round(shop, tmp_path, keep=1) for _ in range(2)]
@@ -55,7 +59,7 @@ def test_an_idle_store_always_has_a_backup(shop: Any, tmp_path: Path) -> None:
     assert shop.restore_backup(path, as_="b").read("ada").first().json() == "Ada Lovelace"
 
 
-def test_every_kind_of_change_is_copied(shop: Any, tmp_path: Path) -> None:
+def test_every_kind_of_change_causes_a_new_backup(shop: Any, tmp_path: Path) -> None:
     store = shop.store("a")
     one_round(shop, tmp_path)
     for change in (
@@ -70,7 +74,9 @@ def test_every_kind_of_change_is_copied(shop: Any, tmp_path: Path) -> None:
         assert [one_round(shop, tmp_path).unchanged for _ in range(2)] == [False, True]
 
 
-def test_an_erasure_does_not_survive_in_an_idle_store(shop: Any, tmp_path: Path) -> None:
+def test_erased_data_leaves_the_backups_of_an_idle_store_by_rotation(
+    shop: Any, tmp_path: Path
+) -> None:
     def copies() -> int:
         paths = backups_in(tmp_path / "backups", "a")
         return sum(b"Lovelace" in path.read_bytes() for path in paths)
@@ -84,7 +90,7 @@ def test_an_erasure_does_not_survive_in_an_idle_store(shop: Any, tmp_path: Path)
     assert copies() == 0
 
 
-def test_a_damaged_backup_is_not_linked(shop: Any, tmp_path: Path) -> None:
+def test_a_damaged_backup_is_not_reused_for_an_unchanged_store(shop: Any, tmp_path: Path) -> None:
     path = Path(one_round(shop, tmp_path).info.path)
     path.write_bytes(path.read_bytes().replace(b"Lovelace", b"Lovelacy"))
     assert not one_round(shop, tmp_path).unchanged
@@ -102,7 +108,9 @@ def test_without_hard_links_the_store_is_copied(
 
 
 @pytest.mark.slow
-def test_another_history_of_the_same_length_is_copied(shop: Any, tmp_path: Path, data_dir: Path):
+def test_a_store_with_another_history_of_the_same_length_is_backed_up_again(
+    shop: Any, tmp_path: Path, data_dir: Path
+):
     shop.close()
     shutil.copytree(data_dir, tmp_path / "snapshot")
     for place in data_dir, tmp_path / "snapshot":
@@ -112,7 +120,7 @@ def test_another_history_of_the_same_length_is_copied(shop: Any, tmp_path: Path,
 
 
 @pytest.mark.slow
-def test_the_command_skips_through_a_server(shop: Any, tmp_path: Path) -> None:
+def test_the_command_skips_unchanged_stores_through_a_server(shop: Any, tmp_path: Path) -> None:
     with serving(shop, open_to_all=True) as server:
         words = "store", "backup", "--all", "--dir", str(tmp_path / "b"), "--url", server.url()
         assert "unchanged" not in run_here(*words).out

@@ -41,7 +41,7 @@ def inserting(kit: Kit, calls: list[list[int]], check: Callable[[list[Any]], Non
     return projection
 
 
-def test_a_list_has_the_events_of_a_transaction(kit: Kit) -> None:
+def test_a_batch_handler_gets_the_events_of_one_transaction(kit: Kit) -> None:
     calls: list[list[int]] = []
     projection = inserting(kit, calls, lambda _: None)
     for stream in "abcdef":
@@ -53,7 +53,9 @@ def test_a_list_has_the_events_of_a_transaction(kit: Kit) -> None:
 
 
 @pytest.mark.slow
-def test_the_manuals_copy_works_for_many_calls_in_one_transaction(postgres: Server) -> None:
+def test_the_copy_example_of_the_manual_works_with_several_batches_in_one_transaction(
+    postgres: Server,
+) -> None:
     import psycopg
 
     page = (ROOT / "docs/howto/projections.md").read_text("utf-8")
@@ -71,7 +73,7 @@ def test_the_manuals_copy_works_for_many_calls_in_one_transaction(postgres: Serv
                 assert connection.execute("TABLE delay_totals").fetchall() == [("a", 11111)]
 
 
-def test_a_failed_list_names_its_bad_event(kit: Kit) -> None:
+def test_the_error_of_a_failed_batch_names_the_event_that_caused_it(kit: Kit) -> None:
     for stream in "abac":  # the database refuses the second row of a
         kit.append(stream, 1, type="B")
     with pytest.raises(HandlerFailed) as raised:
@@ -79,7 +81,7 @@ def test_a_failed_list_names_its_bad_event(kit: Kit) -> None:
     assert (raised.value.position, kit.totals(), kit.checkpoint()) == (3, {}, [0])
 
 
-def test_the_changes_of_a_failed_list_are_undone_before_it_is_repeated(kit: Kit) -> None:
+def test_a_failed_batch_is_rolled_back_before_it_is_retried(kit: Kit) -> None:
     def only_one(events: list[Any]) -> None:
         [_] = events
 
@@ -109,7 +111,7 @@ def test_all_handlers_of_a_worker_get_their_events_in_order(tmp_path: Path) -> N
     assert calls == [[1, 3], 4, 5, [6]]
 
 
-def test_a_list_handler_must_not_end_the_transaction(lite: Kit) -> None:
+def test_a_batch_handler_must_not_end_the_transaction(lite: Kit) -> None:
     projection = lite.projection()
     projection.on_batch("B")(lambda tx, _: tx.commit())
     lite.append("a", 1, 2, type="B")

@@ -60,7 +60,7 @@ def test_setup_runs_in_each_read_model(workers: Workers) -> None:
 
 
 @on(*POSTGRES)
-def test_a_workers_setup_yields_to_a_long_transaction(
+def test_the_setup_of_a_worker_is_postponed_during_a_long_transaction(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kit, calls = workers.kit, list[int]()
@@ -81,7 +81,7 @@ def test_a_workers_setup_yields_to_a_long_transaction(
 
 @on("psycopg", "async-psycopg-pool", "alchemy-postgres")
 @pytest.mark.parametrize("call", ["catch_up", "rebuild"])
-def test_a_projectors_setup_yields_to_a_long_transaction(
+def test_the_setup_of_a_projector_is_postponed_during_a_long_transaction(
     workers: Workers, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     kit, calls = workers.kit, list[int]()
@@ -97,7 +97,7 @@ def test_a_projectors_setup_yields_to_a_long_transaction(
 
 
 @on(*POSTGRES)
-def test_a_blocked_handler_leaves_the_shared_transaction(
+def test_a_store_with_a_blocked_handler_is_moved_out_of_the_shared_transaction(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     worker, kit = workers.new(), workers.kit

@@ -39,7 +39,7 @@ async def stray_async(tx: Any, event: Any) -> Any:
     yield tx, event
 
 
-def test_a_resuming_copy_runs_setup_only_without_a_checkpoint(tmp_path: Path) -> None:
+def test_a_resuming_projection_runs_setup_only_without_a_checkpoint(tmp_path: Path) -> None:
     projection, setups, counts = Projection("p"), list[object](), list[int]()
     projection.on("E")(nothing)
     projection.setup(lambda tx: setups.append(tx))  # noqa: PLW0108
@@ -115,7 +115,7 @@ def test_a_projection_without_a_handler_is_refused(lite: Kit) -> None:
     assert not lite.file.exists()
 
 
-def test_a_rebuild_needs_a_reset(lite: Kit) -> None:
+def test_a_rebuild_needs_a_reset_hook(lite: Kit) -> None:
     made = Projection("p")
     made.on("A")(nothing)
     with pytest.raises(pyesdb.RequestError, match="reset"):
@@ -327,7 +327,7 @@ def test_a_projector_waits_for_another_writer_of_the_database(lite: Kit) -> None
     assert lite.totals() == {"a": (3, 2)}
 
 
-def test_plain_and_asynchronous_functions_are_not_mixed_up(lite: Kit) -> None:
+def test_a_sync_handler_on_an_async_target_and_the_reverse_are_refused(lite: Kit) -> None:
     lite.append("a", 1)
 
     async def tried() -> None:
@@ -617,7 +617,7 @@ def test_locks_of_one_process_exclude_each_other(tmp_path: Path) -> None:
     assert os.path.exists(file + locks.SUFFIX)
 
 
-def test_a_forked_child_holds_nothing_and_frees_nothing(tmp_path: Path) -> None:
+def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(tmp_path: Path) -> None:
     file = str(tmp_path / "x.db")
     code = (
         "import os, sys; from pyesdb.projections import locks\n"
@@ -634,7 +634,7 @@ def test_a_forked_child_holds_nothing_and_frees_nothing(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", code, file], check=True)
 
 
-def test_effects_happen_once_even_without_the_lock(
+def test_events_are_applied_once_even_if_the_lock_does_not_work(
     lite: Kit, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file of locks is gone, or lies where locks do nothing."""
@@ -654,7 +654,7 @@ def test_effects_happen_once_even_without_the_lock(
     assert lite.totals() == {"a": (3, 2)}
 
 
-def test_many_stores_run_into_one_file_at_once(lite: Kit) -> None:
+def test_many_stores_can_be_projected_into_one_file_concurrently(lite: Kit) -> None:
     """Writers of one SQLite file wait for each other; nobody meets a locked database."""
     made = lite.projection()
     stores = [lite.db.create_store(f"store-{n}") for n in range(5)]
@@ -671,7 +671,7 @@ def test_many_stores_run_into_one_file_at_once(lite: Kit) -> None:
     assert lite.totals() == {store.id: (190, 20) for store in stores}
 
 
-def test_select_none_means_the_types_with_handlers(lite: Kit) -> None:
+def test_the_default_selector_matches_the_types_that_have_handlers(lite: Kit) -> None:
     seen: list[str] = []
     made = Projection("p")
     made.on("A", "B")(lambda _, event: seen.append(event.type))
@@ -682,7 +682,7 @@ def test_select_none_means_the_types_with_handlers(lite: Kit) -> None:
     assert made.selector() == select.event_type("A", "B")
 
 
-def test_handlers_get_events_as_they_are_read(lite: Kit) -> None:
+def test_handlers_get_the_same_events_as_a_read(lite: Kit) -> None:
     seen: list[pyesdb.RecordedEvent] = []
     made = Projection("p", select.tags("x"))
     made.on("A")(lambda _, event: seen.append(event))

@@ -36,7 +36,9 @@ EVENTS = [NewEvent("Old"), NewEvent("Other"), NewEvent("New")]
 
 
 @pytest.mark.parametrize(("selector", "types"), [(None, [Issued]), (select.event_type(Issued), [])])
-def test_the_types_of_the_store_resolve_a_class(tmp_path: Path, selector: Any, types: Any) -> None:
+def test_an_event_class_is_resolved_with_the_types_of_the_store(
+    tmp_path: Path, selector: Any, types: Any
+) -> None:
     projection, other = Projection("p", selector), AsyncProjection("async", selector)
     seen, seen_async = noting(projection, *types), noting(other, *types)
 
@@ -54,7 +56,7 @@ def test_the_types_of_the_store_resolve_a_class(tmp_path: Path, selector: Any, t
     assert seen == seen_async == ["Old", "New"]
 
 
-def test_a_name_that_an_earlier_release_has_skipped_is_a_gap(
+def test_a_type_name_that_an_earlier_release_has_skipped_raises_projection_gap(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = Projection("p"), Projection("p", version=1)

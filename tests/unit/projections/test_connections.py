@@ -113,7 +113,7 @@ def test_any_row_factory_works(tmp_path: Path, request: pytest.FixtureRequest) -
     kit.close()
 
 
-def test_reading_the_status_keeps_the_commit_guard(
+def test_a_handler_still_cannot_commit_after_the_status_was_read(
     tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     """Behind it a handler's commit was let through."""

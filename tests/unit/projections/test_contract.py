@@ -109,7 +109,7 @@ def test_a_default_handler_gets_all_other_events(kit: Kit) -> None:
     assert kit.totals() == {"a": (2001, 1)}
 
 
-def test_a_failing_handler_keeps_nothing_of_its_transaction(kit: Kit) -> None:
+def test_a_failing_handler_rolls_back_its_whole_transaction(kit: Kit) -> None:
     counting = kit.projection(batch=4)
     counting.on("Broken")(kit.handler(WRONG, lambda _: {}))
     kit.append("a", 1, 2, 3, 4)
@@ -243,7 +243,7 @@ def test_the_callers_connection_is_reusable_after_any_outcome(kit: Kit) -> None:
     assert kit.totals() == {"a": (3, 2)}
 
 
-def test_another_name_is_another_projection(kit: Kit) -> None:
+def test_projections_with_different_names_have_separate_checkpoints(kit: Kit) -> None:
     kit.append("a", 1)
     counting = kit.projection("one")
     with kit.running(counting.projector(kit.store, kit.target)) as future:
@@ -253,7 +253,7 @@ def test_another_name_is_another_projection(kit: Kit) -> None:
     assert kit.checkpoint() == [1, 1]
 
 
-def test_a_projector_that_was_taken_over_changes_nothing_more(kit: Kit) -> None:
+def test_a_projector_stops_writing_after_another_has_taken_over(kit: Kit) -> None:
     """What stands between two projectors and double effects when their lock fails."""
     counting = kit.projection()
     kit.append("a", 1)
@@ -280,7 +280,7 @@ def test_a_checkpoint_moved_by_others_is_noticed(kit: Kit) -> None:
     assert kit.totals() == {"a": (1, 1)}
 
 
-def test_status_reports_and_changes_nothing(kit: Kit) -> None:
+def test_status_reports_the_progress_without_changing_anything(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1, 2, 3)
     status = kit.status(counting)
@@ -295,7 +295,7 @@ def test_status_reports_and_changes_nothing(kit: Kit) -> None:
     assert status.owner.startswith("pid ")
 
 
-def test_a_recreated_store_is_another_history(kit: Kit) -> None:
+def test_a_recreated_store_raises_history_changed(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1, 2)
     kit.catch_up(counting)
@@ -312,7 +312,7 @@ def test_a_recreated_store_is_another_history(kit: Kit) -> None:
     assert kit.catch_up(counting).position == 4
 
 
-def test_a_recovered_store_is_the_same_history(kit: Kit) -> None:
+def test_a_projection_continues_after_its_store_is_recovered(kit: Kit) -> None:
     counting = kit.projection()
     kit.append("a", 1, 2)
     kit.catch_up(counting)

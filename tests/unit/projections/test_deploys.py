@@ -49,7 +49,7 @@ def restore_released_table(kit: Kit) -> None:
         kit.change(f"ALTER TABLE pyesdb_checkpoint DROP COLUMN {column}")
 
 
-def test_a_lower_version_changes_nothing_until_it_rebuilds(kit: Kit) -> None:
+def test_a_lower_version_is_refused_until_it_rebuilds(kit: Kit) -> None:
     old, new = kit.projection(version=1), wider(kit, version=2)
     kit.append("a", 1)
     kit.catch_up(old)
@@ -88,7 +88,7 @@ def test_a_rebuild_with_a_higher_version_ends_a_running_projector(kit: Kit) -> N
     assert kit.totals() == {"a": (13, 3)}
 
 
-def test_a_new_store_inherits_the_release_of_a_shared_read_model(lite: Kit) -> None:
+def test_a_new_store_inherits_the_projection_version_of_a_shared_read_model(lite: Kit) -> None:
     lite.catch_up(wider(lite, version=2))
     lite.store = lite.db.create_store("later")
     lite.append("a", 1, type="Added")
@@ -108,7 +108,7 @@ def test_the_checkpoint_of_a_removed_store_hides_no_gap_in_a_new_store(kit: Kit)
     assert gap_of(kit, new) == 1
 
 
-def test_a_wider_projection_reports_the_event_that_it_has_missed(kit: Kit) -> None:
+def test_a_projection_with_a_wider_selector_reports_the_event_that_it_has_missed(kit: Kit) -> None:
     old, new = kit.projection(), wider(kit)
     for projection, event_type in (old, "Counted"), (new, "Added"), (old, "Other"), (new, "Added"):
         kit.append("a", 1, type=event_type)
@@ -130,7 +130,9 @@ def test_only_a_higher_version_checks_the_events_before_its_first_run(lite: Kit)
 
 
 @pytest.mark.parametrize("version", [0, 1])
-def test_a_gap_advises_a_higher_version_only_if_there_is_none(lite: Kit, version: int) -> None:
+def test_the_gap_error_suggests_a_version_only_if_the_projection_has_none(
+    lite: Kit, version: int
+) -> None:
     lite.catch_up(wider(lite))
     lite.append("a", 1, type="Added")
     lite.catch_up(lite.projection())
@@ -155,7 +157,7 @@ def test_a_narrower_selector_leaves_a_gap_only_if_it_skips_an_event(lite: Kit, n
     assert gap_of(lite, new) == 3
 
 
-def test_the_order_of_a_selectors_alternatives_hides_no_gap(lite: Kit) -> None:
+def test_a_gap_is_found_regardless_of_the_order_of_a_selectors_alternatives(lite: Kit) -> None:
     a, b = select.stream("a"), select.tags("b")
     lite.catch_up(lite.projection(select=a | b))
     lite.append("a", 1)
@@ -163,7 +165,7 @@ def test_the_order_of_a_selectors_alternatives_hides_no_gap(lite: Kit) -> None:
     assert gap_of(lite, lite.projection(select=b | a)) == 1
 
 
-def test_a_third_release_hides_no_gap(lite: Kit) -> None:
+def test_a_gap_is_found_after_a_third_release_has_run(lite: Kit) -> None:
     widest = lite.projection()
     widest.on()(lambda *_: None)
     lite.catch_up(wider(lite))
@@ -176,7 +178,7 @@ def test_a_third_release_hides_no_gap(lite: Kit) -> None:
     assert gap_of(lite, widest) == 2
 
 
-def test_a_checkpoint_stores_a_limited_number_of_selections(lite: Kit) -> None:
+def test_a_checkpoint_stores_a_limited_number_of_past_selectors(lite: Kit) -> None:
     for number in range(SELECTIONS_MAX + 2):
         lite.catch_up(wider(lite, f"Type{number}"))
     [(text,)] = lite.rows("SELECT selections FROM pyesdb_checkpoint")
@@ -283,7 +285,7 @@ def test_forget_creates_no_file_and_interrupts_no_projector(
     ("rows", "cursor"),
     [("dict_row", "Cursor"), ("scalar_row", "RawCursor"), ("namedtuple_row", "ClientCursor")],
 )
-def test_a_pool_keeps_its_factories_and_its_connection(
+def test_a_pooled_connection_is_reused_and_keeps_its_row_and_cursor_factories(
     request: pytest.FixtureRequest, tmp_path: Path, kind: str, rows: str, cursor: str
 ) -> None:
     with closing(kit_of(kind, tmp_path, request)) as kit:

@@ -197,7 +197,7 @@ def engine_of(kit: Kit, way: str) -> Any:
 
 @pytest.mark.parametrize("way", ["BEGIN", "BEGIN IMMEDIATE", "autocommit"])
 @pytest.mark.parametrize("plain", ["alchemy-sqlite"], indirect=True)
-def test_engines_with_a_custom_begin_wait_too(
+def test_engines_with_a_custom_begin_also_wait_for_locks(
     plain: Kit, caplog: pytest.LogCaptureFixture, way: str
 ) -> None:
     plain.target = engine_of(plain, way)

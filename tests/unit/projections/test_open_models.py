@@ -101,7 +101,7 @@ def test_the_least_recently_used_file_is_closed(
         (2**31, 1 << 40, 20_000),
     ],
 )
-def test_the_budget_follows_the_limits_of_the_process(
+def test_the_number_of_open_files_depends_on_the_limits_of_the_process(
     monkeypatch: pytest.MonkeyPatch, descriptors: int, memory: int, files: int
 ) -> None:
     monkeypatch.setattr(model_cache, "descriptor_limit", lambda: descriptors)
@@ -111,7 +111,9 @@ def test_the_budget_follows_the_limits_of_the_process(
 
 @on("sqlite", "async-sqlite")
 @pytest.mark.parametrize("how", ["replaced", "removed", "renamed"])
-def test_a_transaction_notices_another_file(workers: Workers, how: str) -> None:
+def test_a_transaction_detects_that_the_read_model_file_was_replaced(
+    workers: Workers, how: str
+) -> None:
     worker, file = workers.new(), workers.kit.file
     other = file.with_name("other.db")
     worker.start("a")
@@ -130,7 +132,7 @@ def test_a_transaction_notices_another_file(workers: Workers, how: str) -> None:
     assert how != "renamed" or total(other) == (3, 2)
 
 
-def test_a_worker_leaves_the_log_of_the_new_file_alone(workers: Workers) -> None:
+def test_closing_a_worker_does_not_delete_the_wal_of_a_recreated_file(workers: Workers) -> None:
     first, second, file = workers.new(), workers.new(), workers.kit.file
     first.start("a")
     second.finish(second.append("a", 1))
@@ -167,7 +169,7 @@ def test_an_engine_does_not_keep_writing_to_a_removed_file(workers: Workers) -> 
 
 
 @on(*SHARED)
-def test_dropped_tables_are_filled_again(workers: Workers) -> None:
+def test_dropped_tables_are_created_and_filled_again(workers: Workers) -> None:
     worker, kit = workers.new(), workers.kit
     worker.start("ab")
     worker.finish(worker.append("a", 1))
@@ -288,7 +290,7 @@ def test_a_removed_file_is_created_again_while_another_process_has_it_open(
     assert total(file) == (3, 2)
 
 
-def test_files_close_early_but_one_at_a_time(
+def test_idle_files_are_closed_early_one_at_a_time(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(model_cache, "IDLE_S", 3600.0)

@@ -32,7 +32,7 @@ def wider(kit: Kit, version: int = 0) -> Any:
 
 
 @on(*KINDS)
-def test_one_transaction_serves_all_stores_and_reads_none(workers: Workers) -> None:
+def test_one_transaction_serves_all_stores_without_reading_them(workers: Workers) -> None:
     worker = workers.new()
     worker.start("abc")
     for count in 1, 2:
@@ -111,7 +111,7 @@ def test_the_checkpoint_decides_which_events_are_handled(workers: Workers) -> No
     assert kit.totals() == {"a": (7, 3), "b": (3, 2)}
 
 
-def test_a_worker_with_nothing_to_do_leaves_the_checkpoint_to_its_owner(workers: Workers) -> None:
+def test_an_idle_worker_does_not_touch_the_checkpoint_of_another_worker(workers: Workers) -> None:
     first, second = workers.new(), workers.new()
     first.start("a")
     for _ in range(2):
@@ -148,7 +148,7 @@ def test_events_of_system_streams_are_not_handled(workers: Workers) -> None:
     assert seen == ["$events"]
 
 
-def test_a_transaction_ends_after_a_batch_or_a_number_of_stores(
+def test_a_transaction_is_limited_by_the_batch_size_and_the_number_of_stores(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     worker = workers.new(workers.kit.projection(batch=4))
@@ -164,7 +164,9 @@ def test_a_transaction_ends_after_a_batch_or_a_number_of_stores(
 
 
 @pytest.mark.parametrize("after", [0, None])
-def test_stores_take_turns_when_time_is_short(workers: Workers, after: int | None) -> None:
+def test_stores_are_served_round_robin_when_the_time_of_a_turn_is_short(
+    workers: Workers, after: int | None
+) -> None:
     worker = workers.new(workers.kit.projection(batch=2))
     worker.start("abc")
     worker.append("a", *[1] * 6)
@@ -205,7 +207,7 @@ def test_a_batch_is_repeated_without_the_store_whose_handler_fails(workers: Work
 
 
 @on(*POSTGRES)
-def test_after_an_error_that_names_no_store_each_store_has_its_own_transaction(
+def test_stores_get_separate_transactions_after_an_error_that_names_no_store(
     workers: Workers,
 ) -> None:
     worker, kit = workers.new(), workers.kit
@@ -220,7 +222,7 @@ class Deadlock(Exception):
     sqlstate = "40P01"
 
 
-def test_after_a_deadlock_stores_stay_separate_for_a_while(
+def test_stores_get_separate_transactions_for_a_while_after_a_deadlock(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     errors = [Deadlock(), Deadlock()]
@@ -261,7 +263,7 @@ def test_a_checkpoint_that_changes_during_the_transaction_is_not_advanced(
     assert workers.kit.totals() == {"a": (1, 1)}
 
 
-def test_a_failure_of_into_or_of_a_store_concerns_only_that_store(workers: Workers) -> None:
+def test_an_error_of_one_store_or_its_target_affects_no_other_store(workers: Workers) -> None:
     targets = dict.fromkeys("abc", workers.kit.target)
     worker = workers.new(into=targets.__getitem__)
     worker.start("abc")
@@ -286,7 +288,7 @@ def test_a_closed_database_ends_the_worker(workers: Workers) -> None:
 
 
 @on("sqlite", "async-sqlite", "async-alchemy-sqlite", "async-psycopg")
-def test_a_stray_cancellation_is_the_failure_of_its_store(workers: Workers) -> None:
+def test_a_cancelled_error_from_a_handler_fails_only_its_store(workers: Workers) -> None:
     def cancel(_: Any, event: Any) -> None:
         if event.store == "b":
             raise asyncio.CancelledError
@@ -327,7 +329,7 @@ def test_a_cancelled_turn_leaves_no_lock_and_no_partial_batch(workers: Workers) 
 
 
 @on(*SHARED)
-def test_a_projector_outside_the_worker_keeps_its_store(
+def test_a_worker_waits_for_a_store_that_another_projector_holds(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     worker, kit = workers.new(), workers.kit
@@ -406,7 +408,7 @@ def test_the_worker_continues_after_a_rebuild_and_after_forget(workers: Workers)
 
 
 @on("sqlite", "psycopg")
-def test_a_higher_version_ends_the_lower_one(workers: Workers) -> None:
+def test_a_worker_with_a_higher_version_supersedes_the_lower_version(workers: Workers) -> None:
     kit = workers.kit
     old, new = workers.new(kit.projection(version=1)), workers.new(kit.projection(version=2))
     old.start("ab")
@@ -419,7 +421,7 @@ def test_a_higher_version_ends_the_lower_one(workers: Workers) -> None:
 
 
 @on("sqlite", "async-psycopg-pool")
-def test_a_release_reports_the_event_that_another_has_skipped(workers: Workers) -> None:
+def test_a_worker_reports_an_event_that_another_release_has_skipped(workers: Workers) -> None:
     old, new = workers.new(), workers.new(wider(workers.kit))
     new.start("ab")
     old.finish(old.append("a", 1), old.append("b", 1, type="Added"))
@@ -485,7 +487,9 @@ def test_a_store_that_has_lost_events_is_refused_until_its_checkpoint_is_replace
     assert workers.kit.totals() == {"a": (4, 4)}
 
 
-def test_lost_events_are_remembered_if_the_turn_has_just_taken_over(workers: Workers) -> None:
+def test_history_changed_is_raised_again_after_a_worker_has_taken_over_the_checkpoint(
+    workers: Workers,
+) -> None:
     workers.new().start("a")
     workers.kit.change("UPDATE pyesdb_checkpoint SET position = 2")
     worker = workers.new(workers.kit.projection(version=1))
@@ -506,7 +510,7 @@ def test_an_outdated_handle_does_not_mark_a_checkpoint_as_lost(workers: Workers)
     worker.finish(worker.append("a", 1))
 
 
-def test_a_node_that_lacks_the_head_is_read_again_later(workers: Workers) -> None:
+def test_a_store_is_retried_later_if_its_node_lags_behind_the_head(workers: Workers) -> None:
     worker = workers.new()
     worker.start("a")
     worker.append("a", 1)
@@ -532,7 +536,7 @@ def test_a_locked_file_is_reported_although_a_turn_tries_only_one_store(
 
 
 @on("psycopg")
-def test_a_slow_store_has_its_own_turns_until_it_is_quick_again(workers: Workers) -> None:
+def test_a_slow_store_gets_separate_turns_until_it_is_fast_again(workers: Workers) -> None:
     worker = workers.new()
     worker.start("ab")
     changes = [worker.append(store_id, 1) for store_id in "ab"]

@@ -32,7 +32,7 @@ def restore_table_of_0_2_0(kit: Kit) -> None:
 # -- the version that built the rows
 
 
-def test_only_a_rebuild_raises_the_built_version(kit: Kit) -> None:
+def test_only_a_rebuild_increases_the_built_version(kit: Kit) -> None:
     old, new = kit.projection(version=1), kit.projection(version=2)
     assert kit.status(old).built is None
     kit.append("a", 1)
@@ -44,7 +44,7 @@ def test_only_a_rebuild_raises_the_built_version(kit: Kit) -> None:
 
 
 @on(*SHARED)
-def test_a_worker_builds_only_the_rows_of_new_stores(workers: Workers) -> None:
+def test_a_worker_sets_the_built_version_only_for_new_stores(workers: Workers) -> None:
     kit = workers.kit
     workers.new(kit.projection(version=1)).start("a")
     restore_table_of_0_2_0(kit)
@@ -57,7 +57,9 @@ def test_a_worker_builds_only_the_rows_of_new_stores(workers: Workers) -> None:
     assert rows == [(2, None), (2, 1), (2, 2)]
 
 
-def test_rows_that_0_2_0_has_rebuilt_with_a_lower_version_are_unknown(lite: Kit) -> None:
+def test_the_built_version_is_unknown_after_0_2_0_has_rebuilt_with_a_lower_version(
+    lite: Kit,
+) -> None:
     new = lite.projection(version=2)
     lite.catch_up(new)
     lite.change("UPDATE pyesdb_checkpoint SET version = 1")
@@ -85,7 +87,7 @@ def test_a_postgres_user_that_cannot_add_the_columns_runs_as_before(workers: Wor
 # -- skipped events
 
 
-def test_skipped_events_count_as_lag_and_are_waited_for(kit: Kit) -> None:
+def test_skipped_events_count_as_lag_and_block_wait_for(kit: Kit) -> None:
     old, new = kit.projection(version=1), wider(kit, 2)
     for event_type in "Counted", "Added", "Counted":
         kit.append("a", 1, type=event_type)
@@ -129,7 +131,7 @@ def test_a_reader_of_the_previous_release_accepts_the_rows_of_a_higher_version(l
 # -- failures
 
 
-def test_a_projectors_failure_is_known_until_the_checkpoint_moves(kit: Kit) -> None:
+def test_the_status_shows_the_failure_of_a_projector_until_the_checkpoint_moves(kit: Kit) -> None:
     broken = kit.projection()
     broken.on("Bad")(kit.handler(WRONG, lambda _: {}))
     kit.append("a", 1, type="Bad")
@@ -143,7 +145,9 @@ def test_a_projectors_failure_is_known_until_the_checkpoint_moves(kit: Kit) -> N
 
 
 @on(*SHARED)
-def test_a_workers_failure_is_known_until_the_checkpoint_moves(workers: Workers) -> None:
+def test_the_status_shows_the_failure_of_a_worker_until_the_checkpoint_moves(
+    workers: Workers,
+) -> None:
     kit, broken = workers.kit, {"s"}
 
     def fail(_: Any, event: Any) -> None:
@@ -161,7 +165,7 @@ def test_a_workers_failure_is_known_until_the_checkpoint_moves(workers: Workers)
     assert kit.rows("SELECT failure FROM pyesdb_checkpoint") == [(None,), (None,)]
 
 
-def test_a_failure_ends_when_0_2_0_moves_the_checkpoint(workers: Workers) -> None:
+def test_a_failure_is_cleared_when_0_2_0_moves_the_checkpoint(workers: Workers) -> None:
     worker, kit = workers.new(workers.calling(lambda *_: 1 / 0)), workers.kit
     worker.run(worker.append("s", 1))
     assert "ZeroDivisionError" in kit.status(kit.projection()).error
@@ -170,7 +174,9 @@ def test_a_failure_ends_when_0_2_0_moves_the_checkpoint(workers: Workers) -> Non
 
 
 @on("sqlite", "psycopg")
-def test_a_failed_setup_is_known_until_a_worker_has_started(workers: Workers) -> None:
+def test_the_status_shows_a_failed_setup_until_a_worker_starts_successfully(
+    workers: Workers,
+) -> None:
     kit, first = workers.kit, workers.new()
     first.finish(first.change("s"))
     broken = kit.projection()
@@ -208,7 +214,9 @@ def test_a_deploy_finds_and_rebuilds_the_outdated_stores(workers: Workers) -> No
 
 @on("sqlite", "async-psycopg", "alchemy-postgres")
 @pytest.mark.parametrize("found_by", ["worker", "projector"])
-def test_every_process_knows_that_a_store_had_lost_events(workers: Workers, found_by: str) -> None:
+def test_every_process_reports_that_a_store_has_lost_events(
+    workers: Workers, found_by: str
+) -> None:
     kit, projection, running = workers.kit, workers.kit.projection(), workers.new()
     running.finish(running.append("s", 1))
     kit.change("UPDATE pyesdb_checkpoint SET position = 3")

@@ -221,7 +221,7 @@ def test_other_files_may_be_attached(database: pyesdb.Database, tmp_path: Path) 
     target.close()
 
 
-def test_a_file_beside_the_stores_is_a_read_model(database: pyesdb.Database) -> None:
+def test_a_file_next_to_the_stores_is_accepted_as_a_read_model(database: pyesdb.Database) -> None:
     """Also one that other files of a database have as neighbours, and one called store.db."""
     folder = store_file(database).parents[2]
     (folder.parent / "other").mkdir()

@@ -16,7 +16,7 @@ from tests.support.replicated.nodes import replicate
 @pytest.mark.parametrize(
     ("is_replicated", "remedy"), [(False, "repair the disk"), (True, "most nodes can reach")]
 )
-def test_a_node_without_an_answer_does_not_blame_its_disk(
+def test_the_advice_for_an_unknown_outcome_blames_the_disk_only_outside_a_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, remedy: str, *, is_replicated: bool
 ) -> None:
     if is_replicated:

@@ -46,7 +46,7 @@ def test_a_complete_scavenge_reports_that_the_cluster_keeps_the_bytes(node: Any)
         assert (done.erased, done.kept_by_cluster) == (False, True)
 
 
-def test_a_client_corrects_a_node_of_an_earlier_release(
+def test_a_client_corrects_the_erased_flag_from_a_node_of_an_earlier_release(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     released = {"events": 1, "bytes": 0, "held_by": (), "erased": True}

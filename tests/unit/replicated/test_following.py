@@ -48,7 +48,7 @@ def test_an_error_of_one_store_does_not_end_the_thread(
     until(lambda: bool(raised) and "shop" in node.reconciler._unsettled)
 
 
-def test_a_call_that_meets_the_replacement_of_a_replica_may_be_repeated(
+def test_a_call_during_the_replacement_of_a_replica_gets_a_retryable_error(
     database: pyesdb.Database,
 ) -> None:
     database.create_store("shop").append("s", NewEvent("E"))
@@ -81,7 +81,7 @@ def test_an_interrupted_creation_still_creates_the_log(
     database.store("shop").append("s", NewEvent("E"))
 
 
-def test_a_busy_store_does_not_keep_erased_events_in_the_others(
+def test_a_busy_store_does_not_stop_the_cleaning_of_other_replicas(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stores = {name: database.create_store(name) for name in ("one", "two")}
@@ -124,7 +124,7 @@ def test_the_log_of_an_erased_store_is_deleted_once_it_has_a_leader(
     assert not list(node.layout.trash.iterdir())
 
 
-def test_a_purge_leaves_a_log_without_a_leader_to_the_upkeep(
+def test_a_purge_succeeds_although_the_log_cannot_be_deleted_yet(
     database: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     database.create_store("shop").append("s", NewEvent("E"))

@@ -53,7 +53,7 @@ def test_a_damaged_store_can_be_removed(data_dir: Path, monkeypatch: pytest.Monk
         assert not (data_dir / "stores" / "a").exists()
 
 
-def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
+def test_a_store_whose_log_has_failed_can_be_removed_recovered_and_read(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replicate(monkeypatch)
@@ -67,7 +67,7 @@ def test_a_store_that_takes_no_entries_can_be_removed_recovered_and_read(
 
 
 @pytest.mark.slow
-def test_a_series_of_creations_takes_no_barriers(
+def test_creating_several_plain_stores_needs_no_barriers(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replicate(monkeypatch)

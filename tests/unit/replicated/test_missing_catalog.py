@@ -11,7 +11,7 @@ from pyesdb.engine.node.replicas.catalog import mark_outdated
 from tests.support.replicated.nodes import replicate
 
 
-def test_other_files_in_its_folder_do_not_prevent_the_start(
+def test_a_node_starts_with_a_missing_catalog_file_although_other_files_remain(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replicate(monkeypatch)

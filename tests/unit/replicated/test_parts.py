@@ -81,7 +81,9 @@ def stream() -> SharedLog:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_each_period_gets_exactly_its_parts(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_period_gets_exactly_its_own_parts_of_the_shared_stream(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     random = Random(seed)
     monkeypatch.setattr(parts, "CACHED_BYTES", 1000)
     monkeypatch.setattr(part_sender, "PARTS_MAX", random.choice([1, 3, 1000]))
@@ -119,7 +121,7 @@ def test_each_period_gets_exactly_its_parts(seed: int, monkeypatch: pytest.Monke
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_the_files_of_each_store_end_equal(tmp_path: Path, seed: int) -> None:
+def test_the_replicas_of_each_store_end_with_equal_files(tmp_path: Path, seed: int) -> None:
     random, stream = Random(seed), SharedLog(seed, lambda: START, FAULTS[seed])
     nodes = [SimulatedCarrier(stream) for _ in range(3)]
 
@@ -148,7 +150,7 @@ def test_the_files_of_each_store_end_equal(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.parametrize("error", [NotYetError(1.0), OSError()])
-def test_a_stuck_store_delays_no_other_and_keeps_no_entries(
+def test_a_stuck_store_delays_no_other_and_buffers_no_entries(
     stream: SharedLog, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     monkeypatch.setattr(parts, "CACHED_BYTES", 0)
@@ -168,7 +170,7 @@ def test_a_stuck_store_delays_no_other_and_keeps_no_entries(
     assert stuck.file == history(stream, stuck.period)
 
 
-def test_small_batches_share_a_message_and_a_large_one_travels_alone(stream: SharedLog) -> None:
+def test_small_batches_share_a_message_and_a_large_batch_gets_its_own(stream: SharedLog) -> None:
     node = SimulatedCarrier(stream)
     for number, size in enumerate([1, 1, 1, part_sender.MESSAGE_BYTES, 1, 1]):
         Store(node, number).propose(bytes(size))
@@ -177,7 +179,7 @@ def test_small_batches_share_a_message_and_a_large_one_travels_alone(stream: Sha
 
 
 @pytest.mark.parametrize(("gather_s", "sizes"), [(0.02, [10, 10]), (0.0, [10, 1, 9])])
-def test_a_message_waits_for_the_callers_that_were_just_answered(
+def test_a_message_waits_briefly_for_the_next_batches_of_recent_callers(
     stream: SharedLog, monkeypatch: pytest.MonkeyPatch, gather_s: float, sizes: list[int]
 ) -> None:
     monkeypatch.setattr(part_sender, "GATHER_S", gather_s)
@@ -217,7 +219,7 @@ def test_a_batch_moves_to_the_next_period_in_the_same_stream(stream: SharedLog) 
     assert [entry.seq for entry in begun.file] == [6]
 
 
-def test_no_part_after_the_first_close_is_applied(stream: SharedLog) -> None:
+def test_no_part_is_applied_after_the_first_close_entry_of_its_period(stream: SharedLog) -> None:
     node, file, periods = SimulatedCarrier(stream), list[c.Entry](), [Period("m", 0)]
     source: Any = SimpleNamespace(
         record=lambda: LogRecord(1, tuple(periods), None),
@@ -252,7 +254,7 @@ def test_a_store_is_notified_of_outages_and_of_its_last_reminder(stream: SharedL
     assert store.notices == 4
 
 
-def test_a_store_starts_again_from_within_a_delivery(stream: SharedLog) -> None:
+def test_a_store_can_restart_its_log_during_a_delivery(stream: SharedLog) -> None:
     store = Store(SimulatedCarrier(stream))
     store.log.start(0, 0, lambda _: store.log.start(1, START, store.deliver))
     writer = Store(SimulatedCarrier(stream))
@@ -262,7 +264,7 @@ def test_a_store_starts_again_from_within_a_delivery(stream: SharedLog) -> None:
     assert store.file == writer.file[1:]
 
 
-def test_a_verdict_about_an_earlier_start_releases_no_log(stream: SharedLog) -> None:
+def test_a_confirmation_from_before_a_restart_does_not_release_the_log(stream: SharedLog) -> None:
     store = Store(SimulatedCarrier(stream))
     store.log.start(3, START, store.deliver)
     store.log.decide(Progress(), State.OPEN)

@@ -127,7 +127,7 @@ def check(cluster: SimulatedCluster, appends: list[Call]) -> None:
 )
 @pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
 @pytest.mark.timeout(600)
-def test_no_schedule_loses_or_forks_an_entry(
+def test_no_entry_is_lost_or_diverges_in_random_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int
 ) -> None:
     monkeypatch.setattr(sleeping, "WAITING_MAX", waiting)
@@ -141,7 +141,7 @@ def test_no_schedule_loses_or_forks_an_entry(
     assert periods > 2 * SCHEDULES
 
 
-def test_a_file_does_not_follow_a_period_whose_end_it_has_seen() -> None:
+def test_a_replica_does_not_follow_a_period_that_it_has_already_closed() -> None:
     """After a power cut, the catalog may still name that period as the open one."""
     period = Period("s", 3)
     older = LogRecord(periods=(period,), last=None)
@@ -183,7 +183,7 @@ def test_a_read_waits_for_a_period_that_its_node_has_not_heard_of(
     assert (reading.answer, stale) == (Done(), [])
 
 
-def test_a_period_does_not_end_before_the_call_that_began_it(
+def test_a_period_does_not_end_before_the_call_that_opened_it_is_stored(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sleeping, "EMPTY_S", 600.0)
@@ -203,7 +203,7 @@ def test_a_period_does_not_end_before_the_call_that_began_it(
     assert second.periods.records.of(STORE).last == 2
 
 
-def test_a_change_waits_for_the_next_round_if_there_are_many_logs(
+def test_the_upkeep_is_rate_limited_if_there_are_many_logs(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = cluster.nodes[0]
@@ -218,7 +218,7 @@ def test_a_change_waits_for_the_next_round_if_there_are_many_logs(
         assert node.sleeping._changed.is_set() == waits
 
 
-def test_a_stream_waits_a_limited_time_for_a_node_that_is_down(
+def test_deleting_a_stream_waits_a_limited_time_for_a_node_that_is_down(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.away = "c"
@@ -241,7 +241,7 @@ def test_a_stream_waits_a_limited_time_for_a_node_that_is_down(
         ({"a": (5, b"x"), "b": (5, b"y"), "d": (5, b"x")}, False, False),
     ],
 )
-def test_only_equal_replicas_on_its_own_nodes_replace_a_stream(
+def test_a_stream_is_deleted_only_if_the_hosts_of_its_store_have_equal_replicas(
     copies: dict[str, tuple[int, bytes]], of_all: bool, of_most: bool
 ) -> None:
     found = {
@@ -253,7 +253,7 @@ def test_only_equal_replicas_on_its_own_nodes_replace_a_stream(
 
 
 @pytest.mark.parametrize("wakes", [False, True])
-def test_the_chain_of_the_majority_replaces_the_chain_of_a_diverged_replica(
+def test_the_majority_corrects_a_hash_chain_that_a_diverged_replica_has_recorded(
     cluster: SimulatedCluster, wakes: bool
 ) -> None:
     first, second, third = cluster.nodes
@@ -287,7 +287,7 @@ def test_one_replica_does_not_change_a_recorded_chain() -> None:
     assert sleeping.correct_chains(record, "abc", {"a": other, "d": other}) == record
 
 
-def test_a_stream_is_not_recorded_after_its_time(cluster: SimulatedCluster) -> None:
+def test_a_stream_is_not_recorded_after_it_has_expired(cluster: SimulatedCluster) -> None:
     """Another node may have deleted it."""
     records, answers = cluster.nodes[0].periods.records, list[Any]()
     records.write(STORE, LogRecord(0, (Period("late", 0),), None), answers.append, until=1)
@@ -313,7 +313,7 @@ def test_a_node_follows_a_period_although_its_catalog_was_unreadable_at_first(
     assert (errors, second.entry) == ([], 1)
 
 
-def test_calls_past_the_end_of_a_sealed_store_are_refused(cluster: SimulatedCluster) -> None:
+def test_calls_to_a_sealed_sleeping_store_are_refused(cluster: SimulatedCluster) -> None:
     first, second, _ = cluster.nodes
     first.post(c.catalog_command(c.Seal, ("lab", STORE), 1, sealed=True, revision=1))
     cluster.fall_asleep()
@@ -330,7 +330,7 @@ def test_calls_past_the_end_of_a_sealed_store_are_refused(cluster: SimulatedClus
 
 
 @pytest.mark.parametrize("is_sealed", [False, True])
-def test_a_store_stays_awake_unless_it_is_sealed(
+def test_a_store_gets_a_new_period_after_a_rotation_unless_it_is_sealed(
     cluster: SimulatedCluster, is_sealed: bool
 ) -> None:
     """The replicas of a sealed store move to the trash, where they would miss a new period."""
@@ -346,7 +346,9 @@ def test_a_store_stays_awake_unless_it_is_sealed(
     assert len(cluster.streams) == (1 if is_sealed else 2)
 
 
-def test_a_copy_under_another_identity_has_no_end(cluster: SimulatedCluster) -> None:
+def test_a_copy_with_another_identity_ignores_the_close_entry_of_its_source(
+    cluster: SimulatedCluster,
+) -> None:
     """An earlier release restores a backup of machine version 2, and keeps the rows of `Close`."""
     node = cluster.nodes[0]
     node.post(append(1))

@@ -65,7 +65,7 @@ def without_leader(cluster: Cluster, since: float | None = None) -> None:
 # -- batches
 
 
-def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> None:
+def test_calls_from_one_event_loop_iteration_share_a_batch(cluster: Cluster) -> None:
     queue = cluster.members[0].proposer
 
     async def serve() -> None:
@@ -79,7 +79,9 @@ def test_the_calls_of_one_turn_of_a_server_share_a_batch(cluster: Cluster) -> No
     assert [len(flight.calls) for flight in queue._in_flight.batches] == [5, 3]
 
 
-def test_a_call_in_flight_ends_when_the_replica_is_found_too_old(cluster: Cluster) -> None:
+def test_a_call_in_flight_gets_an_unknown_outcome_when_its_replica_falls_behind_the_log(
+    cluster: Cluster,
+) -> None:
     queue, call = cluster.members[0].proposer, RemoteCall(appending(1), lambda _: None)
     queue.post(call)
     cluster.log.status = LogStatus(State.BEHIND)
@@ -87,7 +89,7 @@ def test_a_call_in_flight_ends_when_the_replica_is_found_too_old(cluster: Cluste
     assert isinstance(call.error, OutcomeUnknown)
 
 
-def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster) -> None:
+def test_two_batches_are_in_flight_and_the_remaining_calls_share_the_next(cluster: Cluster) -> None:
     member = cluster.members[0]
     calls = [member.post(appending(number)) for number in range(1, 31)]
     assert len(member.proposer._in_flight.batches) == proposer.BATCHES_MAX == 2
@@ -97,7 +99,7 @@ def test_two_batches_are_in_flight_and_the_rest_shares_the_next(cluster: Cluster
 
 
 @pytest.mark.parametrize(("again", "sizes"), [(14, [1, 7, 6]), (4, [1, 3])])
-def test_a_second_batch_waits_for_half_of_the_callers_or_for_the_first(
+def test_a_second_batch_waits_for_half_of_the_callers_or_for_the_first_batch(
     cluster: Cluster, again: int, sizes: list[int]
 ) -> None:
     member = cluster.members[0]
@@ -111,7 +113,7 @@ def test_a_second_batch_waits_for_half_of_the_callers_or_for_the_first(
 
 
 @pytest.mark.parametrize(("again", "sizes"), [(20, [18, 2]), (4, [4])])
-def test_a_batch_waits_briefly_for_many_callers_and_travels_alone(
+def test_a_batch_waits_briefly_to_collect_the_calls_of_many_callers(
     cluster: Cluster, again: int, sizes: list[int]
 ) -> None:
     member = cluster.members[0]
@@ -124,7 +126,9 @@ def test_a_batch_waits_briefly_for_many_callers_and_travels_alone(
     assert all(isinstance(call.answer, Appended) for call in calls)
 
 
-def test_a_batch_has_half_a_megabyte_and_a_larger_command_travels_alone(cluster: Cluster) -> None:
+def test_a_batch_is_limited_to_half_a_megabyte_and_a_larger_command_is_sent_alone(
+    cluster: Cluster,
+) -> None:
     member = cluster.members[0]
     sizes = [1] * 2 + [200_000] * 5 + [900_000] + [10] * 3
     for number, size in enumerate(sizes, 1):
@@ -133,7 +137,9 @@ def test_a_batch_has_half_a_megabyte_and_a_larger_command_travels_alone(cluster:
     assert batches(cluster) == [1] * 2 + [2, 2, 1, 1, 3]
 
 
-def test_a_batch_has_a_thousand_commands(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_is_limited_to_a_thousand_commands(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(proposer, "BATCH_BYTES_MAX", 8 << 20)
     for number in range(1, 1510):
         cluster.members[0].post(appending(number))
@@ -144,7 +150,7 @@ def test_a_batch_has_a_thousand_commands(cluster: Cluster, monkeypatch: pytest.M
 # -- answers
 
 
-def test_a_call_is_answered_by_its_entry_regardless_of_the_proposer(cluster: Cluster) -> None:
+def test_a_call_is_answered_by_its_entry_even_if_another_node_proposed_it(cluster: Cluster) -> None:
     first, second = cluster.members
     without_leader(cluster)
     lost = first.post(appending(1))
@@ -198,19 +204,23 @@ def repeated_and_overtaken(cluster: Cluster) -> tuple[Call, Call]:
     return overtaken, faster
 
 
-def test_the_repeated_call_whose_batch_overtakes_is_not_a_duplicate(cluster: Cluster) -> None:
+def test_of_two_identical_calls_the_one_that_is_applied_first_is_not_the_duplicate(
+    cluster: Cluster,
+) -> None:
     overtaken, faster = repeated_and_overtaken(cluster)
     assert not faster.answer.duplicate
     assert overtaken.answer == Appended(faster.answer.results, duplicate=True)
 
 
-def test_the_repeated_call_whose_batch_overtakes_gets_its_refusal(cluster: Cluster) -> None:
+def test_two_identical_calls_both_get_the_refusal_if_their_batches_are_reordered(
+    cluster: Cluster,
+) -> None:
     cluster.members[0].applier.control = applier_module.Control(7, {}, frozen=True)
     assert [call.answer.code for call in repeated_and_overtaken(cluster)] == ["store_frozen"] * 2
 
 
 @pytest.mark.parametrize("frozen", [False, True])
-def test_an_entry_answers_every_call_with_its_command_and_expiry(
+def test_an_entry_answers_every_call_that_has_the_same_command_and_expiry(
     cluster: Cluster, frozen: bool
 ) -> None:
     """Two batches get the same expiry while the clock of the log is ahead of the node's clock."""
@@ -229,7 +239,7 @@ def test_an_entry_answers_every_call_with_its_command_and_expiry(
         assert [call.answer.duplicate for call in calls] == [False, True]
 
 
-def test_nothing_is_answered_before_its_entry_is_applied_here(cluster: Cluster) -> None:
+def test_a_call_is_answered_only_after_its_own_node_has_applied_the_entry(cluster: Cluster) -> None:
     first, second = cluster.members
     first.log.deliver, deliver = None, first.log.deliver
     call = first.post(appending(1))
@@ -241,7 +251,7 @@ def test_nothing_is_answered_before_its_entry_is_applied_here(cluster: Cluster) 
     assert isinstance(call.answer, Appended)
 
 
-def test_the_same_id_with_other_content_gets_an_answer_of_its_own(cluster: Cluster) -> None:
+def test_the_same_command_id_with_other_content_is_a_mismatch(cluster: Cluster) -> None:
     member = cluster.members[0]
     calls = [member.post(appending(number, id=1)) for number in (1, 2, 1)]
     cluster.log.settle()
@@ -260,7 +270,7 @@ def test_settings_of_the_catalog_come_first_in_a_batch(cluster: Cluster) -> None
     assert call.answer.code == "limit_exceeded"
 
 
-def test_settings_are_due_also_while_the_file_is_closed(cluster: Cluster) -> None:
+def test_pending_settings_are_sent_even_while_the_file_is_closed(cluster: Cluster) -> None:
     """A batch that waits for the next period gets them, even if its file has closed meanwhile."""
     member = cluster.members[0]
     applier = member.applier
@@ -293,7 +303,7 @@ def submit(member: Member, number: int, timeout_s: float, *, on_loop: bool) -> A
 
 
 @pytest.mark.parametrize("on_loop", [False, True], ids=["sync", "async"])
-def test_at_the_deadline_a_queued_call_is_not_stored_and_one_in_flight_is_in_doubt(
+def test_at_the_deadline_a_queued_call_is_not_stored_and_a_sent_call_is_unknown(
     cluster: Cluster, on_loop: bool
 ) -> None:
     member = cluster.members[0]
@@ -332,7 +342,7 @@ def test_an_unknown_outcome_is_resolved_after_two_minutes_of_log_time(cluster: C
     assert member.proposer._in_flight.batches == []
 
 
-def test_a_long_outage_refuses_calls_at_once(cluster: Cluster) -> None:
+def test_calls_are_refused_at_once_during_a_long_outage(cluster: Cluster) -> None:
     without_leader(cluster, since=time.monotonic() - 60)
     with pytest.raises(LeaderUnavailable):
         cluster.members[0].proposer.submit(appending(1), 60)
@@ -344,7 +354,7 @@ def test_a_full_log_refuses_calls(cluster: Cluster) -> None:
         cluster.members[0].proposer.submit(appending(1), 60)
 
 
-def test_the_catalog_explains_why_a_log_is_gone(cluster: Cluster) -> None:
+def test_a_call_to_a_deleted_log_raises_internal(cluster: Cluster) -> None:
     cluster.log.status = LogStatus(State.GONE)
     with pytest.raises(Internal):
         cluster.members[0].proposer.submit(appending(1), 60)
@@ -353,7 +363,7 @@ def test_the_catalog_explains_why_a_log_is_gone(cluster: Cluster) -> None:
 # -- failures
 
 
-def test_an_entry_that_cannot_be_applied_stops_the_store_here(
+def test_an_entry_that_cannot_be_applied_stops_the_store_on_this_node_only(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = cluster.members
@@ -383,7 +393,7 @@ def test_an_entry_that_cannot_be_applied_stops_the_store_here(
     assert first.chain() == second.chain()
 
 
-def test_a_store_that_stops_reports_it_without_a_call(
+def test_a_store_reports_its_failure_even_if_no_call_is_waiting(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = cluster.members

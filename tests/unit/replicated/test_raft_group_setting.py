@@ -44,7 +44,7 @@ def check_not_stored(db: pyesdb.Database, message: str) -> None:
     assert not any(b"raft_group" in event.data for event in db.audit())
 
 
-def test_a_directory_refuses_the_setting(data_dir: Path) -> None:
+def test_an_embedded_database_refuses_the_raft_group_setting(data_dir: Path) -> None:
     message = "the raft_group setting applies only to clusters"
     with pytest.raises(InvalidConfig, match=f"config=: {message}"):
         pyesdb.open(data_dir, config={"raft_group": "own"})
@@ -52,7 +52,7 @@ def test_a_directory_refuses_the_setting(data_dir: Path) -> None:
         check_not_stored(db, message)
 
 
-def test_before_the_upgrade_only_a_node_can_have_the_setting(
+def test_before_the_upgrade_raft_group_can_be_set_only_for_a_node(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replicate(monkeypatch)
@@ -63,7 +63,7 @@ def test_before_the_upgrade_only_a_node_can_have_the_setting(
         assert effective(db, "shop") == ("own", "server")
 
 
-def test_the_setting_is_layered_like_the_others(
+def test_the_setting_is_inherited_from_server_and_template_like_other_settings(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     replicate(monkeypatch)
@@ -106,7 +106,9 @@ def test_a_backup_keeps_the_setting_for_clusters(
     assert "restored without its setting raft_group" in caplog.text
 
 
-def test_a_server_of_an_earlier_release_reports_no_origin(data_dir: Path) -> None:
+def test_the_origin_is_default_if_a_server_of_an_earlier_release_reports_none(
+    data_dir: Path,
+) -> None:
     with pyesdb.open(data_dir) as db:
         config = replace(db.get_store_config("default"), origins={"timeout": "store"})
     assert config.origin("raft_group") == "default"

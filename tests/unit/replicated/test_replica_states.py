@@ -78,7 +78,9 @@ CAUSES: dict[tuple[Phase, Event], tuple[Callable[[Member], object], Phase, Pyesd
 
 
 @pytest.mark.parametrize(("phase", "event"), sorted({*TRANSITIONS, *CAUSES}))
-def test_a_transition(member: Member, phase: Phase, event: Event) -> None:
+def test_each_transition_leads_to_its_listed_state(
+    member: Member, phase: Phase, event: Event
+) -> None:
     follower = member.proposer.follower
     cause, target, problem = CAUSES[phase, event]
     if phase != "closed":
@@ -91,7 +93,7 @@ def test_a_transition(member: Member, phase: Phase, event: Event) -> None:
     assert member.applied == ([1] if event == "written" else [])
 
 
-def test_nothing_revives_a_stopped_replica(member: Member) -> None:
+def test_a_stopped_replica_stays_stopped_after_any_event(member: Member) -> None:
     open_with(member, DAMAGED)
     for event in get_args(Event):
         member.proposer.follower.change(event, FULL)

@@ -151,7 +151,7 @@ def check(cluster: SharingCluster, appends: list[tuple[int, Call]]) -> None:
 )
 @pytest.mark.parametrize("waiting", [0, 200], ids=["majority", "all"])
 @pytest.mark.timeout(600)
-def test_no_schedule_breaks_an_invariant(
+def test_no_invariant_breaks_in_random_schedules(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, waiting: int, part: int
 ) -> None:
     monkeypatch.setattr(sleeping, "WAITING_MAX", waiting)
@@ -170,7 +170,7 @@ def test_no_schedule_breaks_an_invariant(
 @pytest.mark.parametrize(
     ("stores", "awake_max", "shares"), [(200, 0, False), (201, 200, True), (300, 300, False)]
 )
-def test_only_auto_depends_on_the_size_of_the_cluster(
+def test_only_the_raft_group_auto_depends_on_the_number_of_stores(
     cluster: SharingCluster, stores: int, awake_max: int, shares: bool
 ) -> None:
     cluster.count, cluster.raft_groups = stores, {2: "own", 3: "shared"}
@@ -254,7 +254,7 @@ def test_only_the_newest_shared_streams_wait_for_a_node_that_is_down(
     assert list(cluster.streams) == keys[2:]
 
 
-def test_a_stuck_store_keeps_a_stream_but_no_neighbour(
+def test_a_stuck_store_keeps_a_retired_stream_while_the_other_stores_move_on(
     cluster: SharingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sleeping, "CLOSED_MAX", 1)
@@ -270,7 +270,7 @@ def test_a_stuck_store_keeps_a_stream_but_no_neighbour(
     assert key not in write(cluster, *set(STORES) - {stuck})
 
 
-def test_a_trace_survives_a_new_record_until_nothing_names_its_stream(
+def test_a_record_keeps_the_trace_of_a_shared_stream_until_the_stream_is_deleted(
     cluster: SharingCluster,
 ) -> None:
     """A purge and a recovery write records without periods."""
@@ -286,7 +286,9 @@ def test_a_trace_survives_a_new_record_until_nothing_names_its_stream(
     assert records.of(1).traces == ()
 
 
-def test_a_stream_in_doubt_is_not_offered_to_a_later_list(cluster: SharingCluster) -> None:
+def test_a_stream_whose_listing_has_an_unknown_outcome_is_not_listed_again(
+    cluster: SharingCluster,
+) -> None:
     """Its node gets an error, although the stream was listed. Another node then retires it."""
     first, second, _ = cluster.nodes
     records, late = first.records, list[Any]()

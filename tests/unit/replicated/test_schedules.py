@@ -125,7 +125,9 @@ def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(5))
-def test_every_acknowledged_event_is_once_on_every_member(tmp_path: Path, part: int) -> None:
+def test_every_member_stores_each_acknowledged_event_exactly_once(
+    tmp_path: Path, part: int
+) -> None:
     schedules(tmp_path, SEED + part * QUICK, QUICK)
 
 

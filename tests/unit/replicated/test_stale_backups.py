@@ -108,7 +108,7 @@ def test_no_interface_backs_up_a_replica_that_is_known_to_lack_events(
     assert [*tmp_path.glob("backup*"), *tmp_path.glob("round/shop/*")] == []
 
 
-def test_without_a_majority_even_an_outdated_replica_is_saved(
+def test_without_a_majority_an_outdated_replica_is_backed_up_as_stale(
     shop: pyesdb.Database, tmp_path: Path
 ) -> None:
     with outdated(shop), patch.object(node_of(shop).replication, "stale_since", lambda _: 1):
@@ -173,7 +173,9 @@ def test_a_schedule_counts_no_stale_backup(shop: pyesdb.Database, tmp_path: Path
     assert len(list((tmp_path / "backups" / "shop").iterdir())) == 1
 
 
-def test_barriers_alone_do_not_change_a_store(shop: pyesdb.Database, tmp_path: Path) -> None:
+def test_barriers_do_not_cause_a_new_backup_of_an_idle_store(
+    shop: pyesdb.Database, tmp_path: Path
+) -> None:
     store, backups = shop.store("shop"), tmp_path / "backups"
     # The simulated log repeats entries at random, and a repeated append counts as a change.
     assert any(back_up_shop(shop, backups).unchanged for _ in range(50))
@@ -181,7 +183,9 @@ def test_barriers_alone_do_not_change_a_store(shop: pyesdb.Database, tmp_path: P
     assert not back_up_shop(shop, backups).unchanged
 
 
-def test_an_unconfirmed_catalog_replaces_no_record(shop: pyesdb.Database, tmp_path: Path) -> None:
+def test_a_backup_without_a_majority_does_not_overwrite_the_catalog_record(
+    shop: pyesdb.Database, tmp_path: Path
+) -> None:
     backups = tmp_path / "backups"
     with cut_off(shop):
         back_up(shop, backups)
@@ -192,7 +196,7 @@ def test_an_unconfirmed_catalog_replaces_no_record(shop: pyesdb.Database, tmp_pa
 
 
 @pytest.mark.parametrize(("confirmed", "is_stale"), [(1, False), (10**6, True), (None, True)])
-def test_a_backup_from_another_node_needs_the_confirmed_entry(
+def test_a_backup_fetched_from_another_node_is_stale_unless_it_has_the_confirmed_entry(
     shop: pyesdb.Database, tmp_path: Path, confirmed: int | None, *, is_stale: bool
 ) -> None:
     node: Any = node_of(shop)
@@ -219,7 +223,9 @@ def test_a_stopped_node_displaces_no_newer_backup(tmp_path: Path) -> None:
     assert positions(tmp_path / "backups") == [2]
 
 
-def test_a_stopped_lagging_node_replaces_no_record(tmp_path: Path) -> None:
+def test_a_backup_of_a_stopped_lagging_node_does_not_overwrite_the_catalog_record(
+    tmp_path: Path,
+) -> None:
     data, backups = tmp_path / "data", tmp_path / "backups"
     with pyesdb.open(data, durability="os") as db:
         db.create_store("shop")

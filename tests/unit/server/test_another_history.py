@@ -80,7 +80,9 @@ def db(request: pytest.FixtureRequest, servers: Servers, runner: Any) -> Iterato
     [("sync", "older"), ("async", "older-and-grown"), ("sync", "restored"), ("async", "empty")],
     indirect=["db"],
 )
-def test_old_handles_end_and_new_ones_work(servers: Servers, db: Any, kind: str) -> None:
+def test_old_handles_raise_history_changed_and_new_handles_work(
+    servers: Servers, db: Any, kind: str
+) -> None:
     store = db.store()
     follower, consumer = store.follow(), store.consume("all")
     assert [follower.get(SOON_S).position for _ in range(10)] == [*range(1, 11)]
@@ -102,7 +104,7 @@ def test_old_handles_end_and_new_ones_work(servers: Servers, db: Any, kind: str)
 
 
 @pytest.mark.parametrize("seen_by", ["append", "read", "selector"])
-def test_a_copy_that_has_grown_past_the_client_is_noticed(
+def test_a_client_detects_a_restored_store_that_has_grown_past_its_last_position(
     servers: Servers, db: Any, seen_by: str
 ) -> None:
     store = db.store()
@@ -127,7 +129,9 @@ def test_a_follower_that_has_read_nothing_notices_an_older_copy(servers: Servers
 
 
 @pytest.mark.parametrize("db", ["sync", "async"], indirect=True)
-def test_a_new_handle_works_before_an_old_one_has_noticed(servers: Servers, db: Any) -> None:
+def test_a_new_handle_works_before_an_old_one_has_detected_the_changed_history(
+    servers: Servers, db: Any
+) -> None:
     old = db.store()
     old.append("s", NewEvent("Lost"))
     servers.replace("older")
@@ -150,7 +154,7 @@ def test_the_second_connection_checks_the_history_too(servers: Servers, db: Any)
     assert db.store().stats().position == 5
 
 
-def test_the_same_history_continues_even_if_the_seen_event_is_removed(
+def test_a_client_continues_after_a_reconnect_although_its_last_event_was_scavenged(
     servers: Servers, db: Any
 ) -> None:
     store = db.store()
@@ -165,7 +169,7 @@ def test_the_same_history_continues_even_if_the_seen_event_is_removed(
     assert store.append("s", NewEvent("E")).position == 12
 
 
-def test_a_round_of_backups_keeps_the_record_of_the_previous_database(
+def test_a_backup_round_keeps_the_catalog_record_of_the_previous_database(
     servers: Servers, tmp_path: Path
 ) -> None:
     folder = tmp_path / "backups"
@@ -180,7 +184,9 @@ def test_a_round_of_backups_keeps_the_record_of_the_previous_database(
     assert len(list(folder.glob("catalog.*.json"))) == 2
 
 
-def test_a_running_projection_ends(servers: Servers, db: Any, tmp_path: Path) -> None:
+def test_a_running_projection_ends_when_the_history_changes(
+    servers: Servers, db: Any, tmp_path: Path
+) -> None:
     projection = Projection("p")
 
     @projection.on()

@@ -81,7 +81,7 @@ def test_appends_to_several_stores_keep_their_order(
         assert [event.stream for event in database.store(id_).read_all()] == sent
 
 
-def test_a_number_that_a_message_uses_twice_ends_the_connection(
+def test_a_duplicate_call_number_in_a_message_ends_the_connection(
     database: Any, server: Serving
 ) -> None:
     token = operations.add_token(database, "shop", stores=["*"], may=["write"])

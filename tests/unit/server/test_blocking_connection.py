@@ -110,7 +110,9 @@ def test_closing_ends_a_call_in_flight(proxy: Proxy) -> None:
     assert isinstance(raised[0], (pyesdb.OutcomeUnknown, pyesdb.DatabaseClosed))
 
 
-def test_a_call_does_not_overtake_those_of_the_link(proxy: Proxy) -> None:
+def test_a_blocking_call_does_not_overtake_earlier_calls_of_the_async_connection(
+    proxy: Proxy,
+) -> None:
     """Consumers send acks without waiting for the answers."""
 
     def command(number: int) -> AppendEvents:

@@ -85,7 +85,7 @@ def test_a_request_cannot_name_a_path_of_the_server(database: Any, tmp_path: Any
     assert not (tmp_path / "backup").exists()
 
 
-def test_a_request_gets_the_id_by_which_other_nodes_avoid_running_it_again(database: Any) -> None:
+def test_each_request_gets_a_unique_id_for_deduplication(database: Any) -> None:
     token = operations.add_token(database, "shop", stores=["default"], may=["manage"])
     with serving(database) as server, pyesdb.open(server.url(token)) as db:
         db.freeze_store("default")
@@ -106,7 +106,7 @@ def test_the_parts_of_an_upload_count_as_bytes_in_flight(database: Any) -> None:
     run(database, body, may=["manage"])
 
 
-def test_an_earlier_call_does_not_end_the_watch_of_a_later_one(database: Any) -> None:
+def test_an_earlier_unwatch_does_not_cancel_a_later_watch(database: Any) -> None:
     async def body(client: Direct) -> None:
         await client.use("default")
         incarnation, client.incarnation = client.incarnation, None
@@ -144,7 +144,7 @@ def test_a_cancelled_command_is_not_stored(database: Any) -> None:
     assert not database.store().exists("s")
 
 
-def test_a_removed_token_ends_its_caller(database: Any) -> None:
+def test_removing_a_token_disconnects_its_caller(database: Any) -> None:
     async def body(client: Direct) -> None:
         await client.use("default")
         await asyncio.to_thread(operations.remove_token, database, "shop")

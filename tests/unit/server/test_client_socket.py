@@ -53,7 +53,7 @@ def run_until_closed(folder: Path, prepare: Callable[[WebSocket], Awaitable[None
     return asyncio.run(run())
 
 
-def test_a_client_may_hang_up_while_it_handles_a_message(
+def test_a_client_may_disconnect_while_it_handles_a_message(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A client does that if the message says that the server is shutting down."""

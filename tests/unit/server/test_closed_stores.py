@@ -38,7 +38,7 @@ def wait_until_forgotten(database: Any, store_id: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_runtimes_grow_with_the_open_stores(
+def test_the_number_of_runtimes_is_bounded_by_the_open_stores(
     database: Any, server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = node_of(database)
@@ -56,7 +56,7 @@ def test_the_runtimes_grow_with_the_open_stores(
 
 
 @pytest.mark.slow
-def test_short_reads_of_a_forgotten_store_return_to_the_event_loop(
+def test_short_reads_of_an_evicted_store_run_on_the_event_loop_again(
     database: Any, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shared, "FORGET_EVERY_S", 0.01)

@@ -117,13 +117,13 @@ def test_columns_have_the_same_events_as_rows(database: Any, backwards: bool) ->
 @pytest.mark.parametrize(
     "query", [q.ReadAll(select=select.payload({"n": 1})), q.ReadAll(hidden=False)]
 )
-def test_a_read_that_examines_events_gets_rows(database: Any, query: Any) -> None:
+def test_a_read_that_filters_events_gets_rows_instead_of_columns(database: Any, query: Any) -> None:
     store = database.find("default", None, None)
     assert read(store, query, []) == read(store, query, None)
 
 
 @pytest.mark.slow
-def test_a_long_gap_is_passed_in_one_page(data_dir: Any) -> None:
+def test_a_long_gap_of_scavenged_events_is_skipped_in_one_page(data_dir: Any) -> None:
     with pyesdb.open(data_dir, durability="os") as db:
         for stream in ("kept", *["gone"] * 20, "kept"):
             db.store().append(stream, [NewEvent("E", b"") for _ in range(1000)])
@@ -138,7 +138,7 @@ def test_a_long_gap_is_passed_in_one_page(data_dir: Any) -> None:
     assert 0 < len(joined) <= 3
 
 
-def test_rows_are_sent_if_sqlite_joins_in_another_order(
+def test_rows_are_sent_instead_of_columns_if_sqlite_returns_another_order(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, text, joined = database.find("default", None, None), joining._join_statement, []
@@ -170,7 +170,7 @@ def test_large_events_after_small_ones_are_read_correctly(data_dir: Any, sizes: 
     assert joined
 
 
-def test_sqlite_stops_joining_at_a_large_event(data_dir: Any) -> None:
+def test_sqlite_stops_building_columns_at_a_large_event(data_dir: Any) -> None:
     """Otherwise it would read thousands of large events for a page that cannot be sent."""
     with pyesdb.open(data_dir, durability="os") as db:
         db.store().append("s", [NewEvent("E", bytes(size)) for size in [1] * 200 + [70_000]])

@@ -43,7 +43,7 @@ def test_a_cookie_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     assert cookies(b"key", sent).get("session") == []
 
 
-def test_a_cookie_needs_its_key_and_its_kind() -> None:
+def test_a_cookie_is_valid_only_with_its_signing_key_and_its_name() -> None:
     sent = signed(signing_key("secret"), "recent")
     assert cookies(signing_key("secret"), sent).get("recent") == ["value"]
     assert cookies(signing_key("other"), sent).get("recent") == []
@@ -63,7 +63,7 @@ def test_a_login_link_works_once_and_expires(monkeypatch: pytest.MonkeyPatch) ->
 
 @pytest.mark.parametrize("name", ["a", "a b", "a:b", "*", '"', "\\", 'x\\"y', "é\u00a0", "\u202e"])
 @pytest.mark.parametrize("kind", ["type", "stream", "tag"])
-def test_a_spelled_term_selects_exactly_its_name(kind: str, name: str) -> None:
+def test_a_formatted_filter_term_is_parsed_back_unchanged(kind: str, name: str) -> None:
     assert filter_line.parse(filter_line.format_term(kind, name)) == [filter_line.Term(kind, name)]
 
 
@@ -75,7 +75,7 @@ def test_a_bad_filter_line_is_refused(line: str) -> None:
         filter_line.selector(filter_line.parse(line))
 
 
-def test_a_preview_never_shows_a_part_of_a_value() -> None:
+def test_a_preview_never_shows_a_truncated_value() -> None:
     data = '{"a": -812, "b": "é,\\"}", "c": [1, {"d": 2}], "e": 1.10}'.encode()
     whole = [("a", "-812"), ("b", 'é,"}'), ("c", '[1,{"d":2}]'), ("e", "1.10")]
     assert payloads.fields(data, JSON, len(data)) == whole
@@ -84,7 +84,7 @@ def test_a_preview_never_shows_a_part_of_a_value() -> None:
         assert found == whole[: len(found)]
 
 
-def test_formatted_json_is_indented_like_the_standard_library_does() -> None:
+def test_formatted_json_has_the_same_indentation_as_json_dumps() -> None:
     value = {"a": [], "b": [1, {}, {"c": None}], "<é>": 'x: "y", {z}'}
     found = payloads.format_data(json.dumps(value).encode(), JSON).html
     text = html.unescape(re.sub("</?span[^>]*>", "", str(found)))
@@ -94,7 +94,7 @@ def test_formatted_json_is_indented_like_the_standard_library_does() -> None:
 @pytest.mark.parametrize(
     "data", [b"[" * 99_999, b'"' + b"\\" * 99_999, b"}]:,<b>", b"", b'{"\\ud800']
 )
-def test_odd_data_is_formatted_within_bounds(data: bytes) -> None:
+def test_the_formatted_output_of_unusual_data_is_limited_in_size(data: bytes) -> None:
     found = payloads.format_data(data, JSON).html
     assert len(found.encode()) < 40 * payloads.FORMATTED_BYTES_MAX
     assert "<b>" not in found
@@ -106,12 +106,14 @@ def test_a_gap_in_a_curve_is_not_drawn_as_zero() -> None:
     assert lines == ["0.0,29.0 25.0,1.0", "75.0,15.0 100.0,1.0"]
 
 
-def test_one_import_does_not_flatten_a_chart() -> None:
+def test_one_outlier_does_not_set_the_scale_of_a_chart() -> None:
     chart = charts.columns([charts.Column(value, "") for value in (9000, 10, 20, 15)], "")
     assert re.findall(r"<text[^>]*>([^<]+)", chart) == ["20", "10", "9,000"]
 
 
-def test_logouts_are_bounded_and_expire(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_list_of_logouts_is_limited_and_its_entries_expire(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(console_records, "LOGOUTS_MAX", 2)
     logouts = console_records.Logouts()
     logouts.add("ops", "a", until=10, now=0)

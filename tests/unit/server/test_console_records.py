@@ -14,7 +14,7 @@ from pyesdb.server.access.rights import Identity
 from pyesdb.server.console import audit_log
 
 
-def test_an_entry_needs_version_4_and_keeps_the_placement(
+def test_an_audit_entry_needs_version_4_and_does_not_recompute_the_placement(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     db: Any = pyesdb.open(tmp_path, durability="os")

@@ -55,7 +55,7 @@ def tokens(clock: Clock) -> tuple[Share, Share]:
     return noisy, quiet
 
 
-def test_a_step_waits_until_a_small_call_of_others_has_ended(
+def test_a_large_call_pauses_until_a_small_call_of_another_token_has_ended(
     clock: Clock, tokens: tuple[Share, Share]
 ) -> None:
     noisy, quiet = tokens
@@ -68,7 +68,9 @@ def test_a_step_waits_until_a_small_call_of_others_has_ended(
     assert clock.sleeps == 3
 
 
-def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]) -> None:
+def test_a_large_call_pauses_only_for_a_limited_time(
+    clock: Clock, tokens: tuple[Share, Share]
+) -> None:
     """The small call may wait for something else, such as another process."""
     noisy, _ = tokens
     began = clock.now
@@ -80,7 +82,7 @@ def test_a_step_does_not_wait_for_long(clock: Clock, tokens: tuple[Share, Share]
     assert not clock.sleeps
 
 
-def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
+def test_tokens_with_equal_load_do_not_wait_for_each_other(clock: Clock) -> None:
     pool, recent = ThreadPoolExecutor(1), RecentTokens()
     pair = Share(pool, recent), Share(pool, recent)
     for _ in range(1000):
@@ -89,7 +91,7 @@ def test_equal_tokens_do_not_wait_for_each_other(clock: Clock) -> None:
     assert [share.must_yield() for share in pair] == [False, False]
 
 
-def test_commits_are_small_while_others_make_calls(
+def test_commits_are_small_while_other_tokens_make_calls(
     clock: Clock, tokens: tuple[Share, Share]
 ) -> None:
     noisy, _ = tokens
@@ -103,7 +105,7 @@ def test_commits_are_small_while_others_make_calls(
     assert noisy.batch_size() == limits.BATCH_EVENTS_MAX
 
 
-def test_a_write_queue_asks_how_many_events_a_commit_may_have(tmp_path: Path) -> None:
+def test_a_write_queue_limits_each_commit_to_the_batch_size(tmp_path: Path) -> None:
     async def main() -> int:
         async with pyesdb.open_async(tmp_path / "data") as db:
             store = db.store()
@@ -130,7 +132,9 @@ def test_a_server_sets_the_batch_size_and_counts_calls(database: Any, server: Se
     assert (share.small, share.bytes_in_flight) == (0, 0)
 
 
-def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clock: Clock) -> None:
+def test_a_token_is_a_lone_caller_while_its_calls_do_not_overlap_and_no_other_is_active(
+    clock: Clock,
+) -> None:
     pool, recent = ThreadPoolExecutor(1), RecentTokens()
     share, other = Share(pool, recent), Share(pool, recent)
 
@@ -154,7 +158,9 @@ def test_a_token_is_lone_while_no_calls_overlap_and_no_other_token_is_active(clo
 
 @pytest.mark.usefixtures("clock")
 @pytest.mark.parametrize("other", ["another store", None])
-def test_overlapping_calls_are_lone_only_as_commands_for_one_store(other: str | None) -> None:
+def test_overlapping_calls_count_as_a_lone_caller_only_if_they_write_to_one_store(
+    other: str | None,
+) -> None:
     share, many = Share(ThreadPoolExecutor(1), RecentTokens()), [300] * (quotas.LONE_CALLS + 1)
     for _ in range(2):
         share.on_calls_started(*many, written="orders")
@@ -179,7 +185,7 @@ def test_work_that_was_refused_for_lack_of_a_thread_never_runs(
     assert ran == ["accepted"]
 
 
-def test_converted_pages_make_a_token_expensive_and_its_requests_take_turns(
+def test_requests_of_a_token_that_converts_many_pages_are_throttled(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(throttling, "time", clock)

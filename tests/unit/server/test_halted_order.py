@@ -27,7 +27,7 @@ def client_with(count: int, withdraw: Any, passed: list[int], *, is_forwarded: b
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
-def test_a_batch_that_is_formed_meanwhile_overtakes_no_command(is_forwarded: bool) -> None:
+def test_forwarding_the_commands_of_a_halted_store_keeps_their_order(is_forwarded: bool) -> None:
     queue, batch, passed = [0, 1, 2], list[int](), list[int]()
 
     def withdraw(queued: Any) -> bool:

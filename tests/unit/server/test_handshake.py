@@ -109,7 +109,7 @@ def add_token(database: Any, name: str) -> str:
     "host",
     ["127.0.0.9", "localhost", "a.localhost.", "::1", "::ffff:127.0.0.1", "::", "this-machine"],
 )
-def test_this_machine_is_reached_without_a_proxy(
+def test_local_addresses_are_reached_without_a_proxy(
     host: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pyesdb.client.proxies._LOOKUP_S", 60.0)
@@ -120,7 +120,7 @@ def test_this_machine_is_reached_without_a_proxy(
     assert not asyncio.run(uses_proxy(FAR, 2115, tls=True))
 
 
-def test_a_proxy_gets_tunnels_to_other_machines_and_nothing_else(
+def test_a_proxy_is_used_only_to_tunnel_to_remote_hosts(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocking, "OPEN_AFTER", 0)
@@ -176,7 +176,7 @@ def test_the_password_of_a_malformed_proxy_is_not_shown(
         (response(403, "this server does not answer to the name 'a': ..."), pyesdb.AccessDenied),
     ],
 )
-def test_only_a_refusal_by_pyesdb_is_final(answer: bytes, kind: type) -> None:
+def test_a_handshake_is_retried_unless_pyesdb_itself_refused_it(answer: bytes, kind: type) -> None:
     with answering(answer) as (port, _):
         address = f"pyesdb://{SECRET}@127.0.0.1:{port}"
         error = failure(address)
@@ -309,7 +309,7 @@ def authority(tmp_path: Path) -> Path:
     return make_certificate(tmp_path, "first")[0]
 
 
-def test_an_authority_implies_tls(authority: Path) -> None:
+def test_the_tls_ca_option_implies_tls(authority: Path) -> None:
     with answering(response(400, "")) as (port, requests):
         address = f"pyesdb://{SECRET}@127.0.0.1:{port}"
         assert "?tls=off" in str(failure(f"{address}?tls_ca={authority}"))
@@ -319,12 +319,12 @@ def test_an_authority_implies_tls(authority: Path) -> None:
     assert SECRET.encode() not in requests[0]
 
 
-def test_a_hang_up_on_plain_http_suggests_tls() -> None:
+def test_the_error_for_a_dropped_plain_http_connection_suggests_tls() -> None:
     with answering() as (port, _):
         assert "?tls=on" in str(failure(f"pyesdb://127.0.0.1:{port}"))
 
 
-def test_the_authority_is_read_again_and_may_be_missing_for_a_moment(
+def test_the_tls_ca_file_is_reloaded_and_a_missing_file_is_a_retryable_error(
     authority: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(authority.parent)

@@ -26,7 +26,7 @@ def test_a_steady_rate_is_flat_however_irregular_the_samples_are() -> None:
         assert trace.last_rate() == pytest.approx(120)
 
 
-def test_the_time_before_the_start_is_a_gap_and_an_old_change_leaves_the_period() -> None:
+def test_a_series_has_a_gap_before_the_start_and_drops_changes_older_than_its_period() -> None:
     history = SeriesHistory(START)
     history.advance(START + 30)
     history.record("a", 1, 5)
@@ -40,7 +40,7 @@ def test_the_time_before_the_start_is_a_gap_and_an_old_change_leaves_the_period(
     assert history.window(both, "24h").growth == 4
 
 
-def test_a_series_without_room_for_a_ring_shows_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_series_shows_a_gap_if_no_ring_buffer_is_free(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RINGS_MAX", 1)
     history = SeriesHistory(START)
     history.advance(START + 60)

@@ -40,7 +40,7 @@ def client(database: Any, sizes: list[int]) -> Iterator[Any]:
         yield db
 
 
-def test_large_events_travel_in_messages_with_a_limit(client: Any, sizes: list[int]) -> None:
+def test_large_events_are_sent_in_messages_of_limited_size(client: Any, sizes: list[int]) -> None:
     store = client.store()
     wanted = list(range(COUNT + 40))
     for read in (
@@ -68,7 +68,7 @@ def test_large_events_travel_in_messages_with_a_limit(client: Any, sizes: list[i
     assert max(sizes) < ANSWER_BYTES_MAX + 100_000
 
 
-def test_long_lists_come_in_parts(database: Any, client: Any, sizes: list[int]) -> None:
+def test_long_lists_are_sent_in_parts(database: Any, client: Any, sizes: list[int]) -> None:
     store = client.store()
     for number in range(7):
         store.record_snapshot("big", "s", number, b"y" * (MB - 10))

@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.parametrize("library", ["uvicorn", "websockets"])
-def test_no_extra_allows_a_release_after_the_tested_one(library: str) -> None:
+def test_no_extra_allows_a_library_version_newer_than_the_tested_one(library: str) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]
     lines = (ROOT / "requirements" / "test.txt").read_text("utf-8").splitlines()
     (locked,) = [line.split()[0] for line in lines if line.startswith(f"{library}==")]

@@ -198,7 +198,7 @@ def test_connections_are_limited_and_one_token_gets_half(
             pyesdb.open(server.url(third))
 
 
-def test_unauthenticated_connections_displace_only_each_other(server: Serving, token: str) -> None:
+def test_unauthenticated_connections_evict_only_each_other(server: Serving, token: str) -> None:
     server.listener.unauthenticated_max = 10
     with ExitStack() as stack, pyesdb.open(server.url(token)) as before:
         opened = [
@@ -304,7 +304,7 @@ def test_large_calls_are_not_decoded_on_the_event_loop(
     assert server._thread.ident not in threads
 
 
-def test_watched_subscriptions_are_limited_in_all_stores_together(
+def test_the_limit_on_watched_subscriptions_applies_across_all_stores(
     database: Any, server: Serving, token: str
 ) -> None:
     """Each needs memory, whether it exists or not."""

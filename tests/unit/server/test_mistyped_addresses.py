@@ -117,7 +117,7 @@ def test_directories_that_exist_stay_readable(here: Path) -> None:
         SECRET * 2,
     ],
 )
-def test_a_token_in_the_place_of_another_part_is_not_shown(rest: str) -> None:
+def test_a_token_in_the_wrong_part_of_an_address_is_not_shown(rest: str) -> None:
     with pytest.raises(pyesdb.InvalidTarget, match="TOKEN@HOST") as caught:
         parse(f"pyesdb://{rest}")
     assert SECRET[:30] not in str(caught.value)

@@ -23,7 +23,7 @@ def test_an_open_server_warns_at_each_start(
     assert caplog.text.count("lets everybody in") == 2
 
 
-def test_a_server_stays_closed_after_its_last_token_was_removed(
+def test_a_server_still_requires_a_token_after_its_last_token_was_removed(
     database: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     operations.add_token(database, "leaked", stores=["*"], may=["read"])
@@ -39,7 +39,7 @@ def test_a_server_stays_closed_after_its_last_token_was_removed(
             assert [found.name for found in operations.tokens(db)] == ["ops"]
 
 
-def test_a_token_that_no_client_has_seen_closes_a_running_server(database: Any) -> None:
+def test_a_running_server_requires_tokens_once_any_token_has_been_added(database: Any) -> None:
     with serving(database, open_to_all=True) as server:
         operations.add_token(database, "brief", stores=["*"], may=["read"])
         operations.remove_token(database, "brief")
@@ -48,7 +48,9 @@ def test_a_token_that_no_client_has_seen_closes_a_running_server(database: Any) 
 
 
 @pytest.mark.parametrize("had_token", [True, False])
-def test_a_rebuilt_catalog_keeps_the_server_closed(tmp_path: Path, had_token: bool) -> None:
+def test_a_server_still_requires_tokens_after_its_catalog_is_rebuilt(
+    tmp_path: Path, had_token: bool
+) -> None:
     """The catalog is an older copy, which lacks a store. The second rebuild reads the first one."""
     data, catalog = tmp_path / "data", tmp_path / "data" / "stores" / "$system"
     with pyesdb.open(data, durability="os") as db:

@@ -155,7 +155,7 @@ def test_many_health_requests_cost_one_check(
     assert len(checks) == 1
 
 
-def test_a_slow_check_is_answered_although_the_next_has_begun(
+def test_a_slow_health_check_is_answered_although_the_next_has_begun(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "FRESH_S", -1.0)

@@ -22,7 +22,9 @@ def schedule(db: pyesdb.Database, directory: Path, keep: int = 2) -> BackupSched
     return BackupSchedule(db, directory, every_s=DAY_S, keep=keep)
 
 
-def test_stores_are_due_by_the_age_of_their_backups(clock: Clock, tmp_path: Path) -> None:
+def test_a_store_is_due_for_a_backup_when_its_last_one_is_old_enough(
+    clock: Clock, tmp_path: Path
+) -> None:
     with pyesdb.open(tmp_path / "data") as db:
         db.create_store("a")
         backups = schedule(db, tmp_path / "b")

@@ -90,7 +90,7 @@ def test_every_endpoint_checks_origin_and_host(database: Any) -> None:
             assert db.list_stores()
 
 
-def test_refusals_are_merged(database: Any) -> None:
+def test_many_refusals_are_merged_into_few_audit_events(database: Any) -> None:
     import asyncio
 
     async def strangers() -> None:
@@ -146,7 +146,7 @@ def test_a_token_is_shown_nowhere(
     assert token not in "\n".join([*shown, log.getvalue()])
 
 
-def test_small_answers_do_not_wait_for_the_acknowledgement_of_others(database: Any) -> None:
+def test_accepted_connections_use_tcp_nodelay(database: Any) -> None:
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()):
         (connection,) = server._server.server_state.connections
         accepted = connection.transport.get_extra_info("socket")

@@ -14,7 +14,9 @@ from tests.support.contract.tools import new_events
 
 
 @pytest.mark.parametrize("limit", [1, 3])
-def test_a_page_examines_many_events_however_few_are_wanted(data_dir: Path, limit: int) -> None:
+def test_a_small_limit_does_not_reduce_the_events_that_one_page_scans(
+    data_dir: Path, limit: int
+) -> None:
     """With a selector that no index answers, as without a limit."""
     with pyesdb.open(data_dir, durability="os") as db:
         db.store().append("s", new_events(500))

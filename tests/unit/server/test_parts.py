@@ -17,7 +17,7 @@ from tests.support.server.tools import serving
 
 
 @pytest.mark.parametrize(("quick_s", "most"), [(inf, backups._WINDOW), (0.0, 1)])
-def test_few_parts_are_in_flight_and_their_answers_come_in_order(
+def test_the_parts_in_flight_are_limited_and_their_answers_are_returned_in_order(
     monkeypatch: pytest.MonkeyPatch, quick_s: float, most: int
 ) -> None:
     monkeypatch.setattr(backups, "_QUICK_S", quick_s)

@@ -63,7 +63,7 @@ def message(function: Callable[[], Any]) -> str:
     return str(caught.value)
 
 
-def test_settings_name_no_directory(tenant: Any) -> None:
+def test_a_tenant_sees_no_data_directory_in_the_settings(tenant: Any) -> None:
     infos = tenant.store("tenant-7").info(), tenant.list_stores()["tenant-7"]
     assert [info.config.data_dir for info in infos] == ["", ""]
     assert tenant.get_store_config("tenant-7").data_dir == ""
@@ -78,7 +78,7 @@ def test_an_administrator_sees_the_paths(database: Any, server: Serving, token: 
     assert found == database.get_store_config("tenant-7").data_dir != ""
 
 
-def test_a_store_is_still_not_copied_into_itself(tenant: Any) -> None:
+def test_a_tenant_cannot_copy_a_store_into_itself(tenant: Any) -> None:
     tenant.create_store("tenant-7b")
     copy_events(tenant.store("tenant-7"), tenant.store("tenant-7b"))
     with pytest.raises(pyesdb.RequestError, match="into itself"):

@@ -38,7 +38,7 @@ def recorded(request: pytest.FixtureRequest) -> Recorded:
     return Recorded(request.param)
 
 
-def test_the_current_version_is_recorded() -> None:
+def test_the_current_protocol_version_has_a_golden_recording() -> None:
     assert str(m.PROTOCOL) in [path.stem for path in VERSIONS]
 
 

@@ -69,7 +69,9 @@ def store(database: Any, url: str, on_threads: list[object]) -> Iterator[pyesdb.
         yield db.store()
 
 
-def test_a_short_stream_needs_no_thread(store: pyesdb.Store, on_threads: list[object]) -> None:
+def test_a_short_stream_is_read_on_the_event_loop(
+    store: pyesdb.Store, on_threads: list[object]
+) -> None:
     store.append("s", NewEvent("E", 3))
     assert store.version("s") == 3
     assert [event.json() for event in store.read("s")] == [0, 1, 2, 3]
@@ -78,13 +80,13 @@ def test_a_short_stream_needs_no_thread(store: pyesdb.Store, on_threads: list[ob
     assert on_threads == []
 
 
-def test_a_long_stream_continues_in_threads(store: pyesdb.Store, on_threads: list[object]) -> None:
+def test_a_long_stream_is_read_on_a_thread(store: pyesdb.Store, on_threads: list[object]) -> None:
     store.append("long", [NewEvent("E", number) for number in range(100)])
     assert [event.json() for event in store.read("long")] == [*range(100)]
     assert len(on_threads) == 1
 
 
-def test_large_events_errors_and_the_past_are_left_to_threads(
+def test_large_events_errors_and_historical_reads_are_handled_on_threads(
     store: pyesdb.Store, on_threads: list[object]
 ) -> None:
     large = "x" * 2 * queries.VALUE_BYTES
@@ -96,7 +98,7 @@ def test_large_events_errors_and_the_past_are_left_to_threads(
     assert len(on_threads) == 3
 
 
-def test_after_a_slow_query_threads_answer(
+def test_queries_move_to_threads_after_a_slow_query(
     store: pyesdb.Store, on_threads: list[object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = [0.0]
@@ -117,7 +119,7 @@ def test_after_a_slow_query_threads_answer(
 
 
 @pytest.mark.parametrize("is_disk_cold", [True, False])
-def test_threads_take_over_from_a_cold_disk_but_not_from_a_busy_interpreter(
+def test_queries_move_to_threads_for_a_cold_disk_but_not_for_a_busy_interpreter(
     store: pyesdb.Store,
     on_threads: list[object],
     monkeypatch: pytest.MonkeyPatch,
@@ -167,7 +169,7 @@ def answered_in_turns(monkeypatch: pytest.MonkeyPatch, tokens: str) -> list[str]
     return [turn for turn in turns if turn]
 
 
-def test_many_queries_do_not_make_one_turn_of_the_loop_long(
+def test_each_event_loop_iteration_answers_a_limited_number_of_queries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert answered_in_turns(monkeypatch, "a" * 10) == ["aaa", "aaa", "aaa", "a"]
@@ -178,7 +180,7 @@ def test_tokens_take_turns_in_the_queue(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize(("preparing_checks", "expected_checks"), [(0, 1), (2, 3), (inf, 4)])
-def test_a_query_waits_for_a_sweep_for_a_limited_time(
+def test_a_query_waits_a_limited_time_for_a_commit_of_many_stores(
     monkeypatch: pytest.MonkeyPatch, preparing_checks: float, expected_checks: int
 ) -> None:
     checks: list[None] = []
@@ -260,7 +262,7 @@ def test_a_quick_query_needs_the_right_to_read(store: pyesdb.Store, url: str) ->
             db.store().version("s")
 
 
-def test_a_file_that_was_replaced_is_not_read_at_once(database: Any) -> None:
+def test_a_file_that_was_replaced_is_not_read_on_the_event_loop(database: Any) -> None:
     """As when another process has removed the store, and made a new one of that id."""
     database.store().append("s", NewEvent("E"))
     runtime = node_of(database).runtime("default")

@@ -23,7 +23,7 @@ from pyesdb.server.calls.watches import Watcher
 from tests.support.server.tools import Serving, serving
 
 
-def test_a_change_during_a_report_is_reported(database: Any) -> None:
+def test_a_change_that_arrives_during_a_notification_is_not_lost(database: Any) -> None:
     """Else the watcher would wait for a report that nobody makes, and report nothing any more."""
     sent: list[Watcher] = []
     watcher = Watcher(database._backend.find("default", None, None), (), sent.append)
@@ -45,7 +45,7 @@ def test_a_change_during_a_report_is_reported(database: Any) -> None:
     assert sent == [watcher]
 
 
-def test_a_query_is_answered_if_its_slow_client_catches_up_at_that_moment(
+def test_a_query_is_answered_if_its_slow_client_catches_up_while_it_is_deferred(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thread finds the client slow, which reads everything before the query is put aside."""

@@ -55,7 +55,7 @@ def take(db: Any, events: Iterator[Any], pages: int) -> list[int]:
     return found
 
 
-def test_a_long_read_is_one_page_ahead(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_read_prefetches_one_page(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = count_queries(monkeypatch)
     with pyesdb.open(url) as db:
         events = iter(db.store().read("s"))

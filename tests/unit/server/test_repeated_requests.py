@@ -22,7 +22,7 @@ def life_after(database: Any, request: a.Request[Any]) -> list[str]:
     return [event.type.removeprefix("Store") for event in database.audit(store_id="shop")]
 
 
-def test_a_store_is_ready_when_its_creation_is_answered(database: Any) -> None:
+def test_a_repeated_creation_is_answered_only_when_the_store_is_ready(database: Any) -> None:
     begin(database, CREATE)
     assert life_after(database, CREATE) == ["Created", "Ready"]
 
@@ -34,7 +34,7 @@ def test_an_abandoned_creation_starts_again(database: Any) -> None:
     assert life_after(database, CREATE) == ["Created", "CreateFailed", "Created", "Ready"]
 
 
-def test_a_store_is_erased_when_its_erasure_is_answered(database: Any) -> None:
+def test_a_repeated_erasure_is_answered_only_when_the_store_is_erased(database: Any) -> None:
     database.create_store("shop")
     begin(database, ERASE)
     assert life_after(database, ERASE) == ["Created", "Ready", "Removed", "Erased"]
@@ -58,7 +58,7 @@ def test_a_request_that_another_node_finishes_meanwhile_succeeds(
 
 @pytest.mark.parametrize("again", [False, True])
 @pytest.mark.parametrize("purge", [False, True])
-def test_a_removal_that_a_slow_node_continues_leaves_the_next_store_alone(
+def test_a_removal_on_a_slow_node_does_not_remove_a_recreated_store(
     database: Any, monkeypatch: pytest.MonkeyPatch, *, purge: bool, again: bool
 ) -> None:
     """The client has had its answer from another node, and uses the id again."""
@@ -79,7 +79,7 @@ def test_a_removal_that_a_slow_node_continues_leaves_the_next_store_alone(
     assert [event.type for event in database.store("shop").read("s")] == ["Later"]
 
 
-def test_an_interrupted_erasure_from_the_trash_is_finished_and_spares_later_stores(
+def test_a_repeated_erasure_from_the_trash_finishes_and_keeps_stores_removed_later(
     database: Any,
 ) -> None:
     def remove_one() -> None:
@@ -97,7 +97,7 @@ def test_an_interrupted_erasure_from_the_trash_is_finished_and_spares_later_stor
     assert [path.name for path in node_of(database).layout.trash.iterdir()] == [f"shop.{later}"]
 
 
-def test_a_change_that_comes_late_to_its_first_node_undoes_no_later_one(database: Any) -> None:
+def test_a_delayed_update_does_not_undo_a_later_update(database: Any) -> None:
     database.create_store("shop")
     change = a.UpdateStore("shop", {"description": "first"})
     answer(database, change, carrying_out(database, change), again=True)
@@ -120,7 +120,7 @@ def test_an_erasure_that_another_node_finishes_includes_the_trash(database: Any)
 
 
 @pytest.mark.parametrize("again", [False, True])
-def test_an_erasure_that_a_slow_node_finishes_leaves_the_next_store_in_the_trash(
+def test_an_erasure_on_a_slow_node_does_not_erase_a_later_store_in_the_trash(
     database: Any, monkeypatch: pytest.MonkeyPatch, *, again: bool
 ) -> None:
     """The slow node has recorded the removal, or gets the request after another one has."""
@@ -143,7 +143,7 @@ def test_an_erasure_that_a_slow_node_finishes_leaves_the_next_store_in_the_trash
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_request_does_not_mistake_work_done_for_another_for_its_own(
+def test_a_request_does_not_mistake_the_progress_of_another_request_for_its_own(
     database: Any, monkeypatch: pytest.MonkeyPatch, *, is_killed: bool
 ) -> None:
     """The removal finds a store whose creation was interrupted, and records StoreReady first."""

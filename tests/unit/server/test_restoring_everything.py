@@ -55,7 +55,7 @@ def record_of(db: Any, folder: Path) -> Path:
 
 
 @pytest.mark.parametrize("way", ["directory", "server", "open server"])
-def test_templates_and_tokens_come_back(database: Any, new: Any, folder: Path, way: str) -> None:
+def test_templates_and_tokens_are_restored(database: Any, new: Any, folder: Path, way: str) -> None:
     database.save_template("tenant", timeout=7.0, tags=["eu"], max_events=50)
     database.create_store("acme", template="tenant", max_events=60).append("s", NewEvent("E"))
     database.freeze_store("acme")
@@ -87,7 +87,7 @@ def test_templates_and_tokens_come_back(database: Any, new: Any, folder: Path, w
 
 
 @pytest.mark.parametrize("is_applied", [True, False])
-def test_an_open_server_may_close_before_it_answers(
+def test_restoring_tokens_to_an_open_server_handles_a_lost_answer(
     database: Any, new: Any, folder: Path, monkeypatch: pytest.MonkeyPatch, is_applied: bool
 ) -> None:
     administer = SyncRemoteDatabase.administer
@@ -107,7 +107,7 @@ def test_an_open_server_may_close_before_it_answers(
     assert ("access token shop is restored" in answer.out) == is_applied
 
 
-def test_under_json_stdout_has_only_stores(database: Any, folder: Path) -> None:
+def test_with_json_only_stores_are_printed_to_stdout(database: Any, folder: Path) -> None:
     add(database, "shop")
     back_up(database, folder)
     answer = restore(folder, "--json")
@@ -116,7 +116,7 @@ def test_under_json_stdout_has_only_stores(database: Any, folder: Path) -> None:
 
 
 @pytest.mark.parametrize("had_token", [True, False])
-def test_a_restore_keeps_a_database_without_tokens_open_or_closed_as_before(
+def test_a_restored_database_requires_tokens_only_if_the_original_did(
     database: Any, new: Any, folder: Path, had_token: bool
 ) -> None:
     if had_token:
@@ -127,7 +127,7 @@ def test_a_restore_keeps_a_database_without_tokens_open_or_closed_as_before(
     assert is_open(new) is not had_token
 
 
-def test_the_record_remembers_tokens_that_a_lost_catalog_had(
+def test_a_restored_database_requires_tokens_even_if_its_catalog_had_been_rebuilt(
     database: Any, new: Any, folder: Path, tmp_path: Path
 ) -> None:
     add(database, "shop")
@@ -141,7 +141,9 @@ def test_the_record_remembers_tokens_that_a_lost_catalog_had(
     assert not is_open(new)
 
 
-def test_a_restore_undoes_no_removal_and_no_change(database: Any, new: Any, folder: Path) -> None:
+def test_a_repeated_restore_does_not_undo_later_changes_to_tokens_and_templates(
+    database: Any, new: Any, folder: Path
+) -> None:
     add(database, "removed")
     add(database, "rotated")
     database.save_template("tenant", timeout=7.0)
@@ -156,7 +158,7 @@ def test_a_restore_undoes_no_removal_and_no_change(database: Any, new: Any, fold
     assert answer.err.count("has or had one of that name") == 3
 
 
-def test_a_new_server_that_backs_up_first_hides_nothing(
+def test_a_backup_of_a_new_empty_server_does_not_hide_the_earlier_backups(
     database: Any, new: Any, folder: Path
 ) -> None:
     add(database, "shop")
@@ -169,7 +171,9 @@ def test_a_new_server_that_backs_up_first_hides_nothing(
     assert new.store().stats().events == 1
 
 
-def test_the_newest_round_decides(database: Any, new: Any, folder: Path, tmp_path: Path) -> None:
+def test_tokens_are_restored_from_the_newest_backup_round(
+    database: Any, new: Any, folder: Path, tmp_path: Path
+) -> None:
     add(database, "former")
     database.create_store("only-there")
     back_up(database, folder)
@@ -180,7 +184,7 @@ def test_the_newest_round_decides(database: Any, new: Any, folder: Path, tmp_pat
     assert names(new) == ["later"]
 
 
-def test_backups_without_a_record_are_restored(database: Any, folder: Path) -> None:
+def test_backups_without_a_catalog_record_are_restored(database: Any, folder: Path) -> None:
     back_up(database, folder)
     record_of(database, folder).unlink()
     (folder / "lost+found").mkdir()
@@ -199,7 +203,7 @@ def test_backups_without_a_record_are_restored(database: Any, folder: Path) -> N
         lambda content: b"[]",
     ],
 )
-def test_a_damaged_record_stops_the_restore(
+def test_a_damaged_catalog_record_stops_the_restore(
     database: Any, new: Any, folder: Path, damage: Callable[[bytes], bytes]
 ) -> None:
     add(database, "shop")
@@ -214,7 +218,7 @@ def test_a_damaged_record_stops_the_restore(
     assert names(new) == ["shop"]
 
 
-def test_a_record_of_a_later_release_is_refused(database: Any, folder: Path) -> None:
+def test_a_catalog_record_of_a_later_release_is_refused(database: Any, folder: Path) -> None:
     back_up(database, folder)
     path = record_of(database, folder)
     path.write_text(
@@ -224,7 +228,9 @@ def test_a_record_of_a_later_release_is_refused(database: Any, folder: Path) -> 
         backup_catalog.read(folder, backup_catalog.identity_of(database))
 
 
-def test_a_record_that_cannot_be_written_is_a_failure(database: Any, folder: Path) -> None:
+def test_a_backup_fails_if_its_catalog_record_cannot_be_written(
+    database: Any, folder: Path
+) -> None:
     record_of(database, folder).mkdir(parents=True)
     rows = back_up(database, folder)
     assert [(row.store_id, bool(row.error)) for row in rows] == [
@@ -233,7 +239,9 @@ def test_a_record_that_cannot_be_written_is_a_failure(database: Any, folder: Pat
     ]
 
 
-def test_a_tenant_records_nothing_of_others(database: Any, new: Any, folder: Path) -> None:
+def test_the_backup_of_a_tenant_has_no_tokens_or_templates_of_others(
+    database: Any, new: Any, folder: Path
+) -> None:
     token = operations.add_token(database, "acme", stores=["acme"], may=["manage"])
     database.save_template("of-globex", timeout=7.0)
     database.create_store("globex", template="of-globex")
@@ -299,7 +307,7 @@ def test_a_directory_drops_replicas_from_the_template_of_a_cluster(new: Any) -> 
     assert new.templates() == {"tenant": {"timeout": 7.0}}
 
 
-def test_a_server_rewrites_the_record_when_a_token_changes(
+def test_a_server_rewrites_the_catalog_record_when_a_token_changes(
     database: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def recorded() -> list[str] | None:

@@ -82,7 +82,7 @@ def test_stores_are_filtered_sorted_and_paged(served: Server, database: Any, clo
             served.ask(m.ListStoreRows(after=after))
 
 
-def test_the_list_follows_the_catalog_without_a_sample(
+def test_the_store_list_reflects_catalog_changes_before_the_next_sample(
     served: Server, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def rows() -> list[tuple[str, str, bool]]:
@@ -176,7 +176,7 @@ def test_subscriptions_with_problems_come_first(served: Server, database: Any, c
     assert served.ask(m.ListSubscriptionRows(name="parked")).subscriptions[0].parked == 0
 
 
-def test_a_deferred_event_is_lag_only_from_its_time_on(
+def test_a_deferred_event_counts_as_lag_only_once_it_is_due(
     served: Server, database: Any, clock: Any
 ) -> None:
     def state() -> tuple[int, list[str]]:
@@ -231,7 +231,7 @@ def test_a_sample_opens_only_changed_stores_and_closes_them(
     assert served.sample(60) == "idle"
 
 
-def test_requests_do_not_keep_reading_a_slow_store(
+def test_a_store_that_is_slow_to_sample_is_not_sampled_on_every_request(
     served: Server, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "REFRESH_CPU_S", 1500)
@@ -265,6 +265,6 @@ def test_the_server_measures_its_calls(served: Server, clock: Any) -> None:
     assert (found.errors, found.latency_s.values[0]) == ({"store_not_found": 1}, None)
 
 
-def test_a_directory_has_no_samples(database: Any) -> None:
+def test_an_embedded_database_refuses_requests_for_samples(database: Any) -> None:
     with pytest.raises(pyesdb.RequestError, match=re.escape("pyesdb serve")):
         database._backend.administer(m.SumUpStores())

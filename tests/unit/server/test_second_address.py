@@ -43,7 +43,7 @@ def silent_first(port: int, monkeypatch: pytest.MonkeyPatch) -> Generator[None]:
 
 
 @pytest.mark.parametrize("is_like_uvloop", [False, True])
-def test_a_client_connects(
+def test_a_client_connects_to_the_second_address_if_the_first_is_silent(
     database: pyesdb.Database, is_like_uvloop: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(handshake, "_has_happy_eyeballs", lambda _: not is_like_uvloop)
@@ -59,7 +59,9 @@ def test_a_client_connects(
             assert asyncio.run(find_peer(port)) == WORKING
 
 
-def test_a_webhook_connects(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_webhook_connects_to_the_second_address_if_the_first_is_silent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with socket.create_server((WORKING, 0)) as endpoint:
         port, end = endpoint.getsockname()[1], time.monotonic() + PATIENCE_S
         with silent_first(port, monkeypatch), closing(HttpConnection(NAME, port, None, end)):

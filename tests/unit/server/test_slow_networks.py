@@ -123,7 +123,7 @@ def test_a_slow_reader_is_not_mistaken_for_a_stalled_one(served: Serving) -> Non
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports the queue of a socket")
-def test_the_server_notices_reading_that_only_shortens_the_kernels_queue(
+def test_the_server_counts_a_shrinking_kernel_send_queue_as_reading_progress(
     served: Serving,
 ) -> None:
     """The transport's own buffer can stay the same for minutes, above all with TLS."""
@@ -150,7 +150,7 @@ def test_the_server_notices_reading_that_only_shortens_the_kernels_queue(
 
 
 @both_connections
-def test_followers_and_consumers_get_pages_that_take_longer_than_a_call_may(
+def test_followers_and_consumers_get_pages_that_take_longer_than_the_call_timeout(
     open_after: int, proxy: Proxy, database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(blocking, "OPEN_AFTER", open_after)

@@ -84,7 +84,7 @@ def test_a_backup_does_not_use_the_reserve(
     assert list(drafts.iterdir()) == []
 
 
-def test_a_backup_ends_when_events_of_others_need_the_space(
+def test_a_backup_transfer_is_aborted_when_the_disk_gets_too_full(
     tenant: Any, backup: Path, drafts: Path, free: Callable[[int], None]
 ) -> None:
     """While it is sent, while a store is made of it, and while one is written for a client."""
@@ -108,7 +108,7 @@ def test_a_backup_ends_when_events_of_others_need_the_space(
     assert "again" not in tenant.list_stores()
 
 
-def test_clients_of_one_token_share_a_limit(
+def test_clients_of_one_token_share_the_transfer_limit(
     database: Any, server: Serving, tenant: Any, backup: Path, drafts: Path
 ) -> None:
     size = backup.stat().st_size
@@ -146,7 +146,7 @@ def test_a_backup_is_refused_before_it_is_sent(
     assert list(drafts.iterdir()) == []
 
 
-def test_the_space_is_free_when_the_client_closes(
+def test_the_space_of_a_transfer_is_freed_when_the_client_closes(
     database: Any,
     server: Serving,
     backup: Path,

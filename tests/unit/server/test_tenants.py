@@ -126,7 +126,7 @@ def public(kind: type) -> set[str]:
     }
 
 
-def test_every_method_is_tried() -> None:
+def test_these_tests_cover_every_public_method() -> None:
     assert public(Database) == {each.method for each in EXAMPLES} | {"store", "close"}
     assert public(Store) == set(STORE)
 
@@ -169,7 +169,7 @@ def test_a_backup_is_not_restored_beyond_the_tokens_rights(tenants: Any) -> None
         mine.restore_backup(folder / "backup")
 
 
-def test_a_backup_does_not_import_the_template_of_others(tenants: Any) -> None:
+def test_a_restore_cannot_use_the_template_of_another_tenant(tenants: Any) -> None:
     """Its settings could be read from the new store."""
     database, _, folder = tenants
     token = operations.add_token(database, "next", stores=["tenant-7", "new"], may=["manage"])
@@ -181,7 +181,7 @@ def test_a_backup_does_not_import_the_template_of_others(tenants: Any) -> None:
         db.restore_backup(folder / "backup", as_="new")
 
 
-def test_the_default_store_is_the_tenants_own(tenants: Any) -> None:
+def test_the_default_store_of_a_tenant_is_its_own_store(tenants: Any) -> None:
     assert tenants[1].store().stats().events == 1
 
 
@@ -224,7 +224,9 @@ def test_a_copy_needs_rights_on_both_stores(tenants: Any) -> None:
         db.remove_store("tenant-7-copy", purge=True)  # other tests share the database
 
 
-def test_a_store_that_moved_to_another_tenant_does_not_name_it(tenants: Any) -> None:
+def test_a_tenant_does_not_learn_the_new_id_of_a_store_that_moved_to_another_tenant(
+    tenants: Any,
+) -> None:
     database, _, _ = tenants
     database.create_store("tenant-5x")
     token = operations.add_token(database, "five", stores=["tenant-5x"], may=["read"])

@@ -150,7 +150,7 @@ def test_a_connection_ends_although_the_tokens_cannot_be_read(
 
 
 @pytest.mark.usefixtures("quick_checks")
-def test_a_client_with_a_token_file_continues_with_the_successor_and_else_ends(
+def test_a_client_switches_to_the_new_token_in_its_token_file_when_the_old_one_expires(
     clock: Clock, database: Any, server: Serving, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "token"
@@ -172,7 +172,9 @@ def test_a_client_with_a_token_file_continues_with_the_successor_and_else_ends(
 
 
 @pytest.mark.usefixtures("quick_checks")
-def test_a_worker_ends_with_the_reason(clock: Clock, database: Any, server: Serving) -> None:
+def test_a_worker_fails_with_a_clear_error_when_its_token_expires(
+    clock: Clock, database: Any, server: Serving
+) -> None:
     database.store().append("s", NewEvent("E"))
     worker = Worker(server.url(add(database)))
     worker.consumer("notes", select.everything)(lambda *_: clock.move(days=1))
@@ -210,7 +212,9 @@ def test_a_repeated_request_does_not_move_the_expiry(clock: Clock, database: Any
 
 
 @pytest.mark.parametrize("expires", [float("nan"), -1.0, 1e300, datetime(2400, 1, 1)])  # noqa: DTZ001
-def test_the_server_checks_the_expiry_itself(database: Any, server: Serving, expires: Any) -> None:
+def test_the_server_validates_the_expiry_of_a_new_token(
+    database: Any, server: Serving, expires: Any
+) -> None:
     token = a.AddToken("shop", digest_of("secret"), ("*",), ("read",))
     with pyesdb.open(server.url(add(database, "ops", may="admin"))) as db:
         for request in a.AddExpiringToken(token, expires), a.RenewToken("ops", bytes(32), expires):
@@ -233,7 +237,7 @@ def test_an_expiring_administrator_can_issue_a_later_token_and_the_audit_shows_i
 
 
 @pytest.mark.parametrize("is_first", [False, True])
-def test_a_client_gets_the_secret_that_ends_its_connection_and_begins_no_other_call(
+def test_a_client_gets_its_new_secret_before_the_old_connection_ends(
     database: Any, monkeypatch: pytest.MonkeyPatch, is_first: bool
 ) -> None:
     """An administrator renews its own token, or a client of an open server adds the first one."""
@@ -269,7 +273,7 @@ def test_a_client_gets_the_secret_that_ends_its_connection_and_begins_no_other_c
     assert database.store().version("s") == 0
 
 
-def test_expired_tokens_keep_the_server_closed_until_one_is_added_locally(
+def test_a_server_whose_tokens_have_all_expired_needs_one_renewed_locally(
     clock: Clock, database: Any
 ) -> None:
     add(database, "ops", may="admin")
@@ -411,7 +415,9 @@ def test_the_expiry_survives_continuous_backup(clock: Clock, database: Any, tmp_
         assert not is_open(new)
 
 
-def test_earlier_releases_get_no_expiring_token_for_a_backup(database: Any, tmp_path: Path) -> None:
+def test_the_catalog_summary_for_earlier_releases_omits_expiring_tokens(
+    database: Any, tmp_path: Path
+) -> None:
     """They would ignore its expiry. `tests/process/versions` runs the releases themselves."""
 
     def record_version() -> int:

@@ -157,9 +157,7 @@ def test_the_local_token_is_found_and_ends_with_the_server(database: Any, tmp_pa
     assert find_local_token("127.0.0.1", listener_port)[1] == ""
 
 
-def test_a_token_that_a_killed_server_has_left_counts_as_none(
-    database: Any, tmp_path: Path
-) -> None:
+def test_a_local_token_file_of_a_killed_server_is_ignored(database: Any, tmp_path: Path) -> None:
     def leave(port: int) -> None:
         path = tmp_path / "state" / "pyesdb" / f"127.0.0.1-{port}.token"
         path.parent.mkdir(parents=True, exist_ok=True)

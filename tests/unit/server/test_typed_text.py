@@ -18,7 +18,7 @@ from tests.support.server.tools import serving
 pytestmark = pytest.mark.slow
 
 
-def test_a_tenant_reads_its_reasons_as_typed(tmp_path: Path) -> None:
+def test_a_tenant_reads_its_redaction_reasons_unmasked_in_the_audit(tmp_path: Path) -> None:
     tenant = Identity("tenant", ("shop",), frozenset(["read", "manage"]))
     with pyesdb.open(tmp_path / "data", durability="os") as db:
         store = db.create_store("shop", allow_redaction=True)

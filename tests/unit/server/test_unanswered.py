@@ -93,7 +93,7 @@ def test_a_command_of_a_lost_connection_ends_at_its_deadline(database: Any) -> N
         until(lambda: not queued())
 
 
-def test_a_command_that_was_abandoned_before_its_turn_is_not_stored(database: Any) -> None:
+def test_a_command_that_timed_out_in_the_queue_is_not_stored(database: Any) -> None:
     with serving(database, open_to_all=True) as server, pyesdb.open(server.url()) as db:
         store, over = db.store(), threading.Event()
         store.stats()

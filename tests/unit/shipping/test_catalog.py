@@ -14,7 +14,7 @@ from pyesdb.engine.shipping import packing
 from tests.support.shipping import Site, bucket_content
 
 
-def test_a_previous_id_does_not_reach_the_later_events(site: Site) -> None:
+def test_a_former_store_id_cannot_restore_events_written_after_the_rename(site: Site) -> None:
     """Rights belong to ids, so a token for the former id must not read them."""
     before = site.write("acme", "a")
     site.clock.move(seconds=1)
@@ -29,7 +29,7 @@ def test_a_previous_id_does_not_reach_the_later_events(site: Site) -> None:
 
 
 @pytest.mark.parametrize("is_reused", [False, True])
-def test_an_erasure_reaches_a_store_that_a_rebuilt_catalog_lacks(
+def test_backups_of_a_store_that_a_rebuilt_catalog_lacks_can_be_erased(
     site: Site, tmp_path: Path, is_reused: bool
 ) -> None:
     site.write("other", "a")
@@ -45,7 +45,9 @@ def test_an_erasure_reaches_a_store_that_a_rebuilt_catalog_lacks(
         assert b"needle" not in bucket_content(site.bucket)
 
 
-def test_packs_do_not_repeat_many_tokens(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_large_token_list_is_not_repeated_in_every_pack(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(packing, "REPEATED_TOKENS_MAX", 0)
     site.shipper.ship()
     earlier = len(site.objects("pack.*"))

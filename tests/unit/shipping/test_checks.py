@@ -42,7 +42,7 @@ def stopped(site: Site) -> Site:
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_a_change_is_overdue_after_a_day(stopped: Site, change: str) -> None:
+def test_an_unshipped_change_is_overdue_after_a_day(stopped: Site, change: str) -> None:
     stopped.clock.move(days=30)
     assert not is_overdue(stopped)
     CHANGES[change](stopped.db)
@@ -66,7 +66,7 @@ def test_all_commands_fail_for_an_overdue_change(stopped: Site) -> None:
     assert failures() == [True] * 3
 
 
-def test_scavenges_do_not_hide_the_wait(stopped: Site) -> None:
+def test_an_unshipped_change_becomes_overdue_despite_scavenges(stopped: Site) -> None:
     for _ in range(3):
         stopped.write("acme", "c", ship=False)
         stopped.clock.move(hours=12)
@@ -75,7 +75,7 @@ def test_scavenges_do_not_hide_the_wait(stopped: Site) -> None:
     assert is_overdue(stopped)
 
 
-def test_a_weekly_job_may_be_late_by_a_week(stopped: Site) -> None:
+def test_with_weekly_shipping_a_change_is_overdue_after_two_weeks(stopped: Site) -> None:
     for interval in *[timedelta(days=7)] * 3, timedelta(minutes=5):  # the last run is by hand
         stopped.clock.move(seconds=interval.total_seconds())
         operations.ship(stopped.db, stopped.url)
@@ -86,7 +86,7 @@ def test_a_weekly_job_may_be_late_by_a_week(stopped: Site) -> None:
     assert is_overdue(stopped)
 
 
-def test_a_single_run_fails_if_a_further_base_fails(stopped: Site) -> None:
+def test_ship_once_fails_if_a_new_base_backup_fails(stopped: Site) -> None:
     def fail(*_: object) -> None:
         raise pyesdb.DiskFull("A base needs more room.")
 
@@ -117,7 +117,7 @@ def test_nothing_is_shipped_to_a_missing_disk(stopped: Site, has_mount_point: bo
     assert stopped.restored("acme") == ["a", "b"]
 
 
-def test_a_failed_run_does_not_extend_the_limit(site: Site) -> None:
+def test_a_failed_run_does_not_postpone_the_overdue_time(site: Site) -> None:
     site.write("acme", "a")
     site.shipper.close()
     site.write("acme", "b", ship=False)
@@ -128,7 +128,7 @@ def test_a_failed_run_does_not_extend_the_limit(site: Site) -> None:
     assert operations.backup_status(site.db).overdue
 
 
-def test_a_removal_does_not_hide_the_wait(stopped: Site) -> None:
+def test_an_unshipped_change_stays_overdue_after_its_store_is_removed(stopped: Site) -> None:
     CHANGES["append"](stopped.db)
     stopped.clock.move(hours=25)
     stopped.db.remove_store("acme")
@@ -136,7 +136,7 @@ def test_a_removal_does_not_hide_the_wait(stopped: Site) -> None:
 
 
 @pytest.mark.slow
-def test_a_right_to_delete_that_is_revoked_later_only_warns(fake_s3: FakeS3) -> None:
+def test_losing_the_permission_to_delete_causes_only_a_warning(fake_s3: FakeS3) -> None:
     with pyesdb.open(":memory:") as db, closing(Shipper(node_of(db), fake_s3.url)) as shipper:
         shipper.ship()
         fake_s3.denies_deletes = True
@@ -147,7 +147,9 @@ def test_a_right_to_delete_that_is_revoked_later_only_warns(fake_s3: FakeS3) -> 
 
 
 @pytest.mark.parametrize("change", ["append", "deletion", "none"])
-def test_an_emptied_journal_does_not_hide_the_wait(site: Site, change: str) -> None:
+def test_an_unshipped_change_becomes_overdue_although_its_journal_was_emptied(
+    site: Site, change: str
+) -> None:
     site.write("acme", "a")
     if change == "none":
         site.db.store("acme").scavenge()
@@ -166,7 +168,7 @@ def test_an_emptied_journal_does_not_hide_the_wait(site: Site, change: str) -> N
 
 @pytest.mark.parametrize("step", ["names", "read", "create", "upload"])
 @pytest.mark.parametrize("work", ["round", "erasure"])
-def test_a_disk_that_leaves_between_two_requests_is_noticed(
+def test_a_disk_that_is_unmounted_between_two_requests_is_detected(
     site: Site, monkeypatch: pytest.MonkeyPatch, step: str, work: str
 ) -> None:
     def unmount_first(bucket: DirectoryBucket, *arguments: object) -> object:

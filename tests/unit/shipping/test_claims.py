@@ -17,13 +17,13 @@ from tests.support.options import chosen
 @pytest.mark.parametrize(
     "run", [0, *(pytest.param(run, marks=pytest.mark.release) for run in range(1, 30))]
 )
-def test_every_claim_holds(tmp_path: Path, clock: Clock, run: int) -> None:
+def test_backup_guarantees_hold_in_a_simulated_run(tmp_path: Path, clock: Clock, run: int) -> None:
     run_world(tmp_path, clock, run)
 
 
 @pytest.mark.stress
 @pytest.mark.timeout(0)
-def test_every_claim_holds_for_further_seeds(tmp_path: Path, clock: Clock) -> None:
+def test_backup_guarantees_hold_for_random_seeds(tmp_path: Path, clock: Clock) -> None:
     """It takes a third of --minutes. Each line of the output begins with the value for --seed."""
     seed, end = int(chosen.seed or randrange(10**9)), time.monotonic() + 20 * chosen.minutes
     while time.monotonic() < end:

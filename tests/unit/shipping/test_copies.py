@@ -34,7 +34,7 @@ def copy(site: Site, tmp_path: Path) -> Iterator[pyesdb.Database]:
         "backup erase unknown --yes",
     ],
 )
-def test_a_copy_erases_nothing_and_reports_that(
+def test_a_copied_directory_erases_nothing_in_the_bucket_and_warns(
     site: Site, copy: pyesdb.Database, tmp_path: Path, words: str
 ) -> None:
     before, shell = files_in(site.bucket), Shell(tmp_path / "copy")
@@ -49,7 +49,7 @@ def test_a_copy_erases_nothing_and_reports_that(
     assert site.restored("acme") == ["needle"]
 
 
-def test_the_original_erases_without_a_shipper_until_a_reboot(
+def test_the_original_directory_can_erase_backups_without_a_shipper_until_a_reboot(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for store_id in "ab":
@@ -64,7 +64,9 @@ def test_the_original_erases_without_a_shipper_until_a_reboot(
     assert b"needle" not in bucket_content(site.bucket)
 
 
-def test_a_copy_does_not_show_the_shipper_of_its_original(site: Site, tmp_path: Path) -> None:
+def test_a_copied_directory_does_not_report_the_shipper_of_its_original(
+    site: Site, tmp_path: Path
+) -> None:
     site.write("acme", "a")
     with pyesdb.open(shutil.copytree(site.data, tmp_path / "copy")) as db:
         status = operations.backup_status(db)
@@ -73,7 +75,7 @@ def test_a_copy_does_not_show_the_shipper_of_its_original(site: Site, tmp_path: 
 
 
 @pytest.mark.slow
-def test_the_status_of_a_copy_fails_until_it_ships(
+def test_the_backup_status_of_a_copied_directory_fails_until_it_ships(
     site: Site, copy: pyesdb.Database, tmp_path: Path
 ) -> None:
     shell = Shell(tmp_path / "copy")
@@ -97,7 +99,7 @@ def test_after_a_reboot_or_on_a_snapshot_the_status_warns_until_a_change_is_over
 
 
 @pytest.mark.slow
-def test_a_refused_copy_does_not_promise_to_ship_later(
+def test_a_copied_directory_that_may_not_ship_warns_that_the_bucket_may_lack_changes(
     site: Site, copy: pyesdb.Database, caplog: pytest.LogCaptureFixture
 ) -> None:
     site.write("acme", "later", ship=False)
@@ -107,7 +109,7 @@ def test_a_refused_copy_does_not_promise_to_ship_later(
     assert re.match("The bucket may lack the last changes.*--take-back", caplog.messages[-1])
 
 
-def test_a_copy_with_its_own_url_erases_only_there(
+def test_a_copied_directory_with_its_own_url_erases_only_in_its_own_bucket(
     site: Site, copy: pyesdb.Database, tmp_path: Path
 ) -> None:
     before = files_in(site.bucket)
@@ -118,7 +120,7 @@ def test_a_copy_with_its_own_url_erases_only_there(
     assert files_in(site.bucket) == before
 
 
-def test_taking_back_continues_in_a_new_folder(site: Site, copy: pyesdb.Database) -> None:
+def test_take_back_continues_the_backup_in_a_new_folder(site: Site, copy: pyesdb.Database) -> None:
     copy.store("acme").append("s", NewEvent("E", b"of the copy"))
     operations.ship(copy, site.url)
     site.write("acme", "of the original", ship=False)

@@ -67,7 +67,7 @@ def interrupt_restore(site: Site, db: pyesdb.Database) -> None:
 
 
 @pytest.mark.parametrize("names_the_first", [False, True])
-def test_each_disaster_restores_the_last_successor(
+def test_repeated_disasters_each_restore_the_latest_database(
     site: Site, new_disk: NewDisk, names_the_first: bool
 ) -> None:
     expected, wanted = ["a"], identity_of(site.db) if names_the_first else None
@@ -81,7 +81,9 @@ def test_each_disaster_restores_the_last_successor(
 
 
 @pytest.mark.parametrize("other", ["staging", "second successor", "unrelated"])
-def test_an_ambiguous_line_asks_for_the_database(site: Site, new_disk: NewDisk, other: str) -> None:
+def test_a_restore_asks_which_database_to_use_if_several_are_candidates(
+    site: Site, new_disk: NewDisk, other: str
+) -> None:
     first, second = new_disk(), new_disk()
     if other == "unrelated":
         first.create_store("acme")
@@ -122,7 +124,9 @@ def test_a_restore_is_not_resumed_after_the_database_was_used(
         operations.restore_if_empty(new_disk(), site.url)
 
 
-def test_single_stores_can_complete_a_restore(site: Site, new_disk: NewDisk) -> None:
+def test_restoring_the_remaining_stores_one_by_one_completes_an_interrupted_restore(
+    site: Site, new_disk: NewDisk
+) -> None:
     site.write("omega", "o")
     interrupt_restore(site, db := new_disk())
     operations.ship(db, site.url)
@@ -137,7 +141,7 @@ def test_single_stores_can_complete_a_restore(site: Site, new_disk: NewDisk) -> 
     assert recover(site, new_disk()) == ["a", "b"]
 
 
-def test_the_line_is_followed_after_its_first_folder_was_deleted(
+def test_a_restore_finds_the_latest_database_after_the_first_folder_was_deleted(
     site: Site, new_disk: NewDisk, tmp_path: Path
 ) -> None:
     first, ids = identity_of(site.db), list[str]()
@@ -156,7 +160,7 @@ def test_the_line_is_followed_after_its_first_folder_was_deleted(
     assert recover(site, new_disk(), first) == ["a", "b", "c"]
 
 
-def test_a_token_survives_a_start_without_the_option(
+def test_a_token_added_before_the_restore_is_kept_beside_the_restored_token(
     site: Site, new_disk: NewDisk, tmp_path: Path
 ) -> None:
     def digests(db: pyesdb.Database) -> dict[str, bytes]:
@@ -174,7 +178,9 @@ def test_a_token_survives_a_start_without_the_option(
     assert digests(db) == own | {"admin-restored-1": digests(site.db)["admin"]}
 
 
-def test_each_lost_pack_is_corrupt_and_its_named_time_works(site: Site, new_disk: NewDisk) -> None:
+def test_a_lost_pack_raises_corrupt_and_the_error_names_a_restorable_time(
+    site: Site, new_disk: NewDisk
+) -> None:
     site.shipper.close()
     for text in "bc":
         with pytest.MonkeyPatch.context() as patch:  # a pack is later than the start of its round
@@ -197,7 +203,7 @@ def test_each_lost_pack_is_corrupt_and_its_named_time_works(site: Site, new_disk
     assert named
 
 
-def test_only_a_directory_with_stores_is_offered_for_serving(
+def test_a_failed_restore_suggests_starting_without_it_only_if_stores_were_restored(
     site: Site, new_disk: NewDisk, caplog: pytest.LogCaptureFixture
 ) -> None:
     site.objects("*.base.*", "zeta")[0].unlink()
@@ -207,7 +213,9 @@ def test_only_a_directory_with_stores_is_offered_for_serving(
         assert ("start without --restore-if-empty" in caplog.messages[-1]) == has_stores
 
 
-def test_a_database_that_is_still_empty_can_begin_again(site: Site, new_disk: NewDisk) -> None:
+def test_an_interrupted_restore_starts_again_if_the_database_is_still_empty(
+    site: Site, new_disk: NewDisk
+) -> None:
     db = new_disk()
     with pytest.raises(Killed):
         operations.restore_if_empty(db, site.url, on_progress=Mock(side_effect=Killed))
@@ -216,7 +224,9 @@ def test_a_database_that_is_still_empty_can_begin_again(site: Site, new_disk: Ne
     assert (recover(site, db), texts_in(db.store("zeta"))) == (["a"], ["z"])
 
 
-def test_a_successor_without_all_its_bases_is_skipped(site: Site, new_disk: NewDisk) -> None:
+def test_a_newer_database_with_incomplete_base_backups_is_skipped(
+    site: Site, new_disk: NewDisk
+) -> None:
     def fail_for_zeta(*arguments: object) -> object:
         if "zeta" in repr(arguments[2]):
             raise pyesdb.DiskFull("The disk is failing.")
@@ -256,14 +266,16 @@ def test_an_unreadable_bucket_is_an_error(site: Site, new_disk: NewDisk, damage:
     assert (recover(site, db)[0], texts_in(db.store("zeta"))) == ("a", ["z"])
 
 
-def test_an_early_copy_of_the_directory_does_not_start_empty(site: Site, tmp_path: Path) -> None:
+def test_restore_if_empty_refuses_an_outdated_copy_of_the_directory(
+    site: Site, tmp_path: Path
+) -> None:
     image = shutil.copytree(site.data, tmp_path / "image")
     site.write("acme", "a")
     with pyesdb.open(image) as db, pytest.raises(pyesdb.RequestError, match="outdated copy"):
         operations.restore_if_empty(db, site.url)
 
 
-def test_a_lost_default_store_does_not_get_the_state_of_an_ancestor(
+def test_a_lost_default_store_is_not_restored_from_an_earlier_database(
     site: Site, tmp_path: Path
 ) -> None:
     site.write("default", "a")
@@ -278,7 +290,7 @@ def test_a_lost_default_store_does_not_get_the_state_of_an_ancestor(
         assert texts_in(db.store("default")) == ["a", "b"]
 
 
-def test_a_configured_database_is_followed_past_a_take_back(
+def test_a_restore_of_a_named_database_continues_past_a_take_back(
     site: Site, new_disk: NewDisk, tmp_path: Path
 ) -> None:
     wanted = identity_of(site.db)
@@ -291,7 +303,7 @@ def test_a_configured_database_is_followed_past_a_take_back(
     assert recover(site, new_disk(), wanted) == ["a", "b", "c"]
 
 
-def test_the_first_start_is_empty_and_keeps_its_tokens(
+def test_the_first_start_with_an_empty_bucket_warns_and_its_tokens_are_backed_up(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     site.bucket.mkdir()
@@ -330,12 +342,14 @@ def test_an_empty_server_warns_and_can_still_be_restored(
         ("--database x", "needs --restore-if-empty"),
     ],
 )
-def test_serve_refuses_options_that_do_not_fit(tmp_path: Path, options: str, reason: str) -> None:
+def test_serve_refuses_inconsistent_restore_options(
+    tmp_path: Path, options: str, reason: str
+) -> None:
     answer = run_here("serve", "--data", str(tmp_path / "data"), *options.split())
     assert (answer.code, reason in answer.err, (tmp_path / "data").exists()) == (2, True, False)
 
 
-def test_a_node_refuses_to_restore(tmp_path: Path) -> None:
+def test_a_cluster_node_refuses_restore_if_empty(tmp_path: Path) -> None:
     (secret := tmp_path / "secret").write_text("s" * 40)
     secret.chmod(0o600)
     node = "--cluster", "shop", "--node", "a", "--nodes", "a=127.0.0.1:1", "--cluster-secret-file"

@@ -12,7 +12,9 @@ def findings(site: Site) -> list[operations.Finding]:
     return [finding for finding in diagnosis.findings if finding.area == "backup"]
 
 
-def test_a_stopped_shipper_is_a_hint_until_the_backup_is_off(site: Site) -> None:
+def test_doctor_gives_a_hint_for_a_stopped_shipper_until_the_backup_is_turned_off(
+    site: Site,
+) -> None:
     site.write("acme", "first")
     assert [finding.level for finding in findings(site)] == ["ok"]
     site.shipper.close()

@@ -38,7 +38,9 @@ def named_commands(db: pyesdb.Database, store_id: str) -> list[list[str]]:
     return [shlex.split(command) for command in re.findall(r"`pyesdb (.*?)`", text)]
 
 
-def test_a_purge_names_the_source_and_its_command_erases_the_store(site: Site, new: Site) -> None:
+def test_a_purge_after_a_restore_prints_the_command_that_erases_the_source_backup(
+    site: Site, new: Site
+) -> None:
     before, shell = files_in(site.bucket), Shell(new.data)
     answer = shell("store", "remove", "acme", "--purge", "--yes", "--json")
     assert (answer.documents[0]["kept_by_backup"], site.url in answer.err) == (True, True)
@@ -51,7 +53,7 @@ def test_a_purge_names_the_source_and_its_command_erases_the_store(site: Site, n
     assert site.restored("acme") == ["needle", "b"]
 
 
-def test_only_stores_that_the_source_may_have_name_it(new: Site) -> None:
+def test_a_purge_mentions_the_source_backup_only_if_it_may_contain_the_store(new: Site) -> None:
     new.write("later", "a")
     assert new.purge("later")
     assert not new.purge("removed-before-the-disaster")
@@ -61,7 +63,7 @@ def test_only_stores_that_the_source_may_have_name_it(new: Site) -> None:
     assert ["backup", "erase", "acme"] in [words[:3] for words in named_commands(new.db, "renamed")]
 
 
-def test_a_second_restore_names_both_sources(site: Site, new: Site) -> None:
+def test_a_purge_after_two_restores_names_both_source_backups(site: Site, new: Site) -> None:
     with pyesdb.open(":memory:") as db:
         operations.restore_database(db, new.url)
         assert db.store("acme").scavenge().kept_by_backup
@@ -69,7 +71,7 @@ def test_a_second_restore_names_both_sources(site: Site, new: Site) -> None:
         assert {words[4] for words in named_commands(db, "acme")[::2]} == {site.url, new.url}
 
 
-def test_a_single_restored_store_names_its_source(site: Site) -> None:
+def test_a_purge_of_a_single_restored_store_requires_erasing_its_source_backup(site: Site) -> None:
     site.write("acme", "needle")
     with pyesdb.open(":memory:") as db:
         operations.restore_store(db, "acme", url=site.url, as_="moved")
@@ -127,7 +129,9 @@ def test_a_source_without_its_log_is_not_reported_as_erased(
 
 
 @pytest.mark.parametrize("change", ["stop", "new url", "other spelling", "and back"])
-def test_a_previous_url_is_named_until_it_is_forgotten(site: Site, change: str) -> None:
+def test_a_purge_reports_a_previous_backup_url_until_it_is_forgotten(
+    site: Site, change: str
+) -> None:
     site.write("acme", "needle")
     site.shipper.close()
     if change == "stop":
@@ -144,7 +148,9 @@ def test_a_previous_url_is_named_until_it_is_forgotten(site: Site, change: str) 
     assert operations.finish_backup_erasure(site.db, "acme")
 
 
-def test_a_mistyped_url_is_never_named(site: Site, tmp_path: Path) -> None:
+def test_a_purge_does_not_report_a_url_that_was_never_shipped_to(
+    site: Site, tmp_path: Path
+) -> None:
     site.shipper.close()
     site.write("acme", "a", ship=False)
     (tmp_path / "typo").touch()
@@ -154,7 +160,7 @@ def test_a_mistyped_url_is_never_named(site: Site, tmp_path: Path) -> None:
     assert site.purge("acme")
 
 
-def test_a_deleted_folder_at_the_own_url_is_not_named(site: Site) -> None:
+def test_an_erasure_finishes_once_the_folder_of_the_source_backup_is_deleted(site: Site) -> None:
     site.write("acme", "needle")
     (folder,) = site.bucket.iterdir()
     with pyesdb.open(":memory:") as db:
@@ -187,7 +193,7 @@ def pass_weeks(site: Site) -> None:
 
 @pytest.mark.parametrize("erasure", ["redaction", "scavenge", "none"])
 @pytest.mark.parametrize("set_backs", [1, 2])
-def test_a_replaced_store_expires_after_an_erasure_in_its_successor(
+def test_the_backup_of_a_replaced_store_expires_after_an_erasure_in_its_replacement(
     site: Site, erasure: str, set_backs: int
 ) -> None:
     store = site.db.create_store("acme", allow_redaction=True)
@@ -222,7 +228,9 @@ def test_a_removed_store_that_was_not_replaced_keeps_its_backup(site: Site, succ
     assert site.restored("acme", early) == ["needle"]
 
 
-def test_versioning_warns_and_no_erasure_is_confirmed(fake_s3: FakeS3, tmp_path: Path) -> None:
+def test_a_bucket_with_versioning_causes_a_warning_and_no_erasure_is_confirmed(
+    fake_s3: FakeS3, tmp_path: Path
+) -> None:
     shell = Shell(tmp_path / "data")
     for store_id in "abc":
         shell("store", "create", store_id)
@@ -237,7 +245,7 @@ def test_versioning_warns_and_no_erasure_is_confirmed(fake_s3: FakeS3, tmp_path:
     assert not operations.erase_earlier_backup(None, "c", fake_s3.url)
 
 
-def test_a_rebuilt_catalog_learns_source_and_window_from_the_bucket(new: Site) -> None:
+def test_a_rebuilt_catalog_recovers_the_backup_source_and_window_from_the_bucket(new: Site) -> None:
     new.shipper.close()
     operations.ship(new.db, new.url, window=timedelta(days=90))
     new.close()

@@ -9,7 +9,7 @@ from pyesdb import NewEvent, operations
 from tests.support.shipping import Site, bucket_content, journal_content
 
 
-def test_after_a_purge_no_object_has_the_tenant(site: Site) -> None:
+def test_after_a_purge_no_object_in_the_bucket_contains_data_of_the_tenant(site: Site) -> None:
     site.db.create_store("needle", description="needle")
     for text in "abc":  # in a base, in a folded object, and in a pack
         site.shipper.fold()
@@ -24,7 +24,7 @@ def test_after_a_purge_no_object_has_the_tenant(site: Site) -> None:
         site.restored("needle", time)
 
 
-def test_a_scavenge_erases_the_journal_and_a_request_erases_the_bucket(site: Site) -> None:
+def test_a_scavenge_erases_the_journal_and_erase_backups_erases_the_bucket(site: Site) -> None:
     site.write("acme", "a")
     before, store = site.write("acme", "needle", ship=False), site.db.store("acme")
     site.clock.move(seconds=1)
@@ -47,7 +47,7 @@ def test_a_scavenge_erases_the_journal_and_a_request_erases_the_bucket(site: Sit
         site.restored("acme", before)
 
 
-def test_an_unreachable_bucket_delays_only_its_own_erasure(site: Site) -> None:
+def test_an_unreachable_bucket_does_not_delay_the_erasure_of_local_data(site: Site) -> None:
     site.write("acme", "needle")
     away, store = site.bucket.rename(site.bucket.with_name("away")), site.db.store("acme")
     site.bucket.touch()
@@ -68,7 +68,7 @@ def test_an_unreachable_bucket_delays_only_its_own_erasure(site: Site) -> None:
     assert site.restored("acme") == ["needle"]
 
 
-def test_a_time_before_a_redaction_gets_a_warning(site: Site) -> None:
+def test_a_restore_to_a_time_before_a_redaction_warns(site: Site) -> None:
     site.db.create_store("acme", allow_redaction=True)
     before, store = site.write("acme", "a"), site.db.store("acme")
     store.append("ada", NewEvent("E", {"name": "needle"}))

@@ -139,7 +139,7 @@ def test_a_second_shipper_writes_nothing(site: Site, tmp_path: Path, is_folded: 
         assert original.restored("acme") == list("abc")
 
 
-def test_a_restored_database_leaves_the_history_of_its_source_alone(site: Site) -> None:
+def test_a_restored_database_does_not_change_the_backup_of_its_source(site: Site) -> None:
     site.write("acme", "a")
     (folder,) = site.bucket.iterdir()
     content = bucket_content(folder)
@@ -153,7 +153,7 @@ def test_a_restored_database_leaves_the_history_of_its_source_alone(site: Site) 
     assert not operations.verify_restore(site.url, database=folder.name).errors
 
 
-def test_a_server_on_an_empty_disk_does_not_hide_the_lost_database(site: Site) -> None:
+def test_a_new_empty_server_does_not_hide_the_backup_of_the_lost_database(site: Site) -> None:
     site.write("default", "a")
     (folder,) = site.bucket.iterdir()
     with pyesdb.open(":memory:") as new:
@@ -172,7 +172,7 @@ def flip(path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [Path.unlink, flip, lambda path: path.write_bytes(b"")])
-def test_damage_names_the_latest_time_that_can_be_restored(
+def test_the_error_for_a_damaged_backup_names_the_latest_restorable_time(
     site: Site, damage: Callable[[Path], object]
 ) -> None:
     times: list[datetime] = []
@@ -206,7 +206,9 @@ def test_a_shipper_repairs_the_loss_of_a_pack(site: Site) -> None:
     assert site.restored("acme") == ["a", "b"]
 
 
-def test_a_removed_store_does_not_replace_its_lost_successor(site: Site) -> None:
+def test_a_restore_does_not_fall_back_to_a_removed_store_if_newer_packs_are_lost(
+    site: Site,
+) -> None:
     before = site.write("acme", "old")
     site.clock.move(seconds=1)
     site.db.remove_store("acme")
@@ -222,7 +224,9 @@ def test_a_removed_store_does_not_replace_its_lost_successor(site: Site) -> None
     assert site.restored("acme", before) == ["old"]
 
 
-def test_a_replay_that_differs_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_restore_fails_if_the_replay_gives_a_different_result(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
     site.write("acme", "a")
     site.write("acme", "b")
     monkeypatch.setattr(applier, "apply", lambda tx, old: apply(tx, Entry(old.seq, old.time, [])))

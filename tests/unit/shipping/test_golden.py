@@ -79,7 +79,9 @@ def test_a_dry_run_notices_a_wrong_key(golden: Golden, tmp_path: Path, is_releas
         plan({"encryption": {"key": {"encrypted": "b2" * 32}.get}})
 
 
-def test_the_catalog_a_gap_and_a_purge_are_read(golden: Golden) -> None:
+def test_the_golden_bucket_restores_its_catalog_and_keeps_its_gap_and_its_purge(
+    golden: Golden,
+) -> None:
     url, expected = golden
     with pyesdb.open(":memory:") as db:
         assert set(operations.restore_database(db, url).errors) == {"encrypted"}

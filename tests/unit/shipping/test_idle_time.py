@@ -30,7 +30,7 @@ def assert_covers_only(site: Site, time: datetime, error: type[Exception]) -> No
 
 
 @pytest.mark.parametrize("is_folded", [False, True])
-def test_a_gap_begins_with_the_last_complete_round(site: Site, is_folded: bool) -> None:
+def test_a_gap_begins_at_the_last_complete_shipping_round(site: Site, is_folded: bool) -> None:
     changed = site.write("acme", "a")
     last_round = site.write("default", "x")
     write_into_a_gap(site, "b")
@@ -42,7 +42,9 @@ def test_a_gap_begins_with_the_last_complete_round(site: Site, is_folded: bool) 
 
 
 @pytest.mark.parametrize("way", ["restarted", "same shipper"])
-def test_idle_rounds_count_although_they_write_nothing(site: Site, way: str) -> None:
+def test_idle_rounds_extend_the_restorable_time_although_they_write_nothing(
+    site: Site, way: str
+) -> None:
     site.write("acme", "a")
     site.clock.move(minutes=30)
     site.shipper.ship()
@@ -53,7 +55,7 @@ def test_idle_rounds_count_although_they_write_nothing(site: Site, way: str) -> 
     assert_covers_only(site, last_round, pyesdb.RequestError)
 
 
-def test_idle_rounds_do_not_vouch_for_a_pack_that_has_disappeared(site: Site) -> None:
+def test_idle_rounds_do_not_extend_the_restorable_time_past_a_lost_pack(site: Site) -> None:
     first = site.write("acme", "a")
     site.write("acme", "b")
     site.clock.move(minutes=30)
@@ -93,7 +95,7 @@ def test_a_round_with_a_wrong_clock_does_not_cover_a_later_gap(site: Site) -> No
 
 
 @pytest.mark.parametrize("is_shipped_meanwhile", [False, True])
-def test_one_append_from_next_year_leaves_later_times_restorable(
+def test_an_append_with_the_clock_a_year_ahead_leaves_later_times_restorable(
     site: Site, is_shipped_meanwhile: bool
 ) -> None:
     site.write("acme", "a")
@@ -111,7 +113,9 @@ def test_one_append_from_next_year_leaves_later_times_restorable(
     assert site.window("acme").since == times[-2]
 
 
-def test_a_clock_that_was_behind_moves_no_change_into_the_past(site: Site) -> None:
+def test_changes_made_while_the_clock_was_behind_do_not_appear_in_earlier_restores(
+    site: Site,
+) -> None:
     times = [site.write("acme", text) for text in "abc"]
     site.clock.move(days=-365)
     site.write("acme", "d")

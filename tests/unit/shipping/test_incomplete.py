@@ -25,7 +25,7 @@ from tests.support.clock import Clock
 from tests.support.shipping import Site
 
 
-def test_a_store_that_left_the_trash_unshipped_ends_with_a_gap(
+def test_the_backup_of_a_store_that_was_erased_before_shipping_ends_with_a_gap(
     tmp_path: Path, clock: Clock
 ) -> None:
     with closing(Site(tmp_path, clock, config={"trash_keep": 0})) as site:
@@ -51,7 +51,7 @@ def test_a_store_that_was_removed_while_the_backup_was_off_ends_with_a_gap(site:
         site.restored("acme", unshipped)
 
 
-def test_a_round_that_ends_between_its_packs_leaves_a_warning(site: Site) -> None:
+def test_a_restore_warns_if_a_round_wrote_only_some_of_its_packs(site: Site) -> None:
     def create_once(bucket: DirectoryBucket, name: str, content: bytes) -> bool:
         patch.setattr(DirectoryBucket, "create", Mock(side_effect=pyesdb.Unavailable("Down.")))
         return create(bucket, name, content)
@@ -102,7 +102,7 @@ def test_a_redaction_inside_a_gap_gets_a_warning(site: Site) -> None:
     assert not operations.restore_store(site.db, "acme", as_="after").warnings
 
 
-def test_repeated_gaps_get_bases_at_growing_intervals(site: Site) -> None:
+def test_repeated_gaps_cause_base_backups_at_growing_intervals(site: Site) -> None:
     site.write("acme", "a")
     node = node_of(site.db)
     bucket, options = open_bucket(site.url, node.database), Options(10**7, "single", bool)
@@ -123,7 +123,7 @@ def test_repeated_gaps_get_bases_at_growing_intervals(site: Site) -> None:
     assert len(site.restored("acme")) == 21
 
 
-def test_a_journal_is_searched_for_a_missing_link_in_only_one_round(
+def test_a_journal_is_searched_for_missing_entries_only_once(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     site.write("acme", "a")

@@ -42,7 +42,7 @@ def test_an_idle_shipper_refills_an_emptied_bucket(
     assert caplog.text.count("has disappeared") == 1
 
 
-def test_the_advice_refers_to_the_bucket(site: Site) -> None:
+def test_restore_errors_give_advice_about_the_bucket(site: Site) -> None:
     site.write("acme", "first")
     shell = Shell(site.data.with_name("new"))
     for command in (("store", "restore"), ("backup", "list"), ("backup", "test")):
@@ -51,14 +51,14 @@ def test_the_advice_refers_to_the_bucket(site: Site) -> None:
         assert "backup list" in shell("store", "restore", "--from", site.url, *option, code=3).err
 
 
-def test_the_listed_start_can_be_restored(site: Site) -> None:
+def test_the_listed_start_of_the_window_can_be_restored(site: Site) -> None:
     site.clock.move(seconds=0.25)
     site.write("acme", "first")
     _, day, time, *_ = run_here("backup", "list", "acme", "--from", site.url).lines[1].split()
     assert run_here("backup", "test", "acme", "--from", site.url, "--at", f"{day} {time}").code == 0
 
 
-def test_the_listed_end_includes_the_last_change(site: Site) -> None:
+def test_the_listed_end_of_the_window_includes_the_last_change(site: Site) -> None:
     site.clock.move(seconds=0.25)
     for text in "ab":
         site.write("acme", text)

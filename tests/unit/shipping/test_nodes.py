@@ -20,7 +20,7 @@ def continue_as(site: Site, name: str, *, is_home: bool = True) -> None:
     site.shipper = Shipper(node_of(site.db), site.url, name=name, is_home=lambda _: is_home)
 
 
-def test_packs_are_joined_in_the_order_in_which_nodes_saw_them(site: Site) -> None:
+def test_packs_of_different_nodes_are_restored_in_order(site: Site) -> None:
     for name, text in zip("cbaca", "vwxyz", strict=True):
         continue_as(site, name)
         site.write("acme", text)
@@ -30,7 +30,7 @@ def test_packs_are_joined_in_the_order_in_which_nodes_saw_them(site: Site) -> No
         site.restored("acme")
 
 
-def test_another_node_ships_the_entries_that_the_home_node_has_not(site: Site) -> None:
+def test_another_node_ships_the_entries_that_the_home_node_has_not_shipped(site: Site) -> None:
     site.write("acme", "a")
     continue_as(site, "other", is_home=False)
     with site.shipper.running():
@@ -43,7 +43,9 @@ def test_another_node_ships_the_entries_that_the_home_node_has_not(site: Site) -
 
 
 @pytest.mark.parametrize("last_shipper", ["single", "other"])
-def test_a_pack_does_not_vouch_for_a_store_that_waits(site: Site, last_shipper: str) -> None:
+def test_a_restore_warns_if_another_node_shipped_a_pack_without_the_pending_changes(
+    site: Site, last_shipper: str
+) -> None:
     continue_as(site, last_shipper)
     site.write("default", "x", ship=False)
     site.write("acme", "a")
@@ -67,7 +69,7 @@ def test_a_node_without_a_majority_reports_no_success(site: Site) -> None:
     assert (status.lag, bool(status.error)) == (10, True)
 
 
-def test_a_fold_that_is_overtaken_loses_nothing(site: Site) -> None:
+def test_concurrent_folds_lose_nothing(site: Site) -> None:
     def overtake() -> None:
         for text in "cd":  # twice, so that the first fold's index number is free again
             site.write("acme", text)

@@ -49,7 +49,7 @@ def follow_advice(db: pyesdb.Database, data: Path, store_id: str, other: str) ->
 
 
 @pytest.mark.parametrize("relative", ["successor", "sibling", "renamed"])
-def test_an_erasure_waits_for_a_relative(
+def test_an_erasure_is_not_finished_while_a_related_database_has_the_store(
     site: Site, restore: Restore, tmp_path: Path, relative: str
 ) -> None:
     other = restore()
@@ -67,7 +67,9 @@ def test_an_erasure_waits_for_a_relative(
     assert b"needle" not in bucket_content(site.bucket)
 
 
-def test_an_unrelated_database_counts_only_if_it_is_unreadable(site: Site) -> None:
+def test_an_unrelated_database_blocks_an_erasure_only_if_its_backup_is_unreadable(
+    site: Site,
+) -> None:
     site.write("acme", "a")
     with pyesdb.open(":memory:") as other:
         other.create_store("acme")
@@ -82,7 +84,7 @@ def test_an_unrelated_database_counts_only_if_it_is_unreadable(site: Site) -> No
     assert "cannot be read" in operations.explain_backup_erasure(site.db, "acme")[0]
 
 
-def test_both_sides_of_a_split_warn(
+def test_a_source_and_its_restored_copy_both_warn_if_both_keep_shipping(
     site: Site, restore: Restore, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     new, data = restore(), str(tmp_path / "disk-0")
@@ -101,7 +103,9 @@ def test_both_sides_of_a_split_warn(
     assert not operations.backup_status(new).notices
 
 
-def test_a_sibling_warns_only_if_it_still_writes(site: Site, restore: Restore) -> None:
+def test_another_restore_of_the_same_source_causes_a_warning_only_if_it_still_writes(
+    site: Site, restore: Restore
+) -> None:
     first, second = restore(), restore()
     assert not operations.backup_status(second).notices
     site.clock.move(seconds=10)

@@ -34,7 +34,7 @@ def new(site: Site) -> Shell:
 
 @pytest.mark.parametrize("way", ["own bucket", "url", "all stores", "file", "all files"])
 @pytest.mark.parametrize("is_changed", [False, True])
-def test_a_restore_has_the_template_values_of_its_time(
+def test_a_restored_store_has_the_template_values_of_the_restored_time(
     site: Site, new: Shell, way: str, is_changed: bool
 ) -> None:
     db, files = site.db, site.data.with_name("files")
@@ -74,7 +74,9 @@ def test_a_restore_has_the_template_values_of_its_time(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_dry_run", [False, True])
-def test_a_tenant_needs_the_right_on_the_id_of_that_time(site: Site, is_dry_run: bool) -> None:
+def test_a_tenant_needs_rights_on_the_id_that_the_store_had_at_the_restored_time(
+    site: Site, is_dry_run: bool
+) -> None:
     def restore(db: pyesdb.Database, store_id: str, at: Any, as_: str) -> object:
         if is_dry_run:
             return plan_store(db, store_id, at=at, as_=as_, url=None, database=None)
@@ -102,7 +104,7 @@ def test_a_tenant_needs_the_right_on_the_id_of_that_time(site: Site, is_dry_run:
             restore(both, "acme-shop", before, "acme-older")
 
 
-def test_a_previous_owner_does_not_reach_the_time_before_the_next_round(site: Site) -> None:
+def test_a_former_store_id_cannot_restore_changes_made_just_after_the_rename(site: Site) -> None:
     site.write("globex", "a")
     site.clock.move(seconds=1)
     site.db.remove_store("globex")
@@ -159,7 +161,7 @@ def test_a_killed_restore_is_resumed(site: Site, new: Shell, step: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_time", [False, True])
-def test_only_the_result_of_the_same_restore_counts_as_finished(
+def test_a_resumed_restore_skips_only_the_stores_that_the_same_restore_has_finished(
     site: Site, new: Shell, has_time: bool
 ) -> None:
     ids = "created", "default", "finished", "other-store", "other-time"
@@ -182,7 +184,9 @@ def test_only_the_result_of_the_same_restore_counts_as_finished(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["bucket", "files"])
-def test_finished_stores_share_one_line(site: Site, new: Shell, source: str) -> None:
+def test_already_restored_stores_are_reported_in_one_line(
+    site: Site, new: Shell, source: str
+) -> None:
     for store_id in "a", "b", "default", "taken":
         site.write(store_id, "a")
     operations.back_up(site.db, files := site.data.with_name("files"))

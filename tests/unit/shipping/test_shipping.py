@@ -55,7 +55,9 @@ def test_everything_is_restored_with_the_newest_tokens(site: Site) -> None:
     assert len(operations.verify_restore(site.url).stores) == 3
 
 
-def test_a_database_undoes_a_deletion_from_its_own_bucket(site: Site) -> None:
+def test_a_store_can_be_restored_to_a_time_before_a_deletion_from_its_own_bucket(
+    site: Site,
+) -> None:
     site.write("acme", "a")
     before = site.write("acme", "b", ship=False)
     site.clock.move(seconds=5)
@@ -134,7 +136,7 @@ def test_a_full_journal_causes_a_gap_that_restores_refuse(
 
 
 @pytest.mark.parametrize(("outage_s", "free", "gaps"), [(-1, 9, 1), (-1, 11, 0), (600, 9, 0)])
-def test_journals_leave_the_last_tenth_of_the_disk_during_an_outage(
+def test_journals_keep_a_tenth_of_the_disk_free_during_an_outage(
     site: Site, monkeypatch: pytest.MonkeyPatch, outage_s: int, free: int, gaps: int
 ) -> None:
     disk = shutil.disk_usage(site.data)._replace(total=100 << 30, free=free << 30)
@@ -157,7 +159,7 @@ def test_closed_files_of_a_journal_are_deleted_after_their_round(
     assert (site.window("acme").gaps, len(site.restored("acme"))) == ((), 14)
 
 
-def test_expiry_keeps_the_newest_base_before_the_window(site: Site) -> None:
+def test_expiry_keeps_the_newest_base_backup_before_the_window(site: Site) -> None:
     site.write("idle", "only")
     times = []
     for number in range(6):
@@ -173,7 +175,9 @@ def test_expiry_keeps_the_newest_base_before_the_window(site: Site) -> None:
     assert (site.restored("idle"), len(site.objects("*", "idle"))) == (["only"], 1)
 
 
-def test_an_idle_shipper_folds_after_an_hour_and_renews_a_base_after_a_week(site: Site) -> None:
+def test_an_idle_shipper_folds_after_an_hour_and_writes_a_new_base_backup_after_a_week(
+    site: Site,
+) -> None:
     for text in "ab":
         site.write("acme", text)
     for minutes, has_packs in (58, True), (2, False):
@@ -207,7 +211,7 @@ def test_a_restore_reports_its_progress(site: Site) -> None:
     assert (shares[0] < 0.5, shares[-1]) == (True, 1)
 
 
-def test_entries_that_outgrow_their_base_get_a_new_one(
+def test_a_new_base_backup_is_written_when_the_entries_outgrow_the_last_one(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bases, "ENTRIES_MIN_BYTES", 0)
@@ -248,7 +252,9 @@ def test_a_wrong_url_is_refused_without_quoting_it(url: str) -> None:
 
 
 @pytest.mark.parametrize("spare", [0, 2])
-def test_quiet_journals_hold_only_the_spare_descriptors(tmp_path: Path, spare: int) -> None:
+def test_idle_journals_stay_open_only_while_spare_descriptors_exist(
+    tmp_path: Path, spare: int
+) -> None:
     switch = journal.JournalSwitch(is_on=True, spare_descriptors=spare)
     journals = [journal.Journal(tmp_path / "store.db", None, switch) for _ in range(3)]
     for order in journals, journals[::-1]:

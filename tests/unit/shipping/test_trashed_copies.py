@@ -27,7 +27,7 @@ def replace_by_restore(site: Site) -> pyesdb.Store:
     return site.db.store("acme")
 
 
-def test_an_erasure_reports_the_store_that_a_restore_has_replaced(
+def test_an_erasure_warns_of_the_trashed_store_that_a_restore_has_replaced(
     site: Site, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = replace_by_restore(site)
@@ -60,7 +60,7 @@ def test_the_commands_print_the_remedy(site: Site, command: str) -> None:
 
 @pytest.mark.parametrize("source", ["bucket", "file"])
 @pytest.mark.parametrize(("removed", "live"), [("acme", "before"), ("before", "acme")])
-def test_a_restore_links_stores_with_different_ids(
+def test_a_scavenge_warns_of_a_trashed_copy_that_was_restored_under_another_id(
     site: Site, tmp_path: Path, source: str, removed: str, live: str
 ) -> None:
     site.write("acme", "needle")
@@ -79,14 +79,16 @@ def test_a_restore_links_stores_with_different_ids(
     assert not site.db.store("other").scavenge().kept_by_trash
 
 
-def test_a_recovered_store_is_linked_to_its_former_id(site: Site) -> None:
+def test_a_scavenge_of_a_recovered_store_warns_of_trashed_copies_under_its_former_id(
+    site: Site,
+) -> None:
     for _ in range(2):
         site.db.create_store("acme")
         site.db.remove_store("acme")
     assert site.db.recover_store("acme", as_="old").scavenge().kept_by_trash
 
 
-def test_a_directory_that_was_set_aside_is_named(site: Site) -> None:
+def test_a_scavenge_warns_of_a_directory_that_was_set_aside_in_the_trash(site: Site) -> None:
     store, name = site.db.create_store("acme"), f"trash/acme.unknown.{'0' * 32}"
     (site.data / name).mkdir()
     assert store.scavenge().kept_by_trash

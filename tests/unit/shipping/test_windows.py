@@ -29,7 +29,7 @@ def write_weeks(site: Site, **options: timedelta) -> datetime:
 
 
 @pytest.mark.parametrize("step", ["command", "function", "erasure", "restore"])
-def test_the_window_is_remembered(site: Site, step: str) -> None:
+def test_the_configured_backup_window_persists_across_runs(site: Site, step: str) -> None:
     first = write_weeks(site, window=timedelta(days=90))
     if step == "restore":
         with pyesdb.open(":memory:") as new:
@@ -60,7 +60,7 @@ def test_a_shorter_window_applies_after_a_day(site: Site, value: str, shown: str
     assert site.window("acme").since > first
 
 
-def test_a_mistake_in_a_variable_can_be_corrected(
+def test_a_mistyped_window_can_be_corrected_before_it_applies(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, shell = write_weeks(site, window=timedelta(days=90)), Shell(site.data)
@@ -76,7 +76,7 @@ def test_a_mistake_in_a_variable_can_be_corrected(
 
 
 @pytest.mark.slow
-def test_a_rebuilt_catalog_does_not_apply_a_mistaken_window(site: Site) -> None:
+def test_a_rebuilt_catalog_does_not_apply_a_shorter_window_early(site: Site) -> None:
     first = write_weeks(site, window=timedelta(days=90))
     operations.ship(site.db, site.url, window=3)
     site.close()
@@ -100,7 +100,9 @@ def test_a_database_that_has_started_empty_inherits_the_window(site: Site) -> No
         assert ["shrinks" in each for each in operations.backup_status(new).notices] == [True]
 
 
-def test_a_default_does_not_replace_the_window_of_another_node(site: Site) -> None:
+def test_the_default_window_does_not_replace_the_window_that_another_node_has_set(
+    site: Site,
+) -> None:
     node, longer = node_of(site.db), Window(90 * windows.GRACE_US)
     with pytest.MonkeyPatch.context() as before_upgrade:
         before_upgrade.setattr(shipper, "records_history", lambda _: False)
@@ -112,7 +114,7 @@ def test_a_default_does_not_replace_the_window_of_another_node(site: Site) -> No
 
 
 @pytest.mark.slow
-def test_a_longer_window_saves_a_replaced_store_in_its_first_round(site: Site) -> None:
+def test_a_longer_window_keeps_a_replaced_store_from_the_first_round_on(site: Site) -> None:
     early = site.write("acme", "a")
     site.clock.move(seconds=10)
     site.db.remove_store("acme")
@@ -125,7 +127,9 @@ def test_a_longer_window_saves_a_replaced_store_in_its_first_round(site: Site) -
 
 
 @pytest.mark.parametrize(("value", "warns"), [("6m", True), ("2d", False)])
-def test_a_first_window_warns_only_below_a_day(site: Site, value: str, warns: bool) -> None:
+def test_the_first_window_setting_warns_only_if_it_is_shorter_than_a_day(
+    site: Site, value: str, warns: bool
+) -> None:
     site.shipper.close()
     answer = Shell(site.data)("backup", "ship", site.url, "--once", "--window", value)
     assert bool(answer.err) == warns

@@ -40,7 +40,7 @@ def test_sqlite_stays_within_the_budget(database: Any) -> None:
     assert opened.budget.evictions["memory"] > 0
 
 
-def test_the_counted_descriptors_are_the_open_descriptors(database: Any, data_dir: Path) -> None:
+def test_the_counted_descriptors_match_the_open_descriptors(database: Any, data_dir: Path) -> None:
     opened = node_of(database).open_stores
     stores = written_stores(database, 5)
 
@@ -93,7 +93,9 @@ def test_a_periodic_task_evicts_no_store(
     assert node.open_stores.budget.evictions["stores"] == 2
 
 
-def test_a_store_that_is_used_during_a_visit_stays_open_and_counts(database: Any) -> None:
+def test_a_store_that_is_used_during_a_periodic_task_stays_open_and_is_counted(
+    database: Any,
+) -> None:
     opened = node_of(database).open_stores
     opened.budget.stores = 2
     stores = written_stores(database, 3)
@@ -170,7 +172,7 @@ def test_the_memory_limit_of_a_container_is_detected(
 @pytest.mark.parametrize(
     ("arguments", "limit"), [(["app.py"], 256), (["-m", "pyesdb.cli", "work", "app:worker"], 900)]
 )
-def test_only_a_command_raises_the_descriptor_limit(
+def test_only_the_command_line_raises_the_descriptor_limit(
     tmp_path: Path, arguments: list[str], limit: int
 ) -> None:
     (tmp_path / "app.py").write_text(

@@ -72,7 +72,7 @@ def stamps(monkeypatch: pytest.MonkeyPatch) -> Mock:
     return mock
 
 
-def test_a_change_is_queried_at_growing_intervals_until_it_has_settled(lab: Lab) -> None:
+def test_a_changed_store_is_queried_at_growing_intervals_until_it_is_stable(lab: Lab) -> None:
     lab.write()
     lab.watch()
     expected = [0, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64, 1]
@@ -90,7 +90,7 @@ def test_queries_continue_while_another_process_may_be_committing(lab: Lab) -> N
     assert lab.run(300) == [0]
 
 
-def test_a_second_commit_within_a_coarse_tick_is_queried(lab: Lab) -> None:
+def test_a_second_commit_with_the_same_file_timestamp_is_detected(lab: Lab) -> None:
     """Another process commits and closes the store: its log is empty again, at the same time."""
     os.utime(lab.path, (WRITTEN_S, WRITTEN_S))
     lab.watch()
@@ -98,7 +98,7 @@ def test_a_second_commit_within_a_coarse_tick_is_queried(lab: Lab) -> None:
     assert lab.run(10) != []
 
 
-def test_an_idle_store_is_queried_once_and_later_when_a_call_begins_to_wait(lab: Lab) -> None:
+def test_an_idle_store_is_queried_only_once_after_a_call_begins_to_wait(lab: Lab) -> None:
     """An empty log has no commit in progress, even if the lock cannot be checked."""
     lab.write(b"")
     lab.watch().is_locked = True
@@ -111,7 +111,7 @@ def test_a_store_that_was_removed_before_the_wait_is_queried_at_once(lab: Lab) -
     assert lab.run() != []
 
 
-def test_a_write_during_the_last_query_is_queried(lab: Lab) -> None:
+def test_a_write_during_the_last_query_causes_another_query(lab: Lab) -> None:
     store = lab.watch()
     count = store.poll
 
@@ -131,7 +131,7 @@ def test_a_busy_store_is_polled_more_often(lab: Lab) -> None:
     assert lab.poller.poll(11) == pytest.approx(BUSY_POLL_S)
 
 
-def test_thousands_of_idle_stores_share_the_polls_of_a_second(
+def test_the_number_of_polls_per_second_is_limited_for_thousands_of_idle_stores(
     lab: Lab, stamps: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(DirectoryWatcher, "add", lambda *_: False)
@@ -159,7 +159,9 @@ def test_many_idle_stores_are_polled_when_the_system_reports_a_change(
     assert len(lab.run()) == 501
 
 
-def test_a_change_without_a_notice_is_found(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_change_is_found_without_a_file_system_notification(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(DirectoryWatcher, "add", lambda *_: True)
     lab.watch(501)
     lab.run(3)
@@ -167,7 +169,7 @@ def test_a_change_without_a_notice_is_found(lab: Lab, monkeypatch: pytest.Monkey
     assert len(lab.run(POLL_ALL_S)) >= 501
 
 
-def test_a_store_with_a_commit_in_progress_waits_for_no_notice(lab: Lab) -> None:
+def test_a_store_with_a_commit_in_progress_is_queried_without_a_notification(lab: Lab) -> None:
     lab.write()
     store = lab.watch(501)
     store.is_locked = True

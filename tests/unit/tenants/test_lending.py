@@ -66,7 +66,7 @@ def test_a_store_that_another_process_removed_is_not_read(quiet: Any, data_dir: 
         quiet.version("s")
 
 
-def test_an_unfinished_statement_keeps_no_old_state(quiet: Any, data_dir: Path) -> None:
+def test_an_unfinished_statement_does_not_hide_later_commits(quiet: Any, data_dir: Path) -> None:
     cursor = runtime_of(quiet).ask_short(lambda reader: reader.execute("SELECT * FROM meta"))
     output_of(APPEND, str(data_dir))
     assert quiet.version("s") == 1
@@ -74,7 +74,7 @@ def test_an_unfinished_statement_keeps_no_old_state(quiet: Any, data_dir: Path) 
     del cursor
 
 
-def test_an_error_of_sqlite_is_typed(quiet: Any) -> None:
+def test_an_sqlite_error_is_raised_as_a_pyesdb_error(quiet: Any) -> None:
     def fail(_: object) -> None:
         raise apsw.IOError("disk I/O error")
 
@@ -83,7 +83,7 @@ def test_an_error_of_sqlite_is_typed(quiet: Any) -> None:
     assert quiet.append("s", NewEvent("E")).version == 1
 
 
-def test_the_limit_of_a_quick_query_does_not_stay(quiet: Any) -> None:
+def test_the_size_limit_of_a_quick_query_is_reset_afterwards(quiet: Any) -> None:
     large = {"pad": "." * 5000}
     quiet.append("s", NewEvent("E", large))
     with pytest.raises(WouldBlockError):

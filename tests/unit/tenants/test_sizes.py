@@ -24,13 +24,13 @@ def write(store: Any, appends: int) -> None:
         store.append("s", NewEvent("E"))
 
 
-def test_few_stores_are_large(database: Any) -> None:
+def test_stores_get_large_caches_while_only_a_few_are_open(database: Any) -> None:
     stores = written_stores(database, 2)
     node_of(database).periodic_tasks.run("resize")
     assert [runtime_of(store).files.sizes for store in stores] == [LARGE, LARGE]
 
 
-def test_the_log_is_long_only_while_a_store_is_busy(database: Any) -> None:
+def test_the_wal_is_large_only_while_a_store_is_busy(database: Any) -> None:
     store, opened = written_stores(database, 6)[-1], node_of(database).open_stores
     write(store, 150)
     assert log_of(store).stat().st_size < 1_000_000
@@ -53,7 +53,7 @@ def test_the_busiest_stores_get_the_large_caches(database: Any) -> None:
     assert [runtime_of(store).files.sizes for store in stores] == [LARGE, SMALL, LARGE, SMALL]
 
 
-def test_cached_names_count_and_are_dropped(database: Any) -> None:
+def test_cached_names_count_towards_the_memory_budget_and_are_evicted(database: Any) -> None:
     store = written_stores(database, 6)[-1]
     runtime = runtime_of(store)
     before = runtime.files.memory
@@ -90,7 +90,7 @@ def test_stores_that_are_rarely_used_stay_open(database: Any) -> None:
     assert len(open_ids(database)) == 6
 
 
-def test_few_stores_are_large_again_after_the_others_became_idle(
+def test_a_store_gets_large_caches_again_after_the_others_have_become_idle(
     database: Any, monkeypatch: Any
 ) -> None:
     monkeypatch.setattr(open_stores, "CROWDED_S", 0.0)
@@ -101,7 +101,7 @@ def test_few_stores_are_large_again_after_the_others_became_idle(
     assert runtime_of(store).files.sizes is LARGE
 
 
-def test_a_store_without_room_for_large_caches_opens_small(database: Any) -> None:
+def test_a_store_opens_with_small_caches_if_there_is_no_room_for_large_ones(database: Any) -> None:
     (first, second), opened = written_stores(database, 2), node_of(database).open_stores
     runtime_of(first).names.streams.update(dict.fromkeys(range(10, 30_000), "name"))
     for _ in range(2):
@@ -111,7 +111,7 @@ def test_a_store_without_room_for_large_caches_opens_small(database: Any) -> Non
     assert len(open_ids(database)) == 2
 
 
-def test_a_visit_shrinks_no_store(database: Any) -> None:
+def test_a_periodic_task_does_not_shrink_the_caches_of_other_stores(database: Any) -> None:
     stores, opened = written_stores(database, 3), node_of(database).open_stores
     let_rest(stores[2])
     with opened.visit("tenant-2"):
@@ -120,7 +120,7 @@ def test_a_visit_shrinks_no_store(database: Any) -> None:
     assert open_ids(database) == ["tenant-0", "tenant-1"]
 
 
-def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
+def test_a_wal_that_is_written_and_emptied_during_its_check_is_not_reported_as_damaged(
     database: Any, monkeypatch: Any
 ) -> None:
     """A reader opens while another process commits twice, and then evicts the store."""
@@ -149,7 +149,7 @@ def test_a_log_that_is_written_and_emptied_during_its_check_is_not_damaged(
 
 
 @pytest.mark.parametrize(("count", "size"), [(1, 900_000), (2, 900_000), (150, 20_000)])
-def test_a_quiet_store_keeps_no_large_value(database: Any, count: int, size: int) -> None:
+def test_an_idle_store_keeps_no_large_value_in_memory(database: Any, count: int, size: int) -> None:
     store, before = written_stores(database, 3)[-1], apsw.memory_used()
     store.append("s", [NewEvent("E", b"x" * size) for _ in range(count)])
     store.record_snapshot("source", "s", count, b"x" * 900_000)
@@ -186,7 +186,7 @@ def test_periodic_tasks_skip_open_stores_that_are_not_used(
     assert len(node.open_stores) == 0
 
 
-def test_lightly_used_stores_take_turns_and_a_busy_store_does_not_wait(
+def test_resizing_checks_busy_stores_every_time_and_lightly_used_stores_in_rotation(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     *light, busy = written_stores(database, 8)[-4:]
@@ -206,7 +206,7 @@ def test_lightly_used_stores_take_turns_and_a_busy_store_does_not_wait(
     assert set(examined) == {runtime_of(store) for store in (*light, busy)}
 
 
-def test_a_postponed_store_is_not_mistaken_for_a_busy_store(
+def test_a_store_whose_check_was_postponed_is_not_mistaken_for_a_busy_store(
     database: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, node = written_stores(database, 8)[-1], node_of(database)

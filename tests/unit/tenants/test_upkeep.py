@@ -14,7 +14,9 @@ from tests.support.scale.tools import let_rest, node_of, open_ids, runtime_of, w
 from tests.support.stress.interrupts import interrupt
 
 
-def test_the_statements_of_a_last_burst_are_counted(database: Any) -> None:
+def test_prepared_statements_of_the_last_burst_count_towards_the_memory_budget(
+    database: Any,
+) -> None:
     opened, before = node_of(database).open_stores, apsw.memory_used()
     for store in written_stores(database, 8):
         for count in range(30, 50):  # each count has its own statement
@@ -24,7 +26,7 @@ def test_the_statements_of_a_last_burst_are_counted(database: Any) -> None:
     assert apsw.memory_used() - before < opened.budget.used.memory
 
 
-def test_a_visited_store_is_not_evicted(database: Any) -> None:
+def test_a_store_is_not_evicted_while_a_periodic_task_uses_it(database: Any) -> None:
     opened = node_of(database).open_stores
     opened.budget.stores = 1
     stores = written_stores(database, 3)
@@ -35,7 +37,7 @@ def test_a_visited_store_is_not_evicted(database: Any) -> None:
     assert opened.budget.evictions["stores"] == 3
 
 
-def test_a_write_during_a_backup_is_followed_by_expiry(clock: Any, database: Any) -> None:
+def test_expiry_runs_on_a_store_that_was_written_during_a_backup(clock: Any, database: Any) -> None:
     [store], opened = written_stores(database, 1, max_age=60), node_of(database).open_stores
     let_rest(store)
     opened.expire()
@@ -46,7 +48,7 @@ def test_a_write_during_a_backup_is_followed_by_expiry(clock: Any, database: Any
     assert [event.version for event in store.read("s")] == [1]
 
 
-def test_a_new_max_age_applies_although_the_close_could_not_read_it(
+def test_a_new_max_age_applies_although_it_could_not_be_read_when_the_store_closed(
     clock: Any, database: Any, data_dir: Path
 ) -> None:
     store, opened = written_stores(database, 3)[-1], node_of(database).open_stores

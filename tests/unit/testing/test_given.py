@@ -39,11 +39,11 @@ def fails(call: Any, *said: str) -> str:
     return text
 
 
-def test_objects_are_given_and_decided() -> None:
+def test_given_when_and_then_accept_event_objects() -> None:
     given(SEATS, Sold(0), Sold(1)).when(next_seat).then(Sold(2))
 
 
-def test_new_events_are_given_as_they_are_recorded() -> None:
+def test_given_passes_new_events_to_evolve_as_recorded_events() -> None:
     seen: list[RecordedEvent] = []
 
     def collect(state: None, event: RecordedEvent) -> None:
@@ -75,7 +75,7 @@ def test_with_types_old_versions_go_through_upcasters() -> None:
         given(decider, Sold(1), types=versioned())
 
 
-def test_recorded_events_are_given_as_handle_folds_them() -> None:
+def test_given_folds_recorded_events_in_the_same_way_as_handle() -> None:
     def collect(state: list[Any], event: Any) -> list[Any]:
         return [*state, event if isinstance(event, Sold) else event.type]
 
@@ -129,7 +129,7 @@ def test_a_difference_is_shown_line_by_line() -> None:
     assert re.search(r"^\+ NewEvent\('Sold', \{'seat': 2\}, tags=\['hall'\]\)$", text, re.MULTILINE)
 
 
-def test_order_and_number_count() -> None:
+def test_then_checks_the_order_and_number_of_events() -> None:
     case = given(SEATS).when(lambda seats: [Sold(1), Sold(2)])
     for other in ((Sold(2), Sold(1)), (Sold(1),), (), (Sold(1), Sold(2), Sold(3))):
         fails(lambda other=other: case.then(*other))

@@ -59,7 +59,7 @@ def test_damaged_and_truncated_compression_is_reported(two: Two, tmp_path: Path,
 @pytest.mark.parametrize("name", PACKERS)
 @pytest.mark.parametrize("start", [b"", b'{"stream":"s","type":"T"}\n', b"[", b"stream,type\n"])
 @pytest.mark.slow
-def test_a_bomb_does_not_fill_the_memory(two: Two, name: str, start: bytes) -> None:
+def test_a_decompression_bomb_does_not_fill_the_memory(two: Two, name: str, start: bytes) -> None:
     """Forty megabytes out of a few kilobytes, without the end of a line."""
     bomb = io.BytesIO(PACKERS[name](start + b'{"x":"' + b"x" * (40 << 20)))
     tracemalloc.start()

@@ -119,7 +119,7 @@ class Issued:
 
 
 @pytest.mark.parametrize("through_a_file", [False, True])
-def test_classes_select_but_a_handle_changes_no_imported_event(
+def test_event_classes_select_events_but_typed_handles_do_not_modify_imported_events(
     tmp_path: Path, *, through_a_file: bool
 ) -> None:
     types = pyesdb.EventTypes()

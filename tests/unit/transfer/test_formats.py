@@ -158,14 +158,16 @@ def test_null_counts_as_an_omitted_field(store: pyesdb.Store) -> None:
     assert (event.json(), event.metadata, event.tags) == (ZOE, {}, ())
 
 
-def test_columns_of_text_hold_json(store: pyesdb.Store) -> None:
+def test_text_columns_are_parsed_as_json(store: pyesdb.Store) -> None:
     """As the view `events` has them, and pandas hands them on."""
     row = {**ROW, "data": '{"n":1.10}', "metadata": '{"by":1}', "tags": '["a"]', "position": 7}
     event = read(store, json.dumps(row))
     assert (event.data, event.metadata, event.tags) == (b'{"n":1.10}', {"by": 1}, ("a",))
 
 
-def test_a_text_that_may_be_json_is_not_guessed(store: pyesdb.Store) -> None:
+def test_text_data_that_looks_like_json_is_refused_or_kept_as_text_with_a_warning(
+    store: pyesdb.Store,
+) -> None:
     row = {"stream": "s", "type": "T", "data": '{"n":1}'}
     with pytest.raises(InvalidExport, match="fromjson"):
         import_events(store, io.BytesIO(json.dumps({**row, "metadata": None}).encode()))

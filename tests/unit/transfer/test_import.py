@@ -128,7 +128,9 @@ def test_batches_stay_within_the_limits_of_the_target(tmp_path: Path) -> None:
         assert kept(b) == kept(a)
 
 
-def test_a_refusal_of_the_target_stops_the_import_after_a_prefix(two: Two, tmp_path: Path) -> None:
+def test_a_refusal_of_the_target_stops_the_import_and_keeps_the_earlier_events(
+    two: Two, tmp_path: Path
+) -> None:
     a, b = two
     for stream in ("x", "x", "y", "x", "z", "x"):
         a.append(stream, NewEvent("T"))
@@ -155,7 +157,7 @@ def test_lines_without_a_header_are_imported_and_resumed(two: Two, tmp_path: Pat
     assert (second.events, second.skipped, second.position) == (3, 5, 8)
 
 
-def test_one_name_for_two_files_is_a_conflict(two: Two, tmp_path: Path) -> None:
+def test_the_same_source_id_for_two_different_files_is_a_conflict(two: Two, tmp_path: Path) -> None:
     _, b = two
     mine = lines(tmp_path / "mine.jsonl", *counted(5))
     other = lines(tmp_path / "other.jsonl", *counted(4, metadata={"other": True}))

@@ -65,7 +65,9 @@ class Pipe(io.BytesIO):
 
 
 @pytest.mark.parametrize("piped", [False, True])
-def test_a_file_may_be_repeated_and_grow(store: pyesdb.Store, tmp_path: Path, piped: bool) -> None:
+def test_importing_a_grown_file_again_stores_only_the_new_events(
+    store: pyesdb.Store, tmp_path: Path, piped: bool
+) -> None:
     file = tmp_path / "x"
     for count, new in ((3, 3), (3, 0), (5, 2), (9, 4)):
         content = lines(file, *readings(*range(count))).read_bytes()
@@ -162,7 +164,7 @@ def test_a_file_whose_beginning_was_changed_is_not_stored_again(
     assert import_events(store, tmp_path / "x", source_id="all of it").events == count + 1
 
 
-def test_small_files_may_share_an_event_without_id_or_time(
+def test_two_small_files_may_contain_the_same_event_if_it_has_no_id_or_time(
     store: pyesdb.Store, tmp_path: Path
 ) -> None:
     for first in (1, 2, 3):

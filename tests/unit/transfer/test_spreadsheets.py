@@ -28,7 +28,7 @@ def imported(store: pyesdb.Store, *lines: str) -> int:
         "stream  name,type,Global\u00a0Position,data,time",
     ],
 )
-def test_a_saved_table_is_read(store: pyesdb.Store, header: str) -> None:
+def test_a_table_saved_by_a_spreadsheet_is_imported(store: pyesdb.Store, header: str) -> None:
     assert imported(store, header, "a,T,1.0,{},31.01.2024 12:00:00", "a,T,2.00,{},2024/01/31") == 2
     assert [event.time for event in store.read("a")] == [NOON, NOON.replace(hour=0)]
 
@@ -38,7 +38,7 @@ def test_two_spellings_of_one_column_are_refused(store: pyesdb.Store) -> None:
         imported(store, f"{HEADER},Stream Name", "a,T,1,{},,b")
 
 
-def test_a_table_keeps_the_name_under_which_it_was_imported(store: pyesdb.Store) -> None:
+def test_the_source_id_of_an_imported_table_is_stable_across_releases(store: pyesdb.Store) -> None:
     """With another name, a repeated import would store its events twice."""
     imported(store, f"{HEADER},Our Note", "a,T,1,{},,checked")
     assert store.tracked("lines:347020bb0ac2d33e1a0458f8") == 1

@@ -21,7 +21,7 @@ def defer_all(store: pyesdb.Store, name: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_only_deferred_events_stay(
+def test_a_scavenge_keeps_only_the_hidden_events_that_are_deferred(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     random, types, first = Random(seed), list[str](), 0
@@ -59,7 +59,7 @@ def test_only_deferred_events_stay(
                 assert not copy.verify().problems
 
 
-def test_the_last_version_outlives_its_event(tmp_path: Path) -> None:
+def test_a_stream_keeps_its_version_after_its_last_event_is_scavenged(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path) as db:
         store = db.store()
         store.save_subscription("A", select.event_type("A"))
@@ -74,7 +74,7 @@ def test_the_last_version_outlives_its_event(tmp_path: Path) -> None:
         assert db.store().append("s", NewEvent("C")).version == 2
 
 
-def test_a_deleted_event_is_not_deferred_after_a_revival(tmp_path: Path) -> None:
+def test_an_event_of_a_deleted_stream_is_not_deferred_after_a_new_append(tmp_path: Path) -> None:
     with pyesdb.open(tmp_path) as db:
         store = db.store()
         store.save_subscription("A", select.event_type("A"))

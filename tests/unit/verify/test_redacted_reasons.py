@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(("action", "max_retries"), [("park", 5), ("retry", 5), ("retry", 0)])
-def test_a_late_failure_brings_nothing_back(
+def test_a_nack_after_a_redaction_does_not_store_the_redacted_value_in_its_reason(
     tmp_path: Path, action: Literal["park", "retry"], max_retries: int
 ) -> None:
     with pyesdb.open(tmp_path, durability="os") as db:

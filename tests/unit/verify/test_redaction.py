@@ -50,7 +50,7 @@ def first_name(state: str, recorded: pyesdb.RecordedEvent) -> str:
     return state or recorded.json()["name"]
 
 
-def test_a_state_from_before_the_redaction_is_not_stored(shop: pyesdb.Store) -> None:
+def test_a_state_from_before_the_redaction_is_not_stored_as_a_snapshot(shop: pyesdb.Store) -> None:
     def decide(_: str) -> NewEvent:
         shop.redact(select.everything, **MASK)
         return NewEvent("Seen")
@@ -62,7 +62,7 @@ def test_a_state_from_before_the_redaction_is_not_stored(shop: pyesdb.Store) -> 
 
 
 @pytest.mark.parametrize(("stream", "max_count"), [("a", 3), ("other", 1)])
-def test_the_state_of_a_stream_with_retention_survives(
+def test_the_state_of_a_stream_with_max_count_survives_a_redaction(
     database: pyesdb.Database, stream: str, max_count: int
 ) -> None:
     store = database.create_store("capped", allow_redaction=True, max_count=max_count)
@@ -88,7 +88,7 @@ def test_a_file_with_a_deciders_snapshot_can_be_repaired(
         assert reopened.store("shop").verify().ok
 
 
-def test_a_writers_own_mark_hides_no_difference(shop: pyesdb.Store) -> None:
+def test_a_redaction_marker_set_by_the_writer_does_not_hide_a_conflict(shop: pyesdb.Store) -> None:
     mark, new = {"$redacted": ["data.n"]}, pyesdb.StreamState.NO_STREAM
     first = NewEvent("E", {"n": 1}, metadata=mark)
     shop.append("b", first, expected=new)
@@ -96,7 +96,9 @@ def test_a_writers_own_mark_hides_no_difference(shop: pyesdb.Store) -> None:
         shop.append("b", NewEvent("E", {"n": 2}, metadata=mark, id=first.id), expected=new)
 
 
-def test_a_truncation_after_the_search_keeps_the_snapshot(shop: pyesdb.Store) -> None:
+def test_a_truncation_during_a_redaction_aborts_it_and_keeps_the_snapshot(
+    shop: pyesdb.Store,
+) -> None:
     def truncate(*_: int) -> None:
         shop.truncate_stream("a", before_version=1)
 
@@ -107,7 +109,9 @@ def test_a_truncation_after_the_search_keeps_the_snapshot(shop: pyesdb.Store) ->
 
 
 @pytest.mark.parametrize("keep", [False, True])
-def test_a_snapshot_after_the_search_stays_only_on_request(shop: pyesdb.Store, keep: bool) -> None:
+def test_a_snapshot_recorded_during_a_redaction_is_kept_only_on_request(
+    shop: pyesdb.Store, keep: bool
+) -> None:
     def record_later_state(done: int, total: int) -> None:
         if done * 2 == total:  # the search has ended
             shop.record_snapshot("s", "a", 2, {"name": MARKER})
@@ -155,7 +159,7 @@ def test_an_interrupted_redaction_is_audited_and_can_be_repeated(
     assert shop.redact(select.everything, **MASK).events == 2
 
 
-def test_large_events_take_several_steps(shop: pyesdb.Store) -> None:
+def test_large_events_are_redacted_in_several_steps(shop: pyesdb.Store) -> None:
     for _ in range(5):
         shop.append("a", NewEvent("Named", {"scan": "x" * 300_000, "name": MARKER}))
     before = shop.verify().entries
@@ -163,7 +167,7 @@ def test_large_events_take_several_steps(shop: pyesdb.Store) -> None:
     assert shop.verify().entries == before + 3
 
 
-def test_nothing_is_delivered_again_and_a_parked_reason_is_erased(
+def test_a_redaction_causes_no_redelivery_and_erases_the_reason_of_a_parked_event(
     shop: pyesdb.Store, tmp_path: Path
 ) -> None:
     shop.save_subscription("mail", select.everything, order="none")
@@ -179,7 +183,7 @@ def test_nothing_is_delivered_again_and_a_parked_reason_is_erased(
     assert not found(tmp_path)
 
 
-def test_copies_have_the_mark_and_no_old_byte_even_before_a_scavenge(
+def test_copies_contain_no_redacted_values_even_before_a_scavenge(
     database: pyesdb.Database, shop: pyesdb.Store, tmp_path: Path
 ) -> None:
     shop.append("a", NewEvent("Named", {"name": MARKER * 5000}))
@@ -201,7 +205,7 @@ def test_copies_have_the_mark_and_no_old_byte_even_before_a_scavenge(
 
 
 @pytest.mark.parametrize("has_header", [True, False])
-def test_a_repeated_import_brings_nothing_back(
+def test_a_repeated_import_does_not_restore_redacted_values(
     database: pyesdb.Database, shop: pyesdb.Store, tmp_path: Path, has_header: bool
 ) -> None:
     path, target = tmp_path / "export.jsonl", database.create_store("target", allow_redaction=True)
@@ -219,7 +223,7 @@ def test_a_repeated_import_brings_nothing_back(
 
 
 @pytest.mark.usefixtures("unrecorded")  # a replay would lack the damage
-def test_a_damaged_append_gets_no_new_digest(tmp_path: Path) -> None:
+def test_a_redaction_does_not_recompute_the_digest_of_a_damaged_append(tmp_path: Path) -> None:
     lab = Lab(tmp_path / "store.db")
     lab.append("a", [event(data=b'{"name":1}'), event()])
     digests = lab.rows("SELECT digest FROM event")
@@ -229,7 +233,7 @@ def test_a_damaged_append_gets_no_new_digest(tmp_path: Path) -> None:
     lab.close()
 
 
-def test_a_limit_applies_before_the_open_store_has_loaded_it(
+def test_a_redaction_respects_a_size_limit_that_the_open_store_has_not_loaded_yet(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """In a cluster, another node may have changed the setting a moment ago."""

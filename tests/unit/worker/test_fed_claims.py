@@ -49,7 +49,7 @@ def unstored(claims: FedClaims) -> dict[int, str]:
     return acks | {nack.position: nack.action for command in commands for nack in command.nacks}
 
 
-def test_a_claim_after_a_missing_one_is_returned(claims: FedClaims) -> None:
+def test_a_claim_that_follows_a_missing_claim_is_released(claims: FedClaims) -> None:
     assert receive(claims, [], 1)
     assert not receive(claims, [1, 2], 3)
     assert not receive(claims, [1, 3], 4)
@@ -58,14 +58,14 @@ def test_a_claim_after_a_missing_one_is_returned(claims: FedClaims) -> None:
     assert receive(claims, [1], 5)
 
 
-def test_a_claim_from_before_a_nack_is_returned(claims: FedClaims) -> None:
+def test_a_claim_from_before_a_nack_is_released(claims: FedClaims) -> None:
     receive(claims, [], 1, 2)
     claims.nack(take(claims), "retry", "", 0)
     assert not receive(claims, [1], 3)
     assert (claims.take(), unstored(claims)) == (None, {1: "retry", 2: "return", 3: "return"})
 
 
-def test_an_ack_or_a_deferral_blocks_nothing(claims: FedClaims) -> None:
+def test_an_ack_or_a_deferral_does_not_block_later_claims(claims: FedClaims) -> None:
     receive(claims, [], 1, 2)
     claims.ack([take(claims)])
     claims.defer(take(claims), timedelta(days=1))
@@ -73,12 +73,12 @@ def test_an_ack_or_a_deferral_blocks_nothing(claims: FedClaims) -> None:
 
 
 @pytest.mark.parametrize("more", [{"epoch": 1}, {"rows": {}}], ids=["reset", "without events"])
-def test_an_unusable_claim_is_returned(claims: FedClaims, more: Any) -> None:
+def test_an_unusable_claim_is_released(claims: FedClaims, more: Any) -> None:
     assert not receive(claims, [], 1, **more)
     assert unstored(claims) == {1: "return"}
 
 
-def test_no_claim_passes_a_call_that_was_detached(claims: FedClaims) -> None:
+def test_claims_are_released_while_a_detached_handler_is_still_running(claims: FedClaims) -> None:
     receive(claims, [], 1, 2)
     take(claims)
     claims.pause()
@@ -97,7 +97,7 @@ def test_no_event_starts_after_a_quarter_of_its_lease(claims: FedClaims) -> None
 
 
 @pytest.mark.parametrize(("handled_s", "expected"), [(0, ACK_DELAY_MAX_S), (LEASE_S / 2, 0)])
-def test_an_ack_may_wait_only_while_its_lease_is_safe(
+def test_an_ack_is_delayed_only_while_enough_of_its_lease_remains(
     claims: FedClaims, handled_s: float, expected: float
 ) -> None:
     receive(claims, [], 1)
@@ -118,7 +118,7 @@ def test_an_ack_is_kept_until_it_is_confirmed(claims: FedClaims) -> None:
     assert (command.acks, claims.has_unstored) == ((2,), False)
 
 
-def test_a_lost_feed_keeps_its_consumer_for_the_running_event(
+def test_a_running_event_is_acked_under_the_consumer_id_of_its_lost_feed(
     feed: FeedState, claims: FedClaims
 ) -> None:
     receive(claims, [], 1, 2)
@@ -132,7 +132,7 @@ def test_a_lost_feed_keeps_its_consumer_for_the_running_event(
     assert claims.lost_consumers == (lost,)
 
 
-def test_a_stream_has_one_call_at_a_time(claims: FedClaims) -> None:
+def test_a_stream_has_one_handler_call_at_a_time(claims: FedClaims) -> None:
     receive(claims, [], 1, 2, 3)
     first = claims.take_chosen(lambda free: [next(free)])
     assert claims.take_chosen(list) == []

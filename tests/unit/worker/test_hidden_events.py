@@ -5,7 +5,7 @@ from pyesdb import NewEvent, select
 from pyesdb.worker import Worker
 
 
-def test_only_a_consumer_that_asks_for_it_skips_hidden_events() -> None:
+def test_only_a_consumer_with_hidden_false_skips_hidden_events() -> None:
     everything, visible = list[str](), list[str]()
     with pyesdb.open(":memory:") as db:
         store, worker = db.store(), Worker(db)

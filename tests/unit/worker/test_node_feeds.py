@@ -105,7 +105,7 @@ def test_an_append_with_its_claim_and_the_waiting_acks_is_one_entry(db: pyesdb.D
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
-def test_acks_wait_only_on_a_busy_node_and_not_for_long(
+def test_acks_are_delayed_only_on_a_busy_node_and_only_briefly(
     db: pyesdb.Database, *, is_busy: bool
 ) -> None:
     worker, hub = FakeWorker(db), node_of(db).feeds
@@ -144,7 +144,7 @@ def test_nothing_is_claimed_beyond_the_credit(db: pyesdb.Database) -> None:
     assert [commit.store_id for commit in pulled.commits if commit.unclaimed] == ["t-1", "t-3"]
 
 
-def test_a_full_queue_only_names_stores(
+def test_a_full_queue_reports_changed_stores_without_their_events(
     db: pyesdb.Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(feed_module, "QUEUE_BYTES_MAX", 1)
@@ -156,7 +156,9 @@ def test_a_full_queue_only_names_stores(
 
 
 @pytest.mark.parametrize("change", ["redact", "delete", "reset"])
-def test_a_change_drops_the_queued_events(db: pyesdb.Database, change: str) -> None:
+def test_a_redaction_a_deletion_or_a_reset_drops_the_queued_events(
+    db: pyesdb.Database, change: str
+) -> None:
     worker, store = FakeWorker(db), db.store("t-1")
     write(db, "t-1", "E", "P")
     if change == "redact":
@@ -182,7 +184,9 @@ def test_a_token_gets_and_claims_only_the_stores_that_it_may_access(db: pyesdb.D
     assert len(other.pull().commits) == 3  # another token does not share the stores
 
 
-def test_equal_workers_divide_the_stores_and_take_over_at_once(db: pyesdb.Database) -> None:
+def test_identical_workers_divide_the_stores_and_take_over_when_one_leaves(
+    db: pyesdb.Database,
+) -> None:
     workers = [FakeWorker(db), FakeWorker(db)]
     for store_id in STORES:
         write(db, store_id, "E", "P")
@@ -202,7 +206,9 @@ def test_equal_workers_divide_the_stores_and_take_over_at_once(db: pyesdb.Databa
 
 
 @pytest.mark.parametrize("end", ["stalls", "disconnects"])
-def test_queued_claims_are_returned_and_received_acks_stored(db: pyesdb.Database, end: str) -> None:
+def test_a_lost_worker_has_its_queued_claims_released_and_its_acks_stored(
+    db: pyesdb.Database, end: str
+) -> None:
     worker = FakeWorker(db)
     write(db, "t-1")
     worker.ack("t-1", 1)
@@ -220,7 +226,7 @@ def test_queued_claims_are_returned_and_received_acks_stored(db: pyesdb.Database
         assert "t-3" in [other.store_id for other in pulled.others if other.must_poll]
 
 
-def test_a_claim_that_is_committed_after_its_feed_has_ended_is_returned(
+def test_a_claim_that_is_committed_after_its_feed_has_ended_is_released(
     db: pyesdb.Database,
 ) -> None:
     worker, node = FakeWorker(db), node_of(db)
@@ -293,7 +299,9 @@ def test_a_malformed_settlement_is_refused(db: pyesdb.Database, settlement: Sett
 
 
 @pytest.mark.parametrize("end", ["hangs", "disconnects"])
-def test_the_others_learn_of_a_held_event(db: pyesdb.Database, end: str) -> None:
+def test_other_workers_are_told_to_poll_when_the_holder_of_an_event_hangs_or_leaves(
+    db: pyesdb.Database, end: str
+) -> None:
     """An ack that is stored twice must not hide the event that was claimed in between."""
     worker, other, node = FakeWorker(db), FakeWorker(db), node_of(db)
     node.feeds.feeds[1].is_stalled = True  # so that `worker` is first
@@ -319,7 +327,7 @@ def test_a_closing_node_stores_the_waiting_acks(db: pyesdb.Database) -> None:
     until(lambda: in_flight(db) == 0)
 
 
-def test_a_client_has_few_feeds(db: pyesdb.Database) -> None:
+def test_the_number_of_feeds_per_client_is_limited(db: pyesdb.Database) -> None:
     client, opens = FakeWorker(db).client, FeedRequest("", (), b"", b"", None)
     for _ in range(feeds.FEEDS_MAX - 1):
         client.pull(Pull(os.urandom(16), [], opens))

@@ -31,7 +31,7 @@ def test_a_blocked_read_model_leaves_threads_for_the_others(
     assert busy == expected
 
 
-def test_plans_alternate_while_their_shares_allow_it() -> None:
+def test_plans_alternate_within_their_thread_limits() -> None:
     shares = ThreadShares({"counts": "pool", "notes": CONSUMERS}, 2, hash)
     queue = FairQueue[str](["counts", "notes"], shares)
     for job in "abcxy":
@@ -41,7 +41,7 @@ def test_plans_alternate_while_their_shares_allow_it() -> None:
     assert [queue.pop(9), queue.pop(9), list(queue)] == [["y"], [], ["c"]]
 
 
-def test_the_stores_of_a_busy_read_model_wait_together_and_block_no_other() -> None:
+def test_the_stores_of_a_busy_read_model_do_not_block_other_read_models() -> None:
     shares = ThreadShares({"counts": "files"}, 8, lambda _: 1)
     queue = FairQueue[str](["counts"], shares)
     for job in "abcxy":

@@ -19,7 +19,7 @@ from pyesdb.model.ids import uuid7_bytes
 
 
 @pytest.mark.parametrize("is_connected", [True, False])
-def test_the_unused_feed_leaves_the_claims_of_the_other_node_alone(
+def test_closing_an_unused_feed_does_not_release_the_claims_made_through_another_node(
     monkeypatch: pytest.MonkeyPatch, *, is_connected: bool
 ) -> None:
     monkeypatch.setattr(store_watch, "CHECK_S", 3600)

@@ -72,7 +72,7 @@ def test_changes_are_sent_once_a_second_and_failures_at_once() -> None:
         assert worker.reporter.next_time(now) > now
 
 
-def test_a_new_feed_opens_with_the_problems_and_then_gets_the_other_stores() -> None:
+def test_a_new_feed_reports_the_failing_stores_first_and_then_the_others() -> None:
     worker = Reporting("healthy", "failing", "leaving")
     for store_id in ("failing", "leaving"):
         worker.end_turn(store_id, 1, ValueError())
@@ -120,7 +120,7 @@ def report(workers: registry.WorkerRegistry, feed: Feed, *store_ids: str, **fiel
     workers.record(feed, w.WorkerReport(None, stores), leaves=False)
 
 
-def test_a_report_needs_the_rights_of_its_token_and_the_declared_projections() -> None:
+def test_a_report_is_limited_to_permitted_stores_and_declared_projections() -> None:
     feed = connect(workers := registry.WorkerRegistry())
     report(workers, feed, "hidden", "read-only", "own")
     workers.record(feed, w.WorkerReport(None, [w.ServedStore("other", 1, ())]), leaves=False)
@@ -139,7 +139,7 @@ def test_a_worker_is_reported_as_running_silent_stopped_or_gone() -> None:
     assert states == ["running", "silent", "stopped", "gone"]
 
 
-def test_few_ended_workers_stay_listed() -> None:
+def test_the_list_of_ended_workers_is_limited() -> None:
     workers = registry.WorkerRegistry()
     for _ in range(3 * registry.ENDED_PER_NAME):
         workers.on_ended(connect(workers))
@@ -158,7 +158,9 @@ def test_a_token_cannot_push_out_the_ended_workers_of_another() -> None:
     assert (tokens[0], len(tokens)) == ("operator", registry.ENDED_MAX)
 
 
-def test_the_names_of_running_workers_count_as_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_names_of_running_workers_count_towards_the_memory_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(registry, "BYTES_MAX", 2000)
     workers = registry.WorkerRegistry()
     for _ in range(5):
@@ -167,7 +169,7 @@ def test_the_names_of_running_workers_count_as_memory(monkeypatch: pytest.Monkey
     assert kept == [(1, False)] * 3 + [(0, True)] * 2
 
 
-def test_a_token_has_half_of_the_memory_and_failures_have_a_reserve(
+def test_a_token_may_use_half_of_the_report_memory_and_failures_have_a_reserve(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(registry, "BYTES_MAX", 100_000)
@@ -203,7 +205,7 @@ def record(id_: bytes, state: Any, **progress: Any) -> w.WorkerRecord:
         (record(b"2", "running"), "current", ["running", "running"]),
     ],
 )
-def test_the_worst_report_of_the_running_workers_counts(
+def test_a_store_shows_the_worst_state_that_any_running_worker_reports(
     other: w.WorkerRecord, projection: Any, workers: list[str]
 ) -> None:
     records = {"a": record(b"1", "running", checkpoint=1), "b": other}
@@ -214,7 +216,7 @@ def test_the_worst_report_of_the_running_workers_counts(
 
 
 @pytest.mark.parametrize(("consumer", "unserved"), [("notes", 0), ("other", 1)])
-def test_a_worker_with_the_same_name_replaces_only_one_with_shared_work(
+def test_a_worker_replaces_an_ended_one_of_the_same_name_only_if_they_share_work(
     consumer: str, unserved: int
 ) -> None:
     gone, running = record(b"1", "gone", checkpoint=1), record(b"2", "running")
@@ -226,14 +228,16 @@ def test_a_worker_with_the_same_name_replaces_only_one_with_shared_work(
 
 
 @pytest.mark.parametrize("waits_s", [(6, 600), (600, 6)])
-def test_the_longest_wait_of_the_running_workers_counts(waits_s: tuple[int, int]) -> None:
+def test_a_store_is_behind_if_any_running_worker_has_waited_too_long(
+    waits_s: tuple[int, int],
+) -> None:
     times = [datetime.now(UTC) - timedelta(seconds=wait_s) for wait_s in waits_s]
     records = [record(bytes([n]), "running", waiting_since=at) for n, at in enumerate(times)]
     view = WorkerView({"": w.NodeWorkers(NOW, records)}, {"t": 1}, Identity("admin"))
     assert view.troubled_stores() == {"t": "behind"}
 
 
-def test_a_silent_worker_serves_no_store() -> None:
+def test_the_stores_of_a_silent_worker_count_as_unserved() -> None:
     nodes = {"": w.NodeWorkers(NOW, [record(b"1", "silent", checkpoint=1)])}
     view = WorkerView(nodes, {"t": 1}, Identity("admin"))
     assert (view.summaries()["counts"]["unserved"], view.workers()[0].unserved) == (1, 1)

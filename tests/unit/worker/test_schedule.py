@@ -70,13 +70,13 @@ def test_changed_stores_go_first_but_the_backlog_advances() -> None:
     assert order == ["new", "e", "f", "a", "g", "h"]
 
 
-def test_a_complete_report_drops_the_stores_that_it_lacks() -> None:
+def test_a_complete_report_removes_the_stores_that_it_does_not_list() -> None:
     schedule = started("a", "b")
     report(schedule, "b", complete=True)
     assert (schedule.status(0).stores, take(schedule).tenant.is_removed) == (1, True)
 
 
-def test_progress_covers_only_earlier_reports() -> None:
+def test_known_progress_is_discarded_after_a_newer_report() -> None:
     schedule = started("a")
     tenant = take(schedule).tenant
     tenant.progress = tenant.reports, Reached(7, 3)
@@ -87,7 +87,7 @@ def test_progress_covers_only_earlier_reports() -> None:
     assert tenant.known_progress() is None
 
 
-def test_few_stores_stay_open_and_none_for_long() -> None:
+def test_open_stores_are_limited_in_number_and_closed_after_a_while() -> None:
     schedule = started(*map(str, range(OPEN_MAX + 1)))
     for _ in range(OPEN_MAX + 1):
         job = take(schedule)
@@ -100,7 +100,7 @@ def test_few_stores_stay_open_and_none_for_long() -> None:
     assert schedule.next_time() == inf
 
 
-def test_a_later_check_is_not_lost_in_a_turn_and_does_not_shorten_a_pause() -> None:
+def test_a_scheduled_check_survives_a_turn_and_does_not_shorten_a_pause() -> None:
     schedule = started("a")
     job = take(schedule)
     schedule.set_due([job], 0.9)

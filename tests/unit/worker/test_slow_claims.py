@@ -12,7 +12,9 @@ from pyesdb.worker import Worker, schedule
 from pyesdb.worker.polling import Poller
 
 
-def test_a_slow_claim_does_not_use_up_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_turn_handles_its_events_even_if_the_claim_exceeded_the_time_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The first turn's time is over before its claim, and no later time limit is reached."""
     poll, handled = Poller.poll, list[str]()
 
