@@ -17,7 +17,7 @@ from pyesdb import NewEvent, RequestError
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.replies import StreamInfo
-from pyesdb.cluster.upkeep.moving_logs import leaving_server
+from pyesdb.cluster.upkeep.moving_logs import pick_drained_server
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.operations.cluster import describe, drain
 from tests.support.cli.command_tree import ANSWERS
@@ -49,14 +49,14 @@ def stream(*current: str, late: str = "", offline: str = "") -> StreamInfo:
 
 
 def test_drained_nodes_are_removed_from_a_log_one_at_a_time() -> None:
-    assert leaving_server(stream(*"abc"), {"d"}) is None
-    assert leaving_server(stream(*"abd"), {"d"}) == "d-1"
-    assert leaving_server(stream(*"dab"), {"d"}) == "d-1"
-    assert leaving_server(stream(*"ade"), set("de")) == "d-1"
-    assert leaving_server(stream(*"ae", late="b"), set("de")) is None  # b does not have it yet
-    assert leaving_server(stream(*"ae", offline="b"), set("de")) is None
-    assert leaving_server(stream(*"ab", offline="d"), {"d"}) == "d-1"
-    assert leaving_server(stream(*"ab", late="d"), {"d"}) == "d-1"
+    assert pick_drained_server(stream(*"abc"), {"d"}) is None
+    assert pick_drained_server(stream(*"abd"), {"d"}) == "d-1"
+    assert pick_drained_server(stream(*"dab"), {"d"}) == "d-1"
+    assert pick_drained_server(stream(*"ade"), set("de")) == "d-1"
+    assert pick_drained_server(stream(*"ae", late="b"), set("de")) is None  # b does not have it yet
+    assert pick_drained_server(stream(*"ae", offline="b"), set("de")) is None
+    assert pick_drained_server(stream(*"ab", offline="d"), {"d"}) == "d-1"
+    assert pick_drained_server(stream(*"ab", late="d"), {"d"}) == "d-1"
 
 
 # -- stores

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyesdb import NewEvent, Unavailable
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.upkeep import log_scrubbing
-from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber, last_gap
+from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber, find_last_gap
 from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.embedded.database import node_of
 from tests.support.cluster.copies import are_equal, firsts
@@ -119,7 +119,7 @@ def test_a_damaged_log_entry_is_never_served_and_is_reported_and_removed(
     [([], 0), ([5, 6, 7], 0), ([6, 7], 5), ([5, 7, 8], 6), ([5, 7, 11, 12], 10)],
 )
 def test_a_gap_is_detected_only_before_a_later_entry(numbers: list[int], gap: int) -> None:
-    assert last_gap(5, numbers) == gap
+    assert find_last_gap(5, numbers) == gap
 
 
 def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
@@ -136,7 +136,7 @@ def test_slow_reads_are_followed_by_longer_pauses_up_to_a_limit(
     scrubbing = LogScrubber(fake, fake, fake)
     monkeypatch.setattr(log_scrubbing, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     monkeypatch.setattr(scrubbing._stopped, "wait", pauses.append)
-    assert scrubbing._last_gap("1", fake) == 0
+    assert scrubbing._read_gap("1", fake) == 0
     assert pauses == pytest.approx([0.05, 0.05, 0.2, 1.0])
 
 

@@ -238,7 +238,7 @@ def test_reads_stay_monotonic_with_a_new_handle_on_a_lagging_node(served: Served
         with late(served, second) as going_on, ThreadPoolExecutor(1) as pool:
             db.store("shop").append("s", NewEvent("E", 1))
             gc.collect()
-            assert not connection.histories_of("shop")
+            assert not connection.list_histories("shop")
             link, place = connection.homes.of("shop"), ("127.0.0.1", served.servers[second].port)
             link.moving._is_home = False  # or it would go back
             link.loop.call_soon_threadsafe(link.moving._move_to, place)

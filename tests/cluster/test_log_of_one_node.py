@@ -30,4 +30,4 @@ def test_the_logs_of_a_single_node_are_checked_for_lost_entries(
         [log] = logs.streams.sizes()
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
     monkeypatch.setattr(logs.streams, "read_numbers", lambda *_: [1, 3])
-    assert LogScrubber(unused, logs, unused)._last_gap("3", log._replace(first=1, last=3)) == 2
+    assert LogScrubber(unused, logs, unused)._read_gap("3", log._replace(first=1, last=3)) == 2

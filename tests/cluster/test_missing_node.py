@@ -16,7 +16,7 @@ from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
+from pyesdb.cluster.upkeep.moving_logs import pick_drained_server, plan_next_change
 from pyesdb.operations.cluster import describe
 from tests.support.cluster.answers import Answers
 from tests.support.cluster.moving import moving
@@ -94,10 +94,10 @@ def test_only_the_first_log_waits_for_a_server_that_may_be_starting() -> None:
 
 def test_a_log_gains_replicas_as_nodes_return() -> None:
     def grown(stream: StreamInfo, placement: Placement, running: str) -> int | None:
-        return (next_change(stream, placement, running) or {}).get("num_replicas")
+        return (plan_next_change(stream, placement, running) or {}).get("num_replicas")
 
     for zones in "   ", "xyz":
-        assert next_change(log("ab", 2), placed(zones), "ab") is None
+        assert plan_next_change(log("ab", 2), placed(zones), "ab") is None
         assert grown(log("ab", 2), placed(zones), "abc") == 3
     five = placed("     ", 5)
     assert [grown(log("abc"), five, up) for up in ("abc", "abcd", "abcde")] == [None, 4, 5]
@@ -119,7 +119,7 @@ def test_a_missing_replica_is_requested_only_after_its_node_returns() -> None:
 def test_a_log_with_only_two_replicas_is_not_moved_off_a_drained_node() -> None:
     for stream in log("ab", 2), log("ab", 3):
         stream.group.replicas[0].current = True
-        assert leaving_server(stream, {"b"}) is None
+        assert pick_drained_server(stream, {"b"}) is None
 
 
 # -- real nodes

@@ -139,7 +139,7 @@ def test_reads_that_wait_for_the_log_delay_no_others(
             store = db.store()
             assert await store.version("s") == 0
             with monkeypatch.context() as patch:
-                patch.setattr(queue, "_next_flight", lambda: None)
+                patch.setattr(queue, "_build_batch", lambda: None)
                 reads = [
                     asyncio.create_task(
                         store.read("s", consistency="linearizable", timeout=100).to_list()

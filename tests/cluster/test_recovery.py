@@ -216,7 +216,7 @@ def test_a_node_of_an_earlier_cluster_with_the_same_name_does_not_invalidate_the
         directory.create_for_node(tmp_path / "a", identity if same else str(uuid4()))
         recovery = LostLogRecovery(cluster, server, rest, rest, rest, db)
         peers: Any = SimpleNamespace(
-            ask=lambda _member, request, _wait: recovery.generation_for(request.database)
+            ask=lambda _member, request, _wait: recovery.get_generation(request.database)
         )
         GenerationWatch(tmp_path / "a", server, peers, lambda: None).follow()
         GenerationWatch(tmp_path / "new", server, peers, lambda: None).follow()

@@ -17,7 +17,7 @@ from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.nats.replies import Peer, StreamInfo
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.moving_logs import leaving_server, next_change
+from pyesdb.cluster.upkeep.moving_logs import pick_drained_server, plan_next_change
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.lifecycle.nodes import set_drained
 from pyesdb.engine.node.replicas import files as replica_files
@@ -50,9 +50,9 @@ def test_a_log_with_one_replica_is_grown_before_that_replica_is_removed() -> Non
     for stream in log("a", 1), log("a", 3), log("ab", 1):
         for replica in stream.group.replicas:
             replica.current = True
-        assert leaving_server(stream, {"a"}) is None
+        assert pick_drained_server(stream, {"a"}) is None
     more = {"num_replicas": 3, "placement": None}
-    assert next_change(log("a", 1), placed(NO_ZONES, 1, "a"), FIVE) == more
+    assert plan_next_change(log("a", 1), placed(NO_ZONES, 1, "a"), FIVE) == more
 
 
 def test_the_log_of_a_single_node_reports_no_problem() -> None:

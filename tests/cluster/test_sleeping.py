@@ -166,7 +166,7 @@ def test_an_idle_replica_empties_its_wal_before_it_closes_unless_its_file_was_re
         shutil.copy(runtime.path, runtime.path.with_name("copy")).replace(runtime.path)
     until(lambda: node.open_stores.close(runtime))
     own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
-    replica_files.remember_state(own, runtime)
+    replica_files.cache_state(own, runtime)
     assert (writer in prepared) != is_replaced
     assert bool(own.file_states.incarnations()) != is_replaced
 
@@ -342,7 +342,7 @@ def test_a_start_and_a_status_open_only_the_sleeping_files_that_have_changed(
     node: Any = node_of(upgraded.databases[0])
     until(lambda: all(map(node.open_stores.close, node.open_stores.all())))
     for store_id in "outdated", "unchanged":
-        replica_files.idle_state(node, node.catalog.get(store_id))
+        replica_files.read_idle_state(node, node.catalog.get(store_id))
     upgraded.close()
     shutil.rmtree(stores / "outdated")
     shutil.copytree(tmp_path / "outdated", stores / "outdated")
@@ -379,7 +379,7 @@ def test_the_cached_state_of_a_new_replica_matches_its_file(upgraded: Nodes) -> 
     until(lambda: "shop" in node.reconciler._reconciled)
     store, stamp = node.catalog.get("shop"), content_stamp(node.layout.file("shop"))
     cached = node.file_states.get(store.incarnation, stamp).of("shop", store.incarnation)
-    assert cached == replica_files.idle_state(node, store, durable=True)
+    assert cached == replica_files.read_idle_state(node, store, durable=True)
 
 
 def test_the_cached_state_of_a_store_that_goes_to_sleep_matches_its_file(
@@ -391,14 +391,14 @@ def test_the_cached_state_of_a_store_that_goes_to_sleep_matches_its_file(
     put_to_sleep(upgraded)
     until(lambda: node.open_stores.close(runtime))
     own: Any = SimpleNamespace(file_states=FileStates(tmp_path))
-    replica_files.remember_state(own, runtime)
+    replica_files.cache_state(own, runtime)
     cached = own.file_states.get(runtime.incarnation, content_stamp(runtime.path))
-    read: Any = replica_files.idle_state(node, node.catalog.get("shop"), durable=True)
+    read: Any = replica_files.read_idle_state(node, node.catalog.get("shop"), durable=True)
     assert (cached.entry, cached.chain.hex(), cached.is_clean) == (read.entry, read.chain, True)
 
     own.file_states.forget(runtime.incarnation)
     node.close_removed(node.catalog.get("shop"), pyesdb.StoreStarting("its file is replaced"))
-    replica_files.remember_state(own, runtime)
+    replica_files.cache_state(own, runtime)
     assert own.file_states.incarnations() == []
 
 
@@ -489,7 +489,7 @@ def test_an_unused_stream_is_deleted_once_it_is_too_old_to_be_recorded(
     unused_streams.delete_unused_streams(node, logs)
     assert set(logs.streams.stream_names()) == recorded | new
 
-    monkeypatch.setattr(unused_streams, "recordable_until", lambda _: 0)  # as in two hours
+    monkeypatch.setattr(unused_streams, "parse_deadline", lambda _: 0)  # as in two hours
     unused_streams.delete_unused_streams(node, logs)
     assert set(logs.streams.stream_names()) == recorded
     assert record(upgraded, "shop").current.stream in recorded

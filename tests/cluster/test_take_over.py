@@ -28,7 +28,7 @@ from pyesdb.cluster.logs.catalog_log import (
     find_catalog,
     find_or_make_catalog,
 )
-from pyesdb.cluster.logs.presence import others_with_stores, serve_presence
+from pyesdb.cluster.logs.presence import find_store_holders, serve_presence
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import cluster_of
 from pyesdb.cluster.nats.connection import NatsConnection
@@ -336,7 +336,7 @@ def test_an_emptied_node_with_the_take_over_option_waits_for_new_logs(
     connection = replication._connection
     for cluster in (a, b, c):
         serve_presence(connection, cluster, tmp_path / cluster.node)
-    assert others_with_stores(connection, b, 10) == []
+    assert find_store_holders(connection, b, 10) == []
     with pytest.raises(Unavailable, match="There are stores on a"):  # which may have a wrong path
         find_or_make_catalog(replication, connection, b, 0.1)
     with pytest.raises(pyesdb.InvalidTarget, match="no stores to take over"):

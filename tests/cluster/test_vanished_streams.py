@@ -20,7 +20,7 @@ from pyesdb import NewEvent, OutcomeUnknown, Unavailable
 from pyesdb.cluster.admin.lost_logs import is_replaced
 from pyesdb.cluster.admin.vanished_streams import VanishedStreamWatch
 from pyesdb.cluster.join import join
-from pyesdb.cluster.logs.comparison import ended_record
+from pyesdb.cluster.logs.comparison import build_sleep_record
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.remedies import Remedy
@@ -65,7 +65,7 @@ def test_the_period_of_a_lost_stream_ends_at_the_last_entry_that_any_replica_may
     copies: list[CopyState], last: int | None
 ) -> None:
     record = LogRecord(9, (Period("vanished", 5),), None)
-    found = ended_record(record, dict(zip("abc", copies, strict=False)))
+    found = build_sleep_record(record, dict(zip("abc", copies, strict=False)))
     assert found == (last and LogRecord(9, (), last, bytes([last, 0])))
 
 
@@ -183,13 +183,13 @@ def test_an_unreadable_replica_reports_the_last_entry_that_it_received(
 ) -> None:
     shop = Shop(nodes)
     last = shop.abandon(1).entry
-    monkeypatch.setattr(abandoned_streams, "running_state", lambda *_: copy(0, is_readable=False))
+    monkeypatch.setattr(abandoned_streams, "read_live_state", lambda *_: copy(0, is_readable=False))
     found = shop.abandon(1)
     assert (found.entry, found.chain) == (last, "")
 
     monkeypatch.setattr(log_of(shop.nodes[1].runtime("shop")), "last_offered", lambda: None)
     assert shop.abandon(1) == found  # from the cache, or the file
-    monkeypatch.setattr(abandoned_streams, "idle_state", lambda *_: None)
+    monkeypatch.setattr(abandoned_streams, "read_idle_state", lambda *_: None)
     with pytest.raises(Unavailable, match="cannot be read"):
         shop.abandon(1)
 
@@ -216,7 +216,7 @@ def test_a_file_that_is_leaving_the_trash_counts_as_a_replica(
     shop.nodes[1] = node
     monkeypatch.setattr(abandoned_streams, "is_here", lambda *_: False)
     monkeypatch.setattr(abandoned_streams, "list_copies", Mock(return_value=[]))
-    monkeypatch.setattr(abandoned_streams, "idle_state", lambda *_: None)
+    monkeypatch.setattr(abandoned_streams, "read_idle_state", lambda *_: None)
     monkeypatch.setattr(abandoned_streams, "trash_folder", lambda *_: tmp_path / "trashed")
     assert shop.abandon(1) is None
     (tmp_path / "trashed").mkdir()

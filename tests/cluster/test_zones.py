@@ -24,7 +24,7 @@ from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.moving_logs import LogMover, next_change
+from pyesdb.cluster.upkeep.moving_logs import LogMover, plan_next_change
 from pyesdb.cluster.upkeep.zones import ZoneRecorder
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.sharing import is_shared, replicas_of, shared_key
@@ -111,23 +111,23 @@ def test_a_layout_that_would_not_survive_the_loss_of_a_zone_is_reported(
 def test_a_log_is_moved_only_if_the_zone_layout_requires_it() -> None:
     zones, drained = placed("xxyyz"), placed("xxyyz", drained="a")
     for nodes in "ace", "bde":
-        assert next_change(log(nodes), zones, FIVE) is None
-    assert next_change(log("abc"), zones, FIVE) in (excluding("ad"), excluding("bd"))
-    assert next_change(log("ace"), drained, FIVE) == excluding("ad")
-    assert next_change(log("ae", without="bd"), zones, "ade") == excluding("bc")
-    assert next_change(log("abc", desired={}), zones, FIVE) is None
-    assert next_change(log("abc"), placed("     "), FIVE) is None
+        assert plan_next_change(log(nodes), zones, FIVE) is None
+    assert plan_next_change(log("abc"), zones, FIVE) in (excluding("ad"), excluding("bd"))
+    assert plan_next_change(log("ace"), drained, FIVE) == excluding("ad")
+    assert plan_next_change(log("ae", without="bd"), zones, "ade") == excluding("bc")
+    assert plan_next_change(log("abc", desired={}), zones, FIVE) is None
+    assert plan_next_change(log("abc"), placed("     "), FIVE) is None
 
 
 def test_a_log_does_not_move_to_a_node_that_is_down() -> None:
-    assert next_change(log("abc"), placed("xxyyz"), "abcd") is None
+    assert plan_next_change(log("abc"), placed("xxyyz"), "abcd") is None
 
 
 def test_obsolete_placement_tags_are_removed() -> None:
     zones, cleared = placed("xxyyz", drained="a"), {"placement": None}
-    assert next_change(log("ace", without="ad"), zones, FIVE) == cleared
-    assert next_change(log("ace", without="bd"), placed("     "), FIVE) == cleared
-    found = next_change(log("ace", without="bd"), placed("xxyyz", 5), FIVE)
+    assert plan_next_change(log("ace", without="ad"), zones, FIVE) == cleared
+    assert plan_next_change(log("ace", without="bd"), placed("     "), FIVE) == cleared
+    found = plan_next_change(log("ace", without="bd"), placed("xxyyz", 5), FIVE)
     assert found == {"num_replicas": 5, **cleared}
 
 
@@ -161,9 +161,9 @@ def shared_log(nodes: str, wanted: int) -> StreamInfo:
 
 
 def test_a_shared_stream_gets_its_configured_replica_count_if_enough_nodes_exist() -> None:
-    assert next_change(shared_log("ace", 3), placed("xxyyz", own=5), FIVE) is None
-    more = next_change(shared_log("ace", 5), placed("xxyyz"), FIVE)
-    fewer = next_change(shared_log(FIVE, 5), placed("xxyyz", drained="a"), FIVE)
+    assert plan_next_change(shared_log("ace", 3), placed("xxyyz", own=5), FIVE) is None
+    more = plan_next_change(shared_log("ace", 5), placed("xxyyz"), FIVE)
+    fewer = plan_next_change(shared_log(FIVE, 5), placed("xxyyz", drained="a"), FIVE)
     assert [more, fewer] == [{"num_replicas": count, "placement": None} for count in (5, 3)]
 
 

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb.config.load import variable
-from pyesdb.config.settings import as_tuple
+from pyesdb.config.settings import list_to_tuple
 from pyesdb.engine.node.catalog.catalog import Catalog
 from tests.support.config.samples import ANYWHERE, stored, toml, word
 from tests.support.contract.tools import one
@@ -53,7 +53,7 @@ def test_settings_apply_only_to_newly_created_stores(
     db.create_store("made", description="mine")
     found = db.get_store_config("made")
     for name in set(ANYWHERE) - {"description"}:
-        assert getattr(found, name) == as_tuple(stored(name)), name
+        assert getattr(found, name) == list_to_tuple(stored(name)), name
         assert found.origin(name) == "server", name
     assert (found.description, found.origin("description")) == ("mine", "store")
 

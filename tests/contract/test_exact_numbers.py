@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import EventTypes, NewEvent
-from pyesdb.model.events import exact_cloudevent, raw_metadata
+from pyesdb.model.events import raw_metadata, to_exact_cloudevent
 from pyesdb.model.results import stored_metadata
 
 NUMBERS = ["10.50", "1E+2", "-99999999999999999.99", "1e-400", "0.1"]
@@ -98,5 +98,5 @@ def test_extensions_of_cloudevents_keep_their_digits(own_store: Any) -> None:
     own_store.append("s", NewEvent.from_cloudevent(text.encode()))
     event = own_store.read("s").first()
     assert TEXT.encode() in raw_metadata(event)
-    assert TEXT.encode() in msgspec.json.encode(exact_cloudevent(event))
+    assert TEXT.encode() in msgspec.json.encode(to_exact_cloudevent(event))
     assert json.loads(json.dumps(event.to_cloudevent()))["n"] == json.loads(TEXT)

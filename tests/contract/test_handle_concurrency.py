@@ -138,7 +138,9 @@ def test_a_blocked_call_does_not_fail_the_calls_in_its_queue(
 def test_a_nested_call_does_not_wait_for_its_caller(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("pyesdb.api.decisions.Deadline.queue_wait", None)  # a wait raises TypeError
+    monkeypatch.setattr(
+        "pyesdb.api.decisions.Deadline.limit_queue_wait", None
+    )  # a wait raises TypeError
     call_handle_in_decide(data_dir, operator.call)
 
 

@@ -149,7 +149,7 @@ def test_large_events_after_small_ones_do_not_make_a_large_page(
         return found
 
     monkeypatch.setattr(Read, "_fetch", fetch)
-    monkeypatch.setattr(Read, "suits_columns", lambda _: False)  # columns have their own limit
+    monkeypatch.setattr(Read, "can_use_columns", lambda _: False)  # columns have their own limit
     small = [one(data={"k": "v"}, tags=["t"]) for _ in range(600)]
     large = [one(data={"k": "v", "x": "x" * 1000}, tags=["t"]) for _ in range(300)]
     own_store.append("s", small + large + small)

@@ -13,7 +13,7 @@ import pydantic
 import pytest
 
 from pyesdb import Decider, EventTypes, NewEvent
-from pyesdb.deciders.decider import codec_of
+from pyesdb.deciders.decider import get_codec
 
 
 @dataclass
@@ -246,7 +246,7 @@ def test_an_explicit_version_keeps_snapshots_valid_when_code_changes(
 def former(kept: Any) -> str:
     """The same snapshot as 0.1.0 kept it."""
     (made,) = kept.list_snapshots(stream="a")
-    source = codec_of(ACCOUNT, None).legacy_sources[-1]
+    source = get_codec(ACCOUNT, None).legacy_sources[-1]
     kept.delete_snapshot(made.source, "a")
     kept.record_snapshot(source, "a", 2, {"kind": "int", "state": 7})
     return source

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.config.settings import as_tuple
+from pyesdb.config.settings import list_to_tuple
 from pyesdb.engine.sqlite import files
 from tests.support.config.samples import ANYWHERE, stored
 from tests.support.contract.other import other
@@ -56,7 +56,7 @@ def test_a_template_can_have_every_setting(db: Any) -> None:
     db.create_store("a", template="t")
     found = db.get_store_config("a")
     for name in ANYWHERE:
-        assert getattr(found, name) == as_tuple(settings[name]), name
+        assert getattr(found, name) == list_to_tuple(settings[name]), name
         assert found.origin(name) == "template", name
 
 

@@ -13,7 +13,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, select
-from pyesdb.config.settings import as_tuple
+from pyesdb.config.settings import list_to_tuple
 from pyesdb.engine.store.reading import read
 from tests.support.config.samples import ANYWHERE, stored
 from tests.support.contract.other import other
@@ -31,7 +31,7 @@ def test_every_setting_can_be_changed_and_reset(open_db: Any, data_dir: Path) ->
     for name in ANYWHERE:
         value = "fsync" if name == "durability" else stored(name)  # a cluster has no other
         changed = db.update_store("a", **{name: value})
-        assert getattr(changed, name) == as_tuple(value), name
+        assert getattr(changed, name) == list_to_tuple(value), name
         assert changed.origin(name) == "store", name
     assert db.get_store_config("a") == changed
     db.close()

@@ -12,7 +12,7 @@ from msgspec import UNSET
 from pyesdb.api.typed import Types, resolve_selector
 from pyesdb.model import commands as c
 from pyesdb.model import limits
-from pyesdb.model.appends import Append, EventEncoder, limit_error, part_of, target_of
+from pyesdb.model.appends import Append, EventEncoder, build_part, limit_error, target_of
 from pyesdb.model.calls.outcomes import Appended, Outcome
 from pyesdb.model.calls.queries import Recorded
 from pyesdb.model.checks import check_int, check_uuid
@@ -21,7 +21,7 @@ from pyesdb.model.event_classes import to_event_list
 from pyesdb.model.event_ids import assign_ids, derive_ids, record_failure
 from pyesdb.model.events import NewEvent, Place, Store
 from pyesdb.model.ids import is_effect_id, uuid7_bytes
-from pyesdb.model.names import check_label, valid_stream
+from pyesdb.model.names import check_label, check_stream_str
 from pyesdb.model.results import AppendManyResult, AppendResult
 from pyesdb.model.selectors import AppendCondition
 from pyesdb.model.states import StreamState
@@ -63,21 +63,21 @@ def append(
     is_default = expected is _ANY and types is None
     # one event cannot exceed a call's limits
     if is_single and is_default and type(stream) is str and stream[:1] != "$":
-        part = c.stream_append(valid_stream(stream), ANY, [events._record])
+        part = c.stream_append(check_stream_str(stream), ANY, [events._record])
     else:
         new_events = events if types is None else types.new_events(events, stream, command_id)
-        part = part_of(stream, new_events, expected)
+        part = build_part(stream, new_events, expected)
     id_ = uuid7_bytes() if command_id is None else check_uuid(command_id, "command_id").bytes
     guard = None if condition is None else _check_condition(condition, types)
     source = None if tracking is None else _check_tracking(tracking)
     place = store, part.stream
     if command_id is not None and is_effect_id(command_id):
-        part = _with_derived_ids(part, events, command_id, stream, 0)
+        part = _derive_ids(part, events, command_id, stream, 0)
     elif is_single and events._reuse is None:
         events._reuse = place  # as in `assign_ids`
     else:
         keep_ids = part.expected >= NO_STREAM or command_id is not None or source is not None
-        part = _with_ids(part, place, events, keep_ids=keep_ids)
+        part = _set_ids(part, place, events, keep_ids=keep_ids)
     return c.append_events(id_, (part,), guard, source)
 
 
@@ -98,7 +98,7 @@ def append_many(
         offset = counts.get(item.stream, 0)
         parts.append(item.part(types, command_id, offset))
         if effect_id:
-            parts[-1] = _with_derived_ids(parts[-1], item.events, effect_id, item.stream, offset)
+            parts[-1] = _derive_ids(parts[-1], item.events, effect_id, item.stream, offset)
         if item.first_version is not None and item.stream not in counts:
             begins.append(parts[-1].stream)
         counts[item.stream] = offset + len(item.events)
@@ -109,13 +109,13 @@ def append_many(
     keep_ids = command_id is not None or source is not None
     keep_ids = keep_ids or any(part.expected >= NO_STREAM for part in parts)
     parts = [
-        part if effect_id else _with_ids(part, (store, part.stream), item.events, keep_ids=keep_ids)
+        part if effect_id else _set_ids(part, (store, part.stream), item.events, keep_ids=keep_ids)
         for part, item in zip(parts, appends, strict=True)
     ]
     return c.append_events(id_, parts, guard, source, many=True, begins=tuple(begins) or UNSET)
 
 
-def _with_ids(
+def _set_ids(
     part: c.StreamAppend, place: Place, events: Items, *, keep_ids: bool
 ) -> c.StreamAppend:
     """Return `part` with its final event ids. An event that was appended before gets a new id.
@@ -128,7 +128,7 @@ def _with_ids(
     return c.stream_append(part.stream, part.expected, records)
 
 
-def _with_derived_ids(
+def _derive_ids(
     part: c.StreamAppend, events: Items, effect_id: UUID, stream: str | None, offset: int
 ) -> c.StreamAppend:
     records = derive_ids(_to_list(events), part.events, effect_id, stream, offset)
@@ -180,7 +180,7 @@ def _check_many(parts: list[c.StreamAppend]) -> None:
 def _check_condition(condition: object, types: Types | None) -> c.Condition:
     if not isinstance(condition, AppendCondition):
         raise RequestError(f"condition must be an AppendCondition, not {type(condition).__name__}.")
-    return c.condition_of(resolve_selector(condition.fail_if_events_match, types), condition.after)
+    return c.to_condition(resolve_selector(condition.fail_if_events_match, types), condition.after)
 
 
 def _check_tracking(tracking: object) -> tuple[str, int]:

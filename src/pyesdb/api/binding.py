@@ -7,7 +7,7 @@ belongs to that incarnation, and rejects a store that is created later under the
 from typing import Generic, TypeVar
 
 from pyesdb.api.backend import RunningStore
-from pyesdb.model.error_text import advice, message_of
+from pyesdb.model.error_text import advice, to_message
 from pyesdb.model.errors import HistoryChanged, PyesdbError, StoreRemoved
 from pyesdb.model.results import StoreInfo
 
@@ -66,5 +66,5 @@ class Binding(Generic[S]):
         """Translate a lookup's error: "not found" becomes StoreRemoved if the handle was bound."""
         if self.incarnation is not None and error.code == "store_not_found":
             self._check_history()
-            return StoreRemoved(message_of(error))
+            return StoreRemoved(to_message(error))
         return error

@@ -36,7 +36,7 @@ def build_redaction_job(
     return job
 
 
-def reads_of(job: Redaction) -> list[dict[str, Any]]:
+def plan_reads(job: Redaction) -> list[dict[str, Any]]:
     """Return the arguments of the `read_all` calls that cover the job's events."""
     if isinstance(job.target, Selector):
         return [{"select": job.target}]

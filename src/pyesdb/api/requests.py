@@ -24,10 +24,10 @@ from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import CLAIM_EVENTS_MAX
 from pyesdb.model.names import check_label, check_retention_target, check_stream, check_target
 from pyesdb.model.refusals import over_limit
-from pyesdb.model.results import Snapshot, StreamInfo, snapshot_of
+from pyesdb.model.results import Snapshot, StreamInfo, build_snapshot
 from pyesdb.model.selectors import Selector, check_selector, restriction
 from pyesdb.model.subscriptions import check_replaces, check_settings
-from pyesdb.model.versions import Cursor, Token, expected_code
+from pyesdb.model.versions import Cursor, Token, encode_expected
 from pyesdb.runtime.telemetry.clock import now_us
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ def delete_stream(
     stream: object, expected: object, *, tombstone: bool, missing_ok: object = False
 ) -> c.DeleteStream:
     """Build the command for `delete_stream` or `tombstone_stream`."""
-    code, missing = expected_code(expected), _check_optional_flag(missing_ok, "missing_ok")
+    code, missing = encode_expected(expected), _check_optional_flag(missing_ok, "missing_ok")
     name = check_target(stream)
     return c.with_digest(c.DeleteStream, uuid7_bytes(), name, code, tombstone, missing)
 
@@ -101,7 +101,7 @@ def build_metadata_command(
     )
 
 
-def with_revision(info: StreamInfo, outcome: Outcome) -> StreamInfo:
+def apply_revision(info: StreamInfo, outcome: Outcome) -> StreamInfo:
     """Return `info` with the revision that the command created, even if a later revision exists."""
     revision = outcome.value if isinstance(outcome, Done) else None
     return info if revision is None else replace(info, revision=revision)
@@ -140,7 +140,7 @@ def record_snapshot(
 def to_snapshot(command: c.RecordSnapshot, outcome: Outcome) -> Snapshot:
     """Return the snapshot that this call, or an earlier identical call, recorded."""
     created = outcome.value if isinstance(outcome, Done) else 0
-    return snapshot_of(
+    return build_snapshot(
         command.source,
         command.stream,
         command.version,
@@ -259,7 +259,7 @@ def check_select(select: object) -> Selector | None:
     return None if select is None else restriction(check_selector(select))
 
 
-def position_after(after: object, store_id: str, incarnation: int) -> int | None:
+def resolve_start(after: object, store_id: str, incarnation: int) -> int | None:
     """Return the position that a follower starts after, or None for the end of the store."""
     if isinstance(after, Cursor):
         if after.incarnation != incarnation:

@@ -98,7 +98,7 @@ def _discard_stdout() -> None:
     os.dup2(os.open(os.devnull, READ_WRITE), sys.stdout.fileno())
 
 
-def _exit_help() -> str:
+def _format_exit_codes() -> str:
     lines = (f"{row.code:>3}  {row.meaning}" for row in exits.TABLE)
     return "\b\nExit codes:\n" + "\n".join(lines)
 
@@ -113,7 +113,7 @@ def _print_version(context: click.Context, _: click.Parameter, is_given: bool) -
 @click.group(
     cls=ExitCodeGroup,
     commands=_COMMANDS,
-    epilog=_exit_help(),
+    epilog=_format_exit_codes(),
     context_settings={"max_content_width": 100, "help_option_names": ["-h", "--help"]},
 )
 @click.option(

@@ -20,11 +20,11 @@ from pyesdb.cli.output.show import fields_of, to_base64
 from pyesdb.model.access import mask_secrets
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls.queries import Query
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.filters import filter_selector
 from pyesdb.model.formats.encoding import is_json
 from pyesdb.model.formats.json_text import escape_separators
-from pyesdb.model.sql import VIEWS, json_rows
+from pyesdb.model.sql import VIEWS, to_json_rows
 
 T = TypeVar("T")
 ANSWER_BYTES_MAX = 64 << 10
@@ -73,7 +73,7 @@ def mcp_server(db: pyesdb.Database) -> MCPServer[None]:
         tools.list_subscriptions, tools.run_sql,
     ):  # fmt: skip
         server.add_tool(
-            _with_tool_errors(tool),
+            _expose_errors(tool),
             description=cleandoc(tool.__doc__ or ""),
             annotations=ToolAnnotations(read_only_hint=True, open_world_hint=False),
             structured_output=False,
@@ -88,7 +88,7 @@ TERMS = {
 """The text of the advice codes that an assistant can follow with these tools."""
 
 
-def _with_tool_errors(tool: Callable[..., str]) -> Callable[..., str]:
+def _expose_errors(tool: Callable[..., str]) -> Callable[..., str]:
     """Show pyesdb errors to the assistant. The SDK hides the text of other exceptions."""
 
     @wraps(tool)
@@ -96,7 +96,7 @@ def _with_tool_errors(tool: Callable[..., str]) -> Callable[..., str]:
         try:
             return escape_separators(tool(**arguments).encode()).decode()
         except pyesdb.PyesdbError as error:
-            text = mask_secrets(message_of(error).render(TERMS))
+            text = mask_secrets(to_message(error).render(TERMS))
             raise ToolError(f"{error.code}: {text:.2000}") from None
 
     return call
@@ -209,7 +209,9 @@ class Tools:
         """
         result = self._db.store(store or None).sql(sql, parameters)
         columns = [name[:64] for name in result.columns]
-        rows = _fit_items(json_rows(result), len(escape_separators(msgspec.json.encode(columns))))
+        rows = _fit_items(
+            to_json_rows(result), len(escape_separators(msgspec.json.encode(columns)))
+        )
         truncated = result.truncated or rows.is_cut or len(rows.items) < len(result.rows)
         answer = {"columns": columns, "rows": rows.items, "truncated": truncated}
         return msgspec.json.encode(answer | {"head": result.head}).decode()
@@ -219,12 +221,12 @@ def _event(event: b.Preview) -> dict[str, object]:
     names = "position", "stream", "version", "type", "id", "created", "time", "tags", "content_type"
     return (
         {name: getattr(event, name) for name in names}
-        | _content("metadata", event.metadata or b"{}", event.metadata_size, "application/json")
-        | _content("data", event.data, event.data_size, event.content_type)
+        | _to_fields("metadata", event.metadata or b"{}", event.metadata_size, "application/json")
+        | _to_fields("data", event.data, event.data_size, event.content_type)
     )
 
 
-def _content(name: str, start: bytes, size: int, content_type: str) -> dict[str, object]:
+def _to_fields(name: str, start: bytes, size: int, content_type: str) -> dict[str, object]:
     """Return the fields for data or metadata of `size` bytes that begins with `start`."""
     is_text = is_json(content_type) or content_type.startswith("text/")
     text = start.decode(errors="replace") if is_text else to_base64(start)

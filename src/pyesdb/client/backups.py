@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.sqlite import new_file
 from pyesdb.engine.sqlite.backup_format import read_manifest
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.calls.administration import BackUpStore
 from pyesdb.model.errors import Corrupt, PyesdbError, RequestError
 from pyesdb.model.names import check_store_id
@@ -120,7 +120,7 @@ def back_up(
         )
         new_file.rename_into_place(part, target)
     finally:
-        with typed_errors(target):
+        with map_errors(target):
             remove_file(part, missing_ok=True)
         _end_transfer(ask, transfer)
     return replace(info, path=str(target))
@@ -131,18 +131,18 @@ def _download(
 ) -> None:
     """Download the server's file, verify it, and make it durable."""
     digest, size = sha256(), 0
-    with typed_errors(part):
+    with map_errors(part):
         descriptor = os.open(part, CREATE_NEW, 0o600)
     offsets = range(0, info.bytes, files.PART_BYTES)
     with os.fdopen(descriptor, "wb") as file:
         for answer in _pipeline(begin, (files.FetchPart(transfer, offset) for offset in offsets)):
             data = files.check_part(answer)
-            with typed_errors(part):
+            with map_errors(part):
                 file.write(data)
             digest.update(data)
             size += len(data)
             report(size)
-        with typed_errors(part):
+        with map_errors(part):
             file.flush()
             flush(file.fileno())
     if (size, digest.hexdigest()) != (info.bytes, info.sha256):
@@ -164,7 +164,7 @@ def restore(
 
     transfer = uuid4().bytes
     try:
-        with typed_errors(source):
+        with map_errors(source):
             file = source.open("rb")
         with file:
             size = os.fstat(file.fileno()).st_size
@@ -181,7 +181,7 @@ def restore(
 def _read_parts(file: BinaryIO, source: Path) -> Iterator[files.Part]:
     offset = 0
     while True:
-        with typed_errors(source):
+        with map_errors(source):
             data = file.read(files.PART_BYTES)
         if not data:
             return

@@ -218,12 +218,12 @@ class BlockingConnection:
         self._send_frame(bytes([_PONG]) + encode_binary(data, masked=True)[1:])
 
     def _send_frame(self, frame: bytes | memoryview) -> None:
-        while (count := self._socket_io("send", frame)) < len(frame):
+        while (count := self._send_or_receive("send", frame)) < len(frame):
             self._half_sent = True
             frame = memoryview(frame)[count:]
         self._half_sent = False
 
-    def _socket_io(self, method: str, data: bytes | memoryview) -> int:
+    def _send_or_receive(self, method: str, data: bytes | memoryview) -> int:
         """Send or receive some bytes. After the deadline, try only once, without waiting."""
         while True:
             if (sock := self._socket) is None:
@@ -278,7 +278,7 @@ class BlockingConnection:
         return bytes(self._buffer[: self._receive_into(self._buffer)])
 
     def _receive_into(self, buffer: memoryview) -> int:
-        if not (count := self._socket_io("recv_into", buffer)):
+        if not (count := self._send_or_receive("recv_into", buffer)):
             raise ConnectionError("the server closed the connection")
         return count
 

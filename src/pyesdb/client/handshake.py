@@ -162,7 +162,7 @@ class Dialer:
         except InvalidStatus as error:
             return _upgrade_error(address, error.response, token)
         except (ssl.SSLError, ConnectionResetError, InvalidMessage, EOFError) as error:
-            return ConnectionLost(_with_tls_advice(address, error))
+            return ConnectionLost(_explain_abort(address, error))
         except (InvalidProxy, ValueError):  # their messages may contain the password
             if not proxied:
                 raise
@@ -203,7 +203,7 @@ def _has_happy_eyeballs(loop: asyncio.AbstractEventLoop) -> bool:
     return isinstance(loop, asyncio.BaseEventLoop)
 
 
-def _with_tls_advice(address: Address, error: Exception) -> str:
+def _explain_abort(address: Address, error: Exception) -> str:
     """Describe an aborted handshake. The usual cause is that only one side uses TLS."""
     cause = str(error) or "the connection was closed during the handshake"
     if address.between_nodes:

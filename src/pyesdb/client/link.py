@@ -264,7 +264,7 @@ class Link:
                 self.loop.call_soon_threadsafe(self._dispatch_new_calls)
             raise
 
-    def after_sending(self, function: Callable[[], None]) -> None:
+    def run_after_send(self, function: Callable[[], None]) -> None:
         """Run `function` after the new calls are sent, or at once if called outside the loop."""
         if threading.get_ident() == self._thread and self.closed is None:
             self.loop.call_soon(function)
@@ -348,7 +348,7 @@ class Link:
         if call.doubtful and isinstance(error, (Unavailable, DatabaseClosed)):
             error = _unknown_outcome(call.sent, _LOST)
         if self._is_draining and not self._sent:
-            self.reconnector.hang_up()
+            self.reconnector.leave_server()
         self._answered_calls += 1
         try:
             call.on_done(value, applied, error)
@@ -448,7 +448,7 @@ class Link:
                 raise error
             self._is_draining, self.reconnector.last_error = True, error
             if not self._sent:
-                self.reconnector.hang_up()
+                self.reconnector.leave_server()
             return
         call = self._sent.get(message.n)
         if call is None:
@@ -475,7 +475,7 @@ class Link:
         if call.end < self._fires_at:
             self._arm_timer(call.end)
         if self._is_draining and not self._sent:
-            self.reconnector.hang_up()
+            self.reconnector.leave_server()
 
     # -- closing
 

@@ -42,7 +42,7 @@ class _Prefetch:
         if done is not None:
             done(value, applied, error)
 
-    def when_done(self, done: OnDone) -> None:
+    def call_when_done(self, done: OnDone) -> None:
         """Call `done` with the answer, either now or when the answer arrives."""
         with self._mutex:
             answer, self._answer = self._answer, None
@@ -85,7 +85,7 @@ class ReadAhead:
             end = -inf
             cancel_call()
 
-        prefetch.when_done(on_answer)
+        prefetch.call_when_done(on_answer)
         return cancel
 
     def _deliver(self, done: OnDone, value: bytes, applied: int, error: PyesdbError | None) -> None:
@@ -93,4 +93,4 @@ class ReadAhead:
             if error is None and (state := codec.next_read_state(value)) is not None:
                 self._next = _Prefetch(self._connection, self._call_for(state))
         # send the prefetch first, or the caller would hold the GIL and delay sending until it waits
-        self._connection.link.after_sending(partial(done, value, applied, error))
+        self._connection.link.run_after_send(partial(done, value, applied, error))

@@ -145,7 +145,7 @@ class Reconnector:
         transports.abort(self.socket.transport)
         return True
 
-    def hang_up(self) -> None:
+    def leave_server(self) -> None:
         """Close the connection to a server that is shutting down, and try the next host."""
         if self.socket is not None:
             self.socket.transport.close()

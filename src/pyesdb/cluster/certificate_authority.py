@@ -41,7 +41,7 @@ class Authority(NamedTuple):
     def create(cls, key: Key, cluster: str, until: datetime) -> Self:
         """Create the authority of a cluster, valid at least until the given time."""
         key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-        return cls(key, _sign_authority(key, _subject(cluster), key_id, until))
+        return cls(key, _sign_authority(key, _build_subject(cluster), key_id, until))
 
     def renewed(self, until: datetime) -> "Authority":
         """Return an authority that passes strict checks until the given time; this one if it does.
@@ -64,7 +64,7 @@ class Authority(NamedTuple):
         key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(self._key_id())
         return (
-            _begin_certificate(key, _subject(cluster, node), self.certificate.subject, until)
+            _begin_certificate(key, _build_subject(cluster, node), self.certificate.subject, until)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_key_usage(is_authority=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
@@ -186,7 +186,7 @@ def _begin_certificate(
     )
 
 
-def _subject(cluster: str, node: str | None = None) -> x509.Name:
+def _build_subject(cluster: str, node: str | None = None) -> x509.Name:
     """Return the subject of a node or of the authority. No node's name has a space."""
     return x509.Name(
         [

@@ -37,7 +37,7 @@ from pyesdb.cluster.admin.take_over import (
 from pyesdb.cluster.admin.upgrade import begin_at_first_version
 from pyesdb.cluster.admin.vanished_streams import VanishedStreamWatch
 from pyesdb.cluster.logs.catalog_log import DATABASE, find_catalog, find_or_make_catalog
-from pyesdb.cluster.logs.presence import others_with_stores, serve_presence
+from pyesdb.cluster.logs.presence import find_store_holders, serve_presence
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.membership.watch import Membership
@@ -68,7 +68,7 @@ from pyesdb.config.load import Config, load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.engine.node import directory
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
@@ -354,7 +354,7 @@ def _find_logs(
             cluster.take_over
             and find_catalog(replication) is None
             # if other nodes have stores, this node has lost its stores and all logs are lost
-            and not others_with_stores(connection, cluster, FORMING_S)
+            and not find_store_holders(connection, cluster, FORMING_S)
         ):
             raise InvalidTarget(f"{base} has no stores to take over: check the path.")
         directory.create_for_node(
@@ -366,7 +366,7 @@ def _find_logs(
 def _claim_directory(cluster: Cluster, base: Path) -> None:
     """Record which node owns the directory, or check the existing record."""
     path, expected = base / directory.CLUSTER_FILES[0], DirectoryOwner(cluster.name, cluster.node)
-    with typed_errors(path):
+    with map_errors(path):
         with suppress(FileExistsError):
             write_private(path, msgspec.json.encode(expected).decode(), replace=False)
         try:

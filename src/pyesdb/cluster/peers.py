@@ -204,7 +204,7 @@ class Peers:
             if remote is None or remote.connection.link.end_error:
                 if remote is not None:  # the link gave up, but the cause may be gone by now
                     remote.close()
-                remote = open_server(self._address(member), _TIMEOUT_S, read_only=False)
+                remote = open_server(self._peer_address(member), _TIMEOUT_S, read_only=False)
                 self._open[member] = remote
                 if self._closed:
                     remote.close()
@@ -212,7 +212,7 @@ class Peers:
         finally:
             connecting.release()
 
-    def _address(self, member: Member) -> Address:
+    def _peer_address(self, member: Member) -> Address:
         """Return another node's address, including the access token of the nodes."""
         tls = self._cluster.tls
         return Address(
@@ -235,9 +235,9 @@ class Peers:
         last = len(hosts)
         order = {host: number for number, host in enumerate(hosts)}
         members = sorted(self._cluster.others, key=lambda peer: order.get(peer.name, last))
-        return [self._address(member) for member in members]
+        return [self._peer_address(member) for member in members]
 
-    def addresses_of(self, incarnation: int) -> list[tuple[str, int]]:
+    def list_addresses(self, incarnation: int) -> list[tuple[str, int]]:
         """Return the client addresses of a store's nodes, in the same order on every node."""
         members = {member.name: member for member in self._cluster.members}
         hosts = self._placement.hosts(incarnation) if incarnation else ()

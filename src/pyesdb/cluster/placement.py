@@ -105,7 +105,7 @@ class Placement:
         ranking = cache.get(incarnation)
         if ranking is None:
             ranked = sorted(
-                self.active_nodes, key=lambda node: _weight(node, incarnation), reverse=True
+                self.active_nodes, key=lambda node: _hash_weight(node, incarnation), reverse=True
             )
             ranking = self._interleave_zones(ranked)
             if len(cache) >= _RANKINGS_MAX:
@@ -118,12 +118,12 @@ class Placement:
         counts: Counter[str] = Counter()
         turns: dict[str, int] = {}
         for node in nodes:
-            zone = self._zone_of(node)
+            zone = self._format_zone(node)
             turns[node] = counts[zone]
             counts[zone] += 1
         return tuple(sorted(nodes, key=turns.__getitem__))
 
-    def _zone_of(self, node: str) -> str:
+    def _format_zone(self, node: str) -> str:
         """Return a node's zone as it appears in messages. A node without a zone is its own zone."""
         zone = self.rules.zones.get(node)
         return f"zone {zone}" if zone else f"node {node}"
@@ -144,7 +144,7 @@ class Placement:
         copies = self.counts() if incarnation == 0 else [self.replicas_of(incarnation)]
         return max(*copies, self.log_replicas_min)
 
-    def shared_replicas(self, wanted: int) -> int:
+    def count_shared_replicas(self, wanted: int) -> int:
         """Return a shared stream's replica count, for stores with `wanted` replicas."""
         count = wanted if wanted == self.replicas else self._cap_replicas(wanted)
         return max(count, self.log_replicas_min)
@@ -172,7 +172,7 @@ class Placement:
 
     def _fullest_zone(self, nodes: Iterable[str]) -> tuple[str, int]:
         """Return the zone that contains the most of these nodes, and their number in that zone."""
-        counts = Counter(sorted(map(self._zone_of, nodes)))
+        counts = Counter(sorted(map(self._format_zone, nodes)))
         return counts.most_common(1)[0] if counts else ("", 0)
 
     # -- for the operator
@@ -211,5 +211,5 @@ class Placement:
         )
 
 
-def _weight(node: str, incarnation: int) -> bytes:
+def _hash_weight(node: str, incarnation: int) -> bytes:
     return blake2b(f"{node} {incarnation}".encode(), digest_size=8, person=b"pyesdb").digest()

@@ -113,7 +113,7 @@ def replacement_advice(store_id: str, node: str) -> str:
     return remedy.format(node=node, store=store_id)
 
 
-def without_advice(error: str) -> str:
+def strip_advice(error: str) -> str:
     """Remove the advice that nodes of earlier releases send with the problem of a replica.
 
     They advise a restore, which would discard the newer events on all nodes.

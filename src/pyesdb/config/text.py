@@ -16,7 +16,7 @@ from pyesdb.model.durations import Duration, to_datetime
 from pyesdb.model.error_text import AN_INT
 from pyesdb.model.errors import InvalidConfig, RequestError
 from pyesdb.model.formats.timestamps import parse_timestamp
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.model.token_expiry import Expiry, check_expiry
 from pyesdb.runtime.telemetry.clock import now_us
 
@@ -31,15 +31,15 @@ _UNITS = {
     "w": 604800, "week": 604800, "weeks": 604800,
 }  # fmt: skip
 _NUMBER = r"[0-9]{1,12}(?:\.[0-9]{1,9})?"
-_PLAIN = compile_later(_NUMBER)
-_PARTS = compile_later(rf"(?:{_NUMBER} ?[a-z]+ ?)+")
-_PART = compile_later(rf"({_NUMBER}) ?([a-z]+)")
-_ISO = compile_later(
+_PLAIN = compile_lazily(_NUMBER)
+_PARTS = compile_lazily(rf"(?:{_NUMBER} ?[a-z]+ ?)+")
+_PART = compile_lazily(rf"({_NUMBER}) ?([a-z]+)")
+_ISO = compile_lazily(
     rf"P(?=.)(?:({_NUMBER})W)?(?:({_NUMBER})D)?"
     rf"(?:T(?=.)(?:({_NUMBER})H)?(?:({_NUMBER})M)?(?:({_NUMBER})S)?)?"
 )
 _ISO_SECONDS = (604800, 86400, 3600, 60, 1)
-_INT = compile_later(r"[+-]?[0-9]{1,20}")
+_INT = compile_lazily(r"[+-]?[0-9]{1,20}")
 
 
 def parse_duration(text: str, what: str) -> float:
@@ -127,7 +127,7 @@ _BYTES = {
     "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12,
     "kib": 2**10, "mib": 2**20, "gib": 2**30, "tib": 2**40,
 }  # fmt: skip
-_SIZE = compile_later(rf"({_NUMBER}) ?([a-z]*)")
+_SIZE = compile_lazily(rf"({_NUMBER}) ?([a-z]*)")
 
 
 def parse_size(text: str, what: str) -> int:

@@ -18,14 +18,14 @@ def validate(request: R) -> R:
     """Return the request with its fields in their stored form. Raises a RequestError."""
     values = {
         name: check(value)
-        for name, check, is_optional in _checks_of(type(request))
+        for name, check, is_optional in _list_checks(type(request))
         if (value := getattr(request, name)) is not None or not is_optional
     }
     return replace(request, **values)
 
 
 @cache
-def _checks_of(kind: type) -> list[tuple[str, Callable[[Any], Any], bool]]:
+def _list_checks(kind: type) -> list[tuple[str, Callable[[Any], Any], bool]]:
     return [
         (name, _NAMED_CHECKS.get(check, check), type(None) in get_args(hint))
         for name, hint in get_type_hints(kind, include_extras=True).items()

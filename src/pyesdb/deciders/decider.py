@@ -78,7 +78,7 @@ def is_first_warning(decider: Decider[S]) -> bool:
     return not has_warned
 
 
-def codec_of(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":
+def get_codec(decider: Decider[S], types: "TypeShapes | None") -> "SnapshotCodec[S]":
     """Return a decider's snapshot codec. Raises RequestError if its states cannot be stored."""
     codecs = decider._codecs  # pyright: ignore[reportPrivateUsage]
     codec = codecs.get(types)

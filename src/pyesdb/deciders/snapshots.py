@@ -16,7 +16,7 @@ import msgspec
 from pyesdb.deciders.legacy import function_of, legacy_sources
 from pyesdb.model.errors import PyesdbError, RequestError
 from pyesdb.model.event_classes import name_of
-from pyesdb.model.fingerprints import digest, of_shape, of_value
+from pyesdb.model.fingerprints import describe_value, digest, of_shape
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import is_array
 from pyesdb.model.results import Snapshot
@@ -56,7 +56,7 @@ class SnapshotCodec(Generic[S]):
         self.data(initial_state)
         code = version is None
         self._base_digest = digest(
-            of_value(evolve, code=code),
+            describe_value(evolve, code=code),
             *(f"{name} {of_shape(kind, code=code)}" for name, kind in sorted(self._kinds.items())),
             self._encode_initial_state(initial_state, initial()),
         )
@@ -64,14 +64,14 @@ class SnapshotCodec(Generic[S]):
         function = function_of(evolve)
         name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
         self._name = name[-_NAME_MAX:] + ("" if version is None else f"@{version}")
-        self.source = f"{self._name}/{self._digest_for(self._shapes)}"
+        self.source = f"{self._name}/{self._compute_digest(self._shapes)}"
 
     def _encode_initial_state(self, first: S, second: S) -> str:
         """Return the initial state as text, or "" if it differs from call to call."""
         text, other = (encoding.encode([state], "the initial state") for state in (first, second))
         return text.decode() if text == other else ""
 
-    def _digest_for(self, types: Iterable[str]) -> str:
+    def _compute_digest(self, types: Iterable[str]) -> str:
         """Return a digest of everything that determines a state folded from these event types."""
         return digest(
             self._base_digest, *(f"{name} {self._shapes.get(name)}" for name in sorted(types))
@@ -89,7 +89,7 @@ class SnapshotCodec(Generic[S]):
         if types is None:
             return {}
         names = sorted(types)
-        return {"types": names, "made_by": self._digest_for(names)}
+        return {"types": names, "made_by": self._compute_digest(names)}
 
     def fits(self, snapshot: Snapshot) -> bool:
         """Return True if the snapshot's events would produce the same state today."""
@@ -98,7 +98,7 @@ class SnapshotCodec(Generic[S]):
         types = snapshot.metadata.get("types")
         if not is_array(types) or not snapshot.source.startswith(f"{self._name}/"):
             return False
-        return snapshot.metadata.get("made_by") == self._digest_for(map(str, types))
+        return snapshot.metadata.get("made_by") == self._compute_digest(map(str, types))
 
     def is_namesake(self, snapshot: Snapshot) -> bool:
         """Return True if any version of a decider with this name created the snapshot."""

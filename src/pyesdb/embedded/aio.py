@@ -53,11 +53,11 @@ class PooledRead:
 
     def begin(self) -> Awaitable[list[RecordedEvent]]:
         """Determine where the read ends, and return the first page."""
-        return self._database.in_pool(self._read.begin)
+        return self._database.run_in_pool(self._read.begin)
 
     def next_piece(self) -> Awaitable[list[RecordedEvent]]:
         """The next page, which may be empty."""
-        return self._database.in_pool(self._read.next_piece)
+        return self._database.run_in_pool(self._read.next_piece)
 
 
 class AsyncEmbeddedStore(LocalStore):
@@ -74,7 +74,7 @@ class AsyncEmbeddedStore(LocalStore):
         self.node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
         if self.runtime.config.record_traceparent:
-            command = self._store.with_trace(command, trace_context())
+            command = self._store.attach_trace(command, trace_context())
         if command.__class__ is AppendEvents or not isinstance(command, FREEING):
             return self.runtime.submit_async(command, limit, loop)
         return self._submit_freeing(command, limit, loop)
@@ -85,7 +85,7 @@ class AsyncEmbeddedStore(LocalStore):
         try:
             outcome = await self.runtime.submit_async(command, limit, loop)
         except DiskFull:
-            return await self._database.in_pool(lambda: self._store.submit(command, limit))
+            return await self._database.run_in_pool(lambda: self._store.submit(command, limit))
         self.on_submitted(command)
         return outcome
 
@@ -96,11 +96,11 @@ class AsyncEmbeddedStore(LocalStore):
                 lambda report: cast(T, self._store.sql(cast(Sql, query), timeout_s, report.check)),
                 None,
             )
-        return self._database.in_pool(lambda: self._store.ask(query))
+        return self._database.run_in_pool(lambda: self._store.ask(query))
 
     def catch_up(self, timeout_s: float) -> Awaitable[None]:
         """Wait until reads see everything that was committed before this call."""
-        return self._database.in_pool(lambda: self._store.catch_up(timeout_s))
+        return self._database.run_in_pool(lambda: self._store.catch_up(timeout_s))
 
     def read(self, query: ReadStream | ReadAll) -> PooledRead:
         """Create a read without starting it."""
@@ -138,7 +138,7 @@ class AsyncEmbeddedDatabase:
         """The open node. Raises DatabaseClosed after `close`, and Forked in a forked child."""
         return self._database.node
 
-    async def in_pool(self, function: Callable[[], T]) -> T:
+    async def run_in_pool(self, function: Callable[[], T]) -> T:
         """Run a blocking function in the node's pool."""
         return await self.loop.run(self._database.node.pool, function)
 
@@ -151,18 +151,18 @@ class AsyncEmbeddedDatabase:
         self, store_id: str, types: Types | None, timeout_s: float | None
     ) -> AsyncEmbeddedStore:
         """Look up a store by id. Raises StoreNotFound, StoreFailed or StoreStarting."""
-        store = await self.in_pool(lambda: self._database.find(store_id, types, timeout_s))
+        store = await self.run_in_pool(lambda: self._database.find(store_id, types, timeout_s))
         return AsyncEmbeddedStore(self, store)
 
     async def administer(self, request: Request[T], on_progress: OnProgress | None = None) -> T:
         """Run an administrative request. `on_progress` is called on another thread."""
         if not request.LONG:
-            return await self.in_pool(lambda: self._database.administer(request))
+            return await self.run_in_pool(lambda: self._database.administer(request))
         return await self.run_long(partial(self._database.administer, request), on_progress)
 
     async def close_files(self, store_id: str) -> None:
         """See `api.backend.WatchedDatabase`."""
-        await self.in_pool(lambda: self._database.close_files(store_id))
+        await self.run_in_pool(lambda: self._database.close_files(store_id))
 
     async def close(self) -> None:
         """Release this handle, and close the node if no other handle is open."""

@@ -94,7 +94,7 @@ class LocalStore:
         if isinstance(command, SetStreamMetadata):
             self.runtime.expiry.has_max_age = True
 
-    def with_trace(self, command: Command, trace: str) -> Command:
+    def attach_trace(self, command: Command, trace: str) -> Command:
         """Add the caller's span to an append, if the store records spans and all nodes can."""
         if (
             self.runtime.config.record_traceparent
@@ -134,10 +134,10 @@ class EmbeddedStore(LocalStore):
             node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s
         if self.runtime.config.record_traceparent:
-            command = self.with_trace(command, trace_context())
+            command = self.attach_trace(command, trace_context())
         if command.__class__ is AppendEvents or not isinstance(command, full_disk.FREEING):
             return self.runtime.submit(command, limit)
-        with full_disk.using_reserve(self.node.layout):
+        with full_disk.use_reserve(self.node.layout):
             action = partial(self.runtime.submit, command, limit)
             outcome = full_disk.retry_with_room(self.node, self.runtime, action)
         self.on_submitted(command)

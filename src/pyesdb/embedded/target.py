@@ -23,7 +23,7 @@ from pyesdb.model.checks import check_bool
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import InvalidTarget, NoTarget, RequestError
 from pyesdb.model.names import check_store_id
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import is_reserved_path
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pyesdb.config.keys import KeySource
 
 
-_VARIABLE = compile_later(
+_VARIABLE = compile_lazily(
     r"(?:%|\$\{?(?:env:)?)([A-Za-z_]\w*)[%}]?(?:[/\\]|$)"
     if IS_WINDOWS
     else r"\$\{?([A-Za-z_]\w*)\}?(?:/|$)"

@@ -86,7 +86,7 @@ class PyesdbFactory(
             )
         except ProgrammingError as error:
             if isinstance(error.__cause__, RequestError):  # caused by an invalid setting
-                raise OSError(f"{str(error).rstrip('.')}. See {self._keys()}.") from error
+                raise OSError(f"{str(error).rstrip('.')}. See {self._list_keys()}.") from error
             raise
 
     # -- recorders
@@ -146,10 +146,10 @@ class PyesdbFactory(
                 if target := self._exact_setting(key):
                     return target
         raise OSError(
-            f"No directory or server for pyesdb in the environment: set one of {self._keys()}"
+            f"No directory or server for pyesdb in the environment: set one of {self._list_keys()}"
         )
 
-    def _keys(self) -> str:
+    def _list_keys(self) -> str:
         names = (self.PYESDB_URL, self.PYESDB_DATA_DIR)
         return ", ".join(key for name in names for key in self.env.create_keys(name))
 

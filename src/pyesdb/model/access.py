@@ -15,7 +15,7 @@ import msgspec
 
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import SYSTEM
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 Right = Literal["read", "write", "manage", "admin"]
 Need = tuple[Right, str]
@@ -26,18 +26,18 @@ _INCLUDED: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin": RIGH
 
 _PREFIX = "pyesdb_"
 """Tokens start with this prefix so that secret scanners can recognise a leak."""
-_TOKEN = compile_later(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
-_IN_ADDRESS = compile_later(
+_TOKEN = compile_lazily(rf"{_PREFIX}[A-Za-z0-9_-]{{43}}(?![A-Za-z0-9_-])")
+_IN_ADDRESS = compile_lazily(
     r"((?i:(?:esdb|kurrentdb|kdb)(?:\+discover)?):/+)"
     r"(?!/|(?:USER:PASSWORD|STORE:TOKEN|TOKEN)@[^\s@]*(?!\S))\S*@"
 )
 """The secret in an address of PyESDB or KurrentDB, but not the placeholders of a message."""
-_NAME = compile_later(r"[a-z][a-z0-9_-]{0,62}\Z")
+_NAME = compile_lazily(r"[a-z][a-z0-9_-]{0,62}\Z")
 LOCAL, PEER, CLUSTER = "local", "node", "cluster-secret"
 ANYBODY, UNKNOWN = "anybody", "unknown"
 """Audit names of clients without their own token: a client with the local token, another
 node, a client with the cluster's secret, one that needs no token, and one without a valid token."""
-_PATTERN = compile_later(r"[a-z0-9_*?-]{1,63}\Z")
+_PATTERN = compile_lazily(r"[a-z0-9_*?-]{1,63}\Z")
 _PATTERNS_MAX = 100
 
 
@@ -91,7 +91,7 @@ def matches(store_id: str, patterns: Iterable[str]) -> bool:
     return store_id != SYSTEM and any(fnmatchcase(store_id, pattern) for pattern in patterns)
 
 
-def all_rights(may: Iterable[Right]) -> frozenset[Right]:
+def expand_rights(may: Iterable[Right]) -> frozenset[Right]:
     """The granted rights, and the rights that they imply."""
     return frozenset(implied for right in may for implied in _INCLUDED.get(right, (right,)))
 

@@ -11,7 +11,7 @@ from pyesdb.model.event_classes import kind_of, to_event_list
 from pyesdb.model.events import NewEvent, new_events
 from pyesdb.model.names import EVENTS, check_target
 from pyesdb.model.states import ExpectedVersion, StreamState
-from pyesdb.model.versions import ANY, expected_code
+from pyesdb.model.versions import ANY, encode_expected
 
 
 class EventEncoder(Protocol):
@@ -60,7 +60,7 @@ class Append:
         object_classes = {cls for cls in set(map(type, self.events)) if kind_of(cls)}
         # the other events are checked now, independently of the types
         plain_events = [event for event in self.events if type(event) not in object_classes]
-        part = part_of(stream, plain_events, expected)
+        part = build_part(stream, plain_events, expected)
         self._part = None if object_classes else part
         self.stream = stream
         self.expected = expected
@@ -74,8 +74,8 @@ class Append:
         """
         if types is not None:
             events = types.new_events(self.events, self.stream, command_id, earlier)
-            return part_of(self.stream, events, self.expected)
-        return self._part or part_of(self.stream, self.events, self.expected)
+            return build_part(self.stream, events, self.expected)
+        return self._part or build_part(self.stream, self.events, self.expected)
 
     def __repr__(self) -> str:
         return f"Append({self.stream!r}, <{len(self.events)} events>)"
@@ -90,7 +90,7 @@ def _version_before(first_version: object) -> ExpectedVersion:
 
 def target_of(stream: object, expected: object) -> tuple[str, int]:
     """Return an append's stream name and its encoded expected version."""
-    code = expected_code(expected)
+    code = encode_expected(expected)
     if stream is not None:
         return check_target(stream), code
     if code != ANY:
@@ -99,7 +99,7 @@ def target_of(stream: object, expected: object) -> tuple[str, int]:
     return EVENTS, code
 
 
-def part_of(stream: object, events: object, expected: object) -> c.StreamAppend:
+def build_part(stream: object, events: object, expected: object) -> c.StreamAppend:
     """Build one stream's part of an append, and enforce the per-call limits."""
     name, code = target_of(stream, expected)
     records = new_events(events)

@@ -11,9 +11,9 @@ import msgspec
 
 from pyesdb.model.continuous_backup import parse_bucket_url
 from pyesdb.model.errors import RequestError
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
-DATABASE_ID = compile_later(r"[0-9a-f-]{32,36}")
+DATABASE_ID = compile_lazily(r"[0-9a-f-]{32,36}")
 
 
 class BackupFolder(msgspec.Struct, frozen=True):
@@ -34,7 +34,7 @@ class BackupFolder(msgspec.Struct, frozen=True):
         """Whether the folder is at that URL."""
         return BackupFolder(url, self.database).key == self.key
 
-    def as_options(self) -> str:
+    def to_options(self) -> str:
         """The URL and the id, as commands take them."""
         return f"{shlex.quote(self.url)} --database {self.database}"
 

@@ -31,6 +31,6 @@ class CatalogSummary(msgspec.Struct, frozen=True):
     """The incarnations that were erased with `purge=True`, under each id that they have had."""
 
 
-def any_expires(tokens: Iterable[TokenDigest] | None) -> bool:
+def has_expiry(tokens: Iterable[TokenDigest] | None) -> bool:
     """True if an earlier release must not get these tokens, because it would ignore an expiry."""
     return any(token.expires is not None for token in tokens or ())

@@ -1,7 +1,7 @@
 """The metadata that a store handle adds to each new event: who acts, and because of what.
 
 The keys travel beside the events (`AppendEvents.context`), so that no digest covers them. The
-machine calls `with_context` and `ends_with_own_keys`, so their results must never change. They
+machine calls `apply_context` and `ends_with_own_keys`, so their results must never change. They
 work on bytes, because the limits of a parser differ between nodes.
 """
 
@@ -37,7 +37,7 @@ class ContextMetadata:
     def add_to(self, command: AppendEvents) -> AppendEvents:
         """Give each event of a command the keys that it lacks. Raises LimitExceeded."""
         own = [record[5] for part in command.appends for record in part.events]
-        missing = {metadata: self._missing_in(metadata) for metadata in set(own)}
+        missing = {metadata: self._find_missing(metadata) for metadata in set(own)}
         context = [missing[metadata] for metadata in own]
         size = sum([part.size for part in command.appends]) + sum(map(len, context))
         if size > limits.APPEND_BYTES_MAX:
@@ -45,7 +45,7 @@ class ContextMetadata:
             raise limit_error("Bytes in one append", "max_append_bytes", limit, size)
         return replace(command, context=context) if context else command
 
-    def _missing_in(self, metadata: bytes) -> bytes:
+    def _find_missing(self, metadata: bytes) -> bytes:
         own = _split(metadata) if metadata else {}
         if own.keys().isdisjoint(self._fields):
             return self._encoded
@@ -59,7 +59,7 @@ def to_context(metadata: Mapping[str, object] | None) -> ContextMetadata | None:
     return ContextMetadata(encoded) if encoded else None
 
 
-def with_context(command: AppendEvents) -> AppendEvents:
+def apply_context(command: AppendEvents) -> AppendEvents:
     """Return the command with its events as they are stored: the context precedes their keys."""
     if not command.context:
         return command
@@ -70,7 +70,7 @@ def with_context(command: AppendEvents) -> AppendEvents:
 def _join(part: StreamAppend, contexts: Iterator[bytes]) -> StreamAppend:
     events: list[Record] = []
     for event in part.events:
-        added, own = _members(next(contexts)), _members(event[5])
+        added, own = _strip_braces(next(contexts)), _strip_braces(event[5])
         metadata = b"{%s%s%s}" % (added, b"," if own else b"", own) if added else event[5]
         events.append((*event[:5], metadata, event[6]))
     return stream_append(part.stream, part.expected, events)
@@ -78,10 +78,10 @@ def _join(part: StreamAppend, contexts: Iterator[bytes]) -> StreamAppend:
 
 def ends_with_own_keys(stored: bytes, own: bytes) -> bool:
     """Whether stored metadata consists of any context, followed by an event's own metadata."""
-    members, own_members = _members(stored), _members(own)
+    members, own_members = _strip_braces(stored), _strip_braces(own)
     return not own_members or members == own_members or members.endswith(b"," + own_members)
 
 
-def _members(metadata: bytes) -> bytes:
+def _strip_braces(metadata: bytes) -> bytes:
     """Return the text between the braces of a JSON object, or b"" for no metadata."""
     return metadata.strip()[1:-1].strip()

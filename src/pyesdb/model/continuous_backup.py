@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import msgspec
 
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.platform.files import path_of_url
+from pyesdb.platform.files import url_to_path
 
 ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
 _LATE_S = 300.0
@@ -119,7 +119,7 @@ def parse_bucket_url(url: object) -> BucketAddress:
     if parts.scheme == "file":
         if parts.netloc or not path.strip("/"):
             raise InvalidConfig("A file URL needs an absolute path, as in file:///mnt/backups.")
-        return BucketAddress("file", "", path_of_url(path), options)
+        return BucketAddress("file", "", url_to_path(path), options)
     if not re.fullmatch(r"[A-Za-z0-9][\w.-]*", parts.netloc):
         raise InvalidConfig(
             "The URL must name a bucket, as in s3://bucket/prefix. Credentials belong in the "

@@ -75,7 +75,7 @@ def _to_parts(text: str) -> tuple[Part, ...]:
     return text.parts if isinstance(text, Message) else (Part(text),)
 
 
-def message_of(error: BaseException | str) -> Message:
+def to_message(error: BaseException | str) -> Message:
     """Return `str(error)` with its marks."""
     text = error.args[0] if isinstance(error, BaseException) and error.args else error
     return text if isinstance(text, Message) else Message([Part(str(error))])
@@ -109,7 +109,7 @@ def process(pid: int, command: str) -> str:
 
 def mark_group(match: re.Match[str], marked: Message) -> Message:
     """Return the text of a match, with `marked` in place of its first group."""
-    return message_of(match.string[: match.start(1)] + marked + match.string[match.end(1) :])
+    return to_message(match.string[: match.start(1)] + marked + match.string[match.end(1) :])
 
 
 RECORDED = "recorded"

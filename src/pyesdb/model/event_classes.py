@@ -35,7 +35,7 @@ def _kind_by_attributes(cls: type) -> Kind | None:
     return None
 
 
-def members_of(item: object) -> tuple[object, ...]:
+def split_union(item: object) -> tuple[object, ...]:
     """Return the classes of a union such as `A | B`. Anything else is its own only member."""
     return get_args(item) if get_origin(item) in (UnionType, Union) else (item,)
 
@@ -72,7 +72,7 @@ def to_events(answer: object, *one: type) -> list[Any]:
     return [answer] if isinstance(answer, one) else list(to_event_list(answer))
 
 
-def not_an_event(value: object) -> InvalidEvent:
+def non_event_error(value: object) -> InvalidEvent:
     """Build the error for appending a non-NewEvent when no types are registered."""
     name = type(value).__name__
     if kind_of(type(value)) is None:

@@ -47,7 +47,7 @@ def digest(*texts: str) -> str:
     return hasher.hexdigest()
 
 
-def of_value(value: object, *, code: bool) -> str:
+def describe_value(value: object, *, code: bool) -> str:
     """Describe a function with its inputs: defaults, enclosed values, its object, decorators.
 
     `code`: also its code, with the functions and constants of its module that it uses.
@@ -310,7 +310,7 @@ def of_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False)
         for name, json_name, default in fields
     ]
     if code:
-        descriptions += [of_value(function, code=True) for function in _find_init_hooks(cls)]
+        descriptions += [describe_value(function, code=True) for function in _find_init_hooks(cls)]
     return f"{cls.__qualname__}{{{', '.join(descriptions)}}}"
 
 
@@ -387,4 +387,4 @@ def _fields(cls: Any) -> list[tuple[str, str, str]] | None:
 def _default_text(value: object) -> str:
     """Describe a field's default if it is a plain value. Old data may rely on the default."""
     is_plain = value is None or isinstance(value, (*_SCALARS, *_CONTAINERS, Enum))
-    return f" = {of_value(cast('object', value), code=False)}" if is_plain else ""
+    return f" = {describe_value(cast('object', value), code=False)}" if is_plain else ""

@@ -49,7 +49,7 @@ def uuid7_bytes() -> bytes:
     return _join(now + (now >> 12) * 0xF000 + 0x7000, random)
 
 
-def derived_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID:
+def derive_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID:
     """Build a UUID from a 6-byte time and a hash of an id and a name. Stored ids depend on this."""
     from hashlib import blake2b
 
@@ -63,10 +63,10 @@ def derived_uuid(time: bytes, origin: bytes, name: str, *, version: int) -> UUID
 def derived_id(command_id: UUID, stream: object, number: int) -> UUID:
     """Derive an event's id from its command's id. Both ids have the same timestamp."""
     raw, version = command_id.bytes, 7 if command_id.version == 7 else 8
-    return derived_uuid(raw[:6], raw, f"{number}/{stream}", version=version)
+    return derive_uuid(raw[:6], raw, f"{number}/{stream}", version=version)
 
 
-def as_effect_id(id_: UUID) -> UUID:
+def to_effect_id(id_: UUID) -> UUID:
     """Mark a UUID of version 8 as an effect id, without changing its value or its class.
 
     The version alone would include users' own ids, and sqlite3's adapters reject a subclass.

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidEvent
-from pyesdb.model.events import NewEvent, with_metadata
+from pyesdb.model.events import NewEvent, replace_metadata
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import JSON, OCTETS
 from pyesdb.model.redaction import MARK
@@ -42,7 +42,7 @@ def new_event(
         raise over_limit("max_event_bytes", limits.EVENT_BYTES_MAX, size)
     content_type = OCTETS if not is_json else DECLARED_JSON if encoding.json_problem(data) else JSON
     event = NewEvent(type_, data, id=id_, tags=tags, time=time, content_type=content_type)
-    return with_metadata(event, stored_metadata(metadata)) if metadata else event
+    return replace_metadata(event, stored_metadata(metadata)) if metadata else event
 
 
 def stored_metadata(metadata: bytes) -> bytes:
@@ -54,7 +54,7 @@ def stored_metadata(metadata: bytes) -> bytes:
 
 def _is_json_object(metadata: bytes) -> bool:
     brackets = metadata.count(b"{") + metadata.count(b"[")
-    if brackets > _NESTED_MAX and encoding.deeper_than(metadata, _NESTED_MAX):
+    if brackets > _NESTED_MAX and encoding.is_deeper_than(metadata, _NESTED_MAX):
         return False
     try:  # `json_problem` would accept {"a": 1e999}, which readers cannot decode
         return isinstance(encoding.decode_json(metadata, "metadata"), dict)

@@ -55,7 +55,7 @@ class MemberList(msgspec.Struct, frozen=True):
         )
 
 
-def members_in(event: RecordedEvent) -> MemberList | None:
+def parse_member_list(event: RecordedEvent) -> MemberList | None:
     """Return the list that an event of the audit records; None for any other event."""
     if event.stream != "$members":
         return None

@@ -14,7 +14,7 @@ from pyesdb.model.errors import (
     InvalidStreamName,
     RequestError,
 )
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 EVENTS = "$events"
 """The reserved stream for events without a stream."""
@@ -22,7 +22,7 @@ EVENTS = "$events"
 SYSTEM = "$system"
 """The built-in store with the catalog."""
 
-_BAD = compile_later("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+_BAD = compile_lazily("[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 _STORE_ID = re.compile(r"[a-z][a-z0-9_-]{0,62}\Z")
 _DEVICES = frozenset(
     ["con", "prn", "aux", "nul"] + [f"{port}{n}" for port in ("com", "lpt") for n in range(10)]
@@ -42,7 +42,7 @@ def _name_problem(name: object, bytes_max: int) -> str | None:
 
 
 @lru_cache(maxsize=65536)
-def valid_stream(name: str) -> str:
+def check_stream_str(name: str) -> str:
     """Like `check_stream`, for a plain str. Valid names are cached."""
     if problem := _name_problem(name, limits.STREAM_NAME_BYTES_MAX):
         raise InvalidStreamName(f"Stream name {name!r:.80} {problem}")
@@ -55,7 +55,7 @@ def check_stream(name: object) -> str:
         if not isinstance(name, str):
             raise InvalidStreamName("Stream name must be " + A_STR + f", not {type(name).__name__}")
         name = str(name)
-    return valid_stream(name)
+    return check_stream_str(name)
 
 
 def check_target(name: object) -> str:

@@ -19,12 +19,12 @@ from pyesdb.model.formats.encoding import (
     decode_json,
     is_array,
     is_object,
+    key_to_scalar,
     payload_key,
     payload_value,
-    scalar_of_key,
 )
 from pyesdb.model.formats.json_paths import find_values
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.model.redaction import DATA
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, glob_to_regex
 from pyesdb.model.wording import plural
@@ -32,21 +32,21 @@ from pyesdb.model.wording import plural
 Search = Callable[[Selector], Iterable[RecordedEvent]]
 """Returns the events of a selector, lazily."""
 _WARNINGS_MAX, _POSITIONS_MAX, _CLAUSES_PER_SEARCH, _VARIED_FIELDS_MAX = 10, 20, 64, 3
-_BRACKETS = compile_later(r"""\[['"]?([^\]]*?)['"]?\]""")
-_SCALAR = compile_later(r"true|false|null|-?(?:0|[1-9][0-9]{0,40})(?:\.[0-9]{1,40})?")
+_BRACKETS = compile_lazily(r"""\[['"]?([^\]]*?)['"]?\]""")
+_SCALAR = compile_lazily(r"true|false|null|-?(?:0|[1-9][0-9]{0,40})(?:\.[0-9]{1,40})?")
 _BY_POSITION = "Select them by their positions:"
 
 
-def plain_path(path: str) -> str:
+def to_dotted_path(path: str) -> str:
     """Convert a path of JSONPath, jq or JSON Pointer to keys with dots between them."""
     dotted = _BRACKETS.sub(lambda match: f".{match[1] or '*'}", path.strip())
     dotted = dotted.replace("/", ".") if dotted.startswith("/") else dotted
     return re.sub(r"^\$?\.+", "", dotted) or path
 
 
-def as_other_type(key: str) -> str | None:
+def swap_json_type(key: str) -> str | None:
     """Return the `payload_key` of a number's text, or of the number or boolean in a text."""
-    value = scalar_of_key(key)
+    value = key_to_scalar(key)
     if not isinstance(value, str):
         return payload_key(json.dumps(value))
     return payload_key(json.loads(value.lower())) if _SCALAR.fullmatch(value.lower()) else None
@@ -60,7 +60,7 @@ def _decode(text: bytes) -> object:
 
 def _find_alike(document: object, path: str) -> list[tuple[str, object]]:
     """Return the values that a path may mean, each with its path as a redaction writes it."""
-    keys = plain_path(path).split(".")
+    keys = to_dotted_path(path).split(".")
     spellings = [keys, keys[1:]] if keys[0] == DATA and keys[1:] else [keys]
     with suppress(RecursionError):
         return [pair for spelling in spellings for pair in _walk(document, spelling, ())]
@@ -126,7 +126,7 @@ class _Comparison:
     ) -> None:
         self._selector, self._search = selector, search
         clauses = selector.clauses
-        starred = {part for clause in clauses for part in _starred_parts(clause)}
+        starred = {part for clause in clauses for part in _wildcard_clauses(clause)}
         self._wildcards = {part for part in starred if not _finds(search, part)}
         """Each has one name or value with a *, which no event has literally."""
         self._absent_paths = {path for clause in clauses for path, _ in clause.payload}
@@ -165,7 +165,7 @@ class _Comparison:
 
     def _widen_names(self, clause: Clause) -> Clause:
         """Drop the payload fields, and the lists of names that have a wildcard."""
-        parts = self._wildcards.intersection(_starred_parts(clause))
+        parts = self._wildcards.intersection(_wildcard_clauses(clause))
         return Clause(
             None if any(part.streams for part in parts) else clause.streams,
             None if any(part.types for part in parts) else clause.types,
@@ -177,7 +177,7 @@ class _Comparison:
     def _widen(self, clause: Clause) -> Iterator[Clause]:
         """Yield clauses that cover all near misses. They keep what an index can answer."""
         choices = [
-            [(path, variant) for variant in (key, as_other_type(key)) if variant]
+            [(path, variant) for variant in (key, swap_json_type(key)) if variant]
             for path, key in clause.payload
             if path not in self._absent_paths
             and Clause(payload=((path, key),)) not in self._wildcards
@@ -240,8 +240,8 @@ class _Comparison:
     ) -> str | None:
         if stored == key or stored is None:
             return "" if stored else None
-        value, wanted = (scalar_of_key(each) for each in (stored, key))
-        if stored == as_other_type(key):
+        value, wanted = (key_to_scalar(each) for each in (stored, key))
+        if stored == swap_json_type(key):
             name, shown = working_form or path, json.dumps(value)
             if not isinstance(value, str):
                 return f"The value of {name:.200} is {shown}, not a text. Write it without quotes."
@@ -259,7 +259,7 @@ def _finds(search: Search, clause: Clause) -> bool:
     return any(True for _ in search(Selector((clause,))))
 
 
-def _starred_parts(clause: Clause) -> Iterator[Clause]:
+def _wildcard_clauses(clause: Clause) -> Iterator[Clause]:
     """Yield a clause for each name and each value that contains a *."""
     yield from (Clause(streams=(name,)) for name in clause.streams or () if "*" in name)
     yield from (Clause(types=(name,)) for name in clause.types or () if "*" in name)

@@ -16,6 +16,6 @@ class _LazyPattern:
         return value
 
 
-def compile_later(pattern: AnyStr, flags: int = 0) -> re.Pattern[AnyStr]:
+def compile_lazily(pattern: AnyStr, flags: int = 0) -> re.Pattern[AnyStr]:
     """Like `re.compile`. Call the result's methods: the functions of `re` do not accept it."""
     return cast("re.Pattern[AnyStr]", _LazyPattern(lambda: re.compile(pattern, flags)))

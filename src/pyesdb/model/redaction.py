@@ -12,7 +12,7 @@ from pyesdb.model import limits
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.model.formats.encoding import encode_metadata, json_problem
 from pyesdb.model.formats.json_paths import Span, find_values
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.model.refusals import over_limit
 
 REDACTION_SINCE = 4
@@ -20,7 +20,7 @@ REDACTION_SINCE = 4
 MARK = "$redacted"
 DATA, METADATA = "data", "metadata"
 _QUOTED_MARK = b'"$redacted"'
-_PATH = compile_later(rf"data|(data|metadata)(\.[^.]+){{1,{limits.REDACTION_DEPTH_MAX}}}")
+_PATH = compile_lazily(rf"data|(data|metadata)(\.[^.]+){{1,{limits.REDACTION_DEPTH_MAX}}}")
 
 Replacements = dict[str, bytes]
 """The new JSON text by path, such as "data.customer.email". The path "data" takes any bytes."""
@@ -71,7 +71,7 @@ def redact(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted
         if not any(_is_inside(path, outer) for outer in replaced)
     ]
     mark = sorted(replaced.union(earlier))
-    return result._replace(metadata=_with_mark(result.metadata, mark))
+    return result._replace(metadata=_mark_redacted(result.metadata, mark))
 
 
 def _is_inside(path: str, outer: str) -> bool:
@@ -98,8 +98,8 @@ def is_original(stored_data: bytes, stored_metadata: bytes, data: bytes, metadat
     if not blanks:
         return False
     try:
-        stored = _replace(stored_data, _with_mark(stored_metadata, []), blanks)
-        return stored[:2] == _replace(data, _with_mark(metadata, []), blanks)[:2]
+        stored = _replace(stored_data, _mark_redacted(stored_metadata, []), blanks)
+        return stored[:2] == _replace(data, _mark_redacted(metadata, []), blanks)[:2]
     except LimitExceeded:
         return False
 
@@ -146,7 +146,7 @@ def _find_marks(metadata: bytes) -> list[Span]:
     return find_values(metadata, [MARK]) if _QUOTED_MARK in metadata else []
 
 
-def _with_mark(metadata: bytes, paths: list[str]) -> bytes:
+def _mark_redacted(metadata: bytes, paths: list[str]) -> bytes:
     mark = msgspec.json.encode(paths)
     if spans := _find_marks(metadata):
         return _splice(metadata, spans[-1:], {MARK: mark})

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from pyesdb.model.error_text import THE_CALL, advice, literal, named
 from pyesdb.model.errors import LimitExceeded, NewerFormat
-from pyesdb.model.versions import expected_of, version_of
+from pyesdb.model.versions import decode_expected, version_of
 
 Fields = Mapping[str, Any]
 
@@ -142,7 +142,7 @@ _TEXTS: dict[str, Callable[[Fields], str]] = {
         f"Stream {f['stream']!r} is at "
         + literal(version_of(f["actual"]))
         + ", not at "
-        + literal(expected_of(f["expected"]))
+        + literal(decode_expected(f["expected"]))
         + ": read it and decide again."
     ),
     "wrong_expected_revision": lambda f: (

@@ -9,7 +9,7 @@ import msgspec
 
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSql
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 SqlValue = int | float | str | bytes | None
 Parameters = list[Any] | dict[str, Any]
@@ -24,7 +24,7 @@ VIEWS = {
 }  # fmt: skip
 """The views that a statement may read, with their columns."""
 
-_FORMULA = compile_later(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
+_FORMULA = compile_lazily(r"[\t\r\n]|[\s\x00-\x1f\ufeff]*[=+\-@\uff1d\uff0b\uff0d\uff20]")
 """Prefixes that spreadsheets treat as formulas. Some also accept the full-width signs."""
 
 
@@ -84,7 +84,7 @@ def _check_parameter(value: object) -> SqlValue:
     return value
 
 
-def json_rows(result: SqlResult) -> list[list[Any]]:
+def to_json_rows(result: SqlResult) -> list[list[Any]]:
     """Return the rows for JSON: bytes as `{"base64": ...}`, and infinite numbers as text."""
     return [
         [{"base64": as_text(cell)} if isinstance(cell, bytes) else _to_finite(cell) for cell in row]
@@ -105,15 +105,15 @@ def as_text(value: SqlValue) -> str:
     return "" if value is None else str(_to_finite(value))
 
 
-def csv_lines(columns: Iterable[str], rows: Iterable[Iterable[SqlValue]]) -> list[str]:
+def to_csv_lines(columns: Iterable[str], rows: Iterable[Iterable[SqlValue]]) -> list[str]:
     """Return a header and the rows as CSV records (RFC 4180), without line ends.
 
     Text that a spreadsheet would evaluate as a formula gets a leading apostrophe.
     """
-    return [",".join(map(_csv_cell, row)) for row in (columns, *rows)]
+    return [",".join(map(_to_csv_cell, row)) for row in (columns, *rows)]
 
 
-def _csv_cell(value: SqlValue) -> str:
+def _to_csv_cell(value: SqlValue) -> str:
     text = as_text(value)
     if not isinstance(_to_finite(value), (str, bytes)):
         return text

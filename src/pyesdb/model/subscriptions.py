@@ -76,7 +76,7 @@ class Kept(Rules, frozen=True):
         """The number that consumers of the current name and selector use."""
         return row_id + (self.generation or 0) * GENERATION
 
-    def for_consumers(self) -> "Kept":
+    def to_consumer_settings(self) -> "Kept":
         """These settings with only the fields that consumers of all releases know."""
         return msgspec.structs.replace(self, custom=msgspec.UNSET, generation=msgspec.UNSET)
 

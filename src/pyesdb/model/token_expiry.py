@@ -52,7 +52,7 @@ def expiry_time(expires: object, now: datetime) -> datetime:
     return checked
 
 
-def with_expiry(request: a.AddToken | a.RotateToken, expires: Expiry | None) -> a.Request[None]:
+def add_expiry(request: a.AddToken | a.RotateToken, expires: Expiry | None) -> a.Request[None]:
     """Return the request that also sets an expiry, if one is needed. Raises RequestError."""
     checked = None if expires is None or expires == "never" else check_expiry(expires)
     if isinstance(request, a.RotateToken):

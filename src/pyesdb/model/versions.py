@@ -13,7 +13,7 @@ _BY_STATE = {StreamState.NO_STREAM: NO_STREAM, StreamState.ANY: ANY, StreamState
 _BY_CODE = {code: state for state, code in _BY_STATE.items()}
 
 
-def expected_code(expected: object) -> int:
+def encode_expected(expected: object) -> int:
     """Convert `expected` into the number that a command carries. Raises RequestError."""
     if isinstance(expected, StreamState):
         return _BY_STATE[expected]
@@ -26,7 +26,7 @@ def expected_code(expected: object) -> int:
     )
 
 
-def expected_of(code: int) -> ExpectedVersion:
+def decode_expected(code: int) -> ExpectedVersion:
     """Convert a code back into the user's form."""
     return _BY_CODE.get(code, code)
 

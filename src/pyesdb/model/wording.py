@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.model.results import RecoveryResult, RedactionResult
 
-_HARMFUL = compile_later(
+_HARMFUL = compile_lazily(
     "[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
 """Control characters, line ends, surrogates, and characters that change the text direction."""
@@ -30,7 +30,7 @@ def describe_recovery(result: RecoveryResult) -> str:
     )
 
 
-def recovery_losses(result: RecoveryResult) -> list[str]:
+def describe_losses(result: RecoveryResult) -> list[str]:
     """Say what has not come back, one text for each kind."""
     texts: list[str] = []
     if result.reclaimed:

@@ -13,7 +13,7 @@ from pyesdb.model.access import AccessToken, check_grant, check_token_name, dige
 from pyesdb.model.calls import administration as a
 from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import to_datetime
-from pyesdb.model.token_expiry import Expiry, with_expiry
+from pyesdb.model.token_expiry import Expiry, add_expiry
 from pyesdb.operations.diagnosis import Finding
 from pyesdb.runtime.telemetry.clock import now_us
 
@@ -57,7 +57,7 @@ def add_token(
         ConflictError: The name is in use.
         NewerFormat: The server or the cluster is too old for an expiry.
     """
-    secret, request = _addition(name, stores, may, calls_per_second, expires)
+    secret, request = _prepare_add(name, stores, may, calls_per_second, expires)
     backend_of(db).administer(request)
     return secret
 
@@ -73,19 +73,19 @@ async def add_token_async(
     expires: Expiry | None = None,
 ) -> str:
     """See `add_token`. This is the form for an `AsyncDatabase`."""
-    secret, request = _addition(name, stores, may, calls_per_second, expires)
+    secret, request = _prepare_add(name, stores, may, calls_per_second, expires)
     await async_backend_of(db).administer(request)
     return secret
 
 
-def _addition(
+def _prepare_add(
     name: str, stores: Iterable[str], may: Iterable[str], rate: int | None, expires: Expiry | None
 ) -> tuple[str, a.Request[None]]:
     check_token_name(name)
     patterns, rights = check_grant(stores, may, rate)
     secret = new_secret()
     request = a.AddToken(name, digest_of(secret), patterns, rights, rate)
-    return str(secret), with_expiry(request, expires)
+    return str(secret), add_expiry(request, expires)
 
 
 def rotate_token(db: "pyesdb.Database", name: str, *, expires: Expiry | None = None) -> str:
@@ -102,7 +102,7 @@ def rotate_token(db: "pyesdb.Database", name: str, *, expires: Expiry | None = N
         ConflictError: The token has expired, and `expires` is not given.
         NewerFormat: The server or the cluster is too old for an expiry.
     """
-    secret, request = _rotation(name, expires)
+    secret, request = _prepare_rotate(name, expires)
     backend_of(db).administer(request)
     return secret
 
@@ -112,15 +112,15 @@ async def rotate_token_async(
     db: "pyesdb.AsyncDatabase", name: str, *, expires: Expiry | None = None
 ) -> str:
     """See `rotate_token`. This is the form for an `AsyncDatabase`."""
-    secret, request = _rotation(name, expires)
+    secret, request = _prepare_rotate(name, expires)
     await async_backend_of(db).administer(request)
     return secret
 
 
-def _rotation(name: str, expires: Expiry | None) -> tuple[str, a.Request[None]]:
+def _prepare_rotate(name: str, expires: Expiry | None) -> tuple[str, a.Request[None]]:
     check_token_name(name)
     secret = new_secret()
-    return str(secret), with_expiry(a.RotateToken(name, digest_of(secret)), expires)
+    return str(secret), add_expiry(a.RotateToken(name, digest_of(secret)), expires)
 
 
 def remove_token(db: "pyesdb.Database", name: str) -> None:

@@ -18,9 +18,9 @@ from msgspec.structs import replace
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.calls.administration import SummarizeCatalog
-from pyesdb.model.catalog_summary import CatalogSummary, any_expires
+from pyesdb.model.catalog_summary import CatalogSummary, has_expiry
 from pyesdb.model.durations import to_datetime
 from pyesdb.platform.files import remove_file, replace_file, write_synced
 from pyesdb.runtime.telemetry.clock import now_us
@@ -57,7 +57,7 @@ def summarize(db: pyesdb.Database) -> CatalogSummary | None:
         return None
 
 
-def path_of(directory: Path, database: str) -> Path:
+def record_path(directory: Path, database: str) -> Path:
     """Return the path of a database's catalog record."""
     return directory / f"catalog.{quote(database, safe='')}.json"
 
@@ -75,14 +75,14 @@ def write(directory: Path, database: str, summary: CatalogSummary, *, always: bo
     if not always and previous is not None and encode(previous.catalog) == encode(catalog):
         return
     body = msgspec.json.format(encode(CatalogRecord(database, to_datetime(now_us()), catalog)))
-    version = VERSION if any_expires(catalog.tokens) else 1
+    version = VERSION if has_expiry(catalog.tokens) else 1
     content = encode(_File(version, sha256(body).hexdigest(), msgspec.Raw(body))) + b"\n"
-    _replace_file(path_of(directory, database), content)
+    _replace_file(record_path(directory, database), content)
 
 
 def _replace_file(path: Path, content: bytes) -> None:
     part = path.with_name(f"{path.name}.{uuid4().hex}.part")
-    with typed_errors(path):
+    with map_errors(path):
         path.parent.mkdir(parents=True, exist_ok=True)
         try:
             write_synced(part, content)
@@ -94,8 +94,8 @@ def _replace_file(path: Path, content: bytes) -> None:
 
 def read(directory: Path, database: str) -> CatalogRecord | None:
     """The record of a database; None if there is none. Raises Corrupt, NewerFormat."""
-    path = path_of(directory, database)
-    with typed_errors(path):
+    path = record_path(directory, database)
+    with map_errors(path):
         if not path.exists():
             return None
         content = path.read_bytes()

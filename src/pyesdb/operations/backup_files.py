@@ -32,10 +32,10 @@ def backups_in(directory: str | PathLike[str], store_id: str) -> list[Path]:
         directory: The directory of the backups.
         store_id: The store's id.
     """
-    return files_of(Path(directory, store_id), store_id, SUFFIX)
+    return list_files(Path(directory, store_id), store_id, SUFFIX)
 
 
-def files_of(folder: Path, store_id: str, suffix: str) -> list[Path]:
+def list_files(folder: Path, store_id: str, suffix: str) -> list[Path]:
     """The files in a store's folder that are named by a time and `suffix`, the oldest first."""
     if not folder.is_dir():
         return []
@@ -48,7 +48,7 @@ def _is_dated(name: str, store_id: str, suffix: str) -> bool:
     return _STAMP.fullmatch(name[len(store_id) + 1 : -len(suffix)]) is not None
 
 
-def ids_in(directory: str | PathLike[str]) -> list[str]:
+def list_ids(directory: str | PathLike[str]) -> list[str]:
     """The store ids that have a folder in a directory of backups. `lost+found` is skipped."""
     ids: list[str] = []
     for path in Path(directory).iterdir():
@@ -65,14 +65,14 @@ def new_name(directory: Path, store_id: str) -> str:
     backup's name by a microsecond.
     """
     start_us = now_us()
-    future = _name_at(store_id, start_us + _SAME_TIME_US)
+    future = _format_name(store_id, start_us + _SAME_TIME_US)
     names = [path.name for path in backups_in(directory, store_id) if path.name < future]
-    while names and _name_at(store_id, start_us) <= names[-1]:
+    while names and _format_name(store_id, start_us) <= names[-1]:
         start_us += 1
-    return _name_at(store_id, start_us)
+    return _format_name(store_id, start_us)
 
 
-def _name_at(store_id: str, time_us: int) -> str:
+def _format_name(store_id: str, time_us: int) -> str:
     return f"{store_id}.{to_datetime(time_us).strftime(_TIME)}{SUFFIX}"
 
 

@@ -23,7 +23,7 @@ from pyesdb.operations.backups import (
     record_catalog,
     rotate_erased,
 )
-from pyesdb.runtime.concurrency.background import in_background
+from pyesdb.runtime.concurrency.background import run_in_background
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import Summary
 from pyesdb.runtime.telemetry.log import backup_logger as logger
@@ -64,7 +64,7 @@ class BackupSchedule:
         """Back up the stores that are due now; returns their ids."""
         stores = self._db.list_stores()
         self._due = {
-            info.incarnation: self._due.get(info.incarnation) or self._first_due(info)
+            info.incarnation: self._due.get(info.incarnation) or self._first_due_time(info)
             for info in stores.values()
         }
         for store_id in set(self.newest).difference(stores):
@@ -121,7 +121,7 @@ class BackupSchedule:
                 return
             is_last = self._stop.wait(WATCH_S)
 
-    def _first_due(self, info: pyesdb.StoreInfo) -> float:
+    def _first_due_time(self, info: pyesdb.StoreInfo) -> float:
         """Derive a store's due time from its existing backups, ignoring other histories."""
         now = now_us() / 1e6
         self.newest[info.store_id] = 0.0
@@ -159,7 +159,7 @@ class BackupSchedule:
     def running(self) -> Generator[None]:
         """Back up in the background until the end of the block."""
         with (
-            in_background(self._watch_catalog, "pyesdb-backup-record", self._stop, _STOP_S),
-            in_background(self._run, "pyesdb-backups", self._stop, _STOP_S),
+            run_in_background(self._watch_catalog, "pyesdb-backup-record", self._stop, _STOP_S),
+            run_in_background(self._run, "pyesdb-backups", self._stop, _STOP_S),
         ):
             yield

@@ -20,8 +20,8 @@ from typing import NamedTuple
 import msgspec
 
 import pyesdb
-from pyesdb.engine.sqlite.errors import typed_errors
-from pyesdb.operations.environment import ForeignCpuUsage, kind_of_file_system, system
+from pyesdb.engine.sqlite.errors import map_errors
+from pyesdb.operations.environment import ForeignCpuUsage, detect_file_system, system
 from pyesdb.platform.files import flush_data, remove_tree
 from pyesdb.platform.locks import lock_directory
 from pyesdb.platform.resources import cores, cpu
@@ -105,7 +105,7 @@ def measure(
         cases = _take_turns(_build_steps(stack, folder), base, seconds, on_progress)
     busy = others.cores()
     return Bench(
-        str(base), kind_of_file_system(base), cpu(), cores(), system(),
+        str(base), detect_file_system(base), cpu(), cores(), system(),
         platform.python_version(), pyesdb.__version__, busy, ROUNDS, seconds, cases,
         verdict(cases, busy, cores()),
     )  # fmt: skip
@@ -250,7 +250,7 @@ def scratch_directory(place: Path) -> Generator[Path]:
     The process has a lock on the directory, which the kernel releases when the process dies.
     Directories that killed measurements left are not locked; they are deleted first.
     """
-    with typed_errors(place):
+    with map_errors(place):
         for leftover in place.glob(f"{PREFIX}*"):
             # Skip a directory that is in use, belongs to another user, or is gone.
             with suppress(OSError):

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Literal
 
 import pyesdb
-from pyesdb.engine.node.catalog.actor import with_reason
+from pyesdb.engine.node.catalog.actor import attach_reason
 from pyesdb.model.calls.queries import LastChange
 from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.runtime.telemetry.clock import now_us
@@ -150,7 +150,7 @@ def _apply(db: pyesdb.Database, policy: CleanUp, info: pyesdb.StoreInfo, written
     """Freeze, check again, then remove. No other writer can append after the second check."""
     store_id = info.store_id
     was_running = db.get_store_status(store_id) == pyesdb.StoreStatus.RUNNING  # `info` may be old
-    with with_reason(str(policy)):
+    with attach_reason(str(policy)):
         db.freeze_store(store_id)  # even if frozen: the store may have been thawed meanwhile
         try:
             if policy.idle_for is not None and last_write_time(db, info) != written:

@@ -67,7 +67,7 @@ def restore_if_empty(
         if not (is_empty and (folder := _begin_restore(db, url, database))):
             return None
     report = restore_database(db, url, database=folder.database, on_progress=on_progress)
-    failures = restore_records.failures_among(report.errors)
+    failures = restore_records.select_failures(report.errors)
     for store_id, error in report.errors.items():
         if store_id in failures or isinstance(error, pyesdb.StoreNotFound):
             logger.error("Store %s is not restored: %s", store_id, error)
@@ -86,7 +86,7 @@ def _check_resumable(
 ) -> BackupFolder:
     if not folder.has_url(url) or wanted not in (None, folder.database, chosen):
         raise pyesdb.RequestError(
-            f"The directory has a part of another backup: {folder.as_options()}. Nothing was "
+            f"The directory has a part of another backup: {folder.to_options()}. Nothing was "
             "changed. Specify that backup, or use an empty directory."
         )
     return folder

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pyesdb
-from pyesdb.model.error_text import Message, message_of
+from pyesdb.model.error_text import Message, to_message
 from pyesdb.opening import is_address
 from pyesdb.operations.access import check_expiries, tokens
 from pyesdb.operations.catalog import verify_catalog
@@ -98,17 +98,19 @@ def _run_checks(
             "the stores were not checked: run doctor again when the database is free",
         )
     except pyesdb.PyesdbError as error:
-        yield _to_finding("database", "it cannot be opened: " + message_of(error))
+        yield _to_finding("database", "it cannot be opened: " + to_message(error))
 
 
 def _to_finding(area: str, message: str) -> Finding:
-    what, advice = message_of(message).split_advice()
+    what, advice = to_message(message).split_advice()
     return Finding(area, "problem", what, advice or "correct this, then run doctor again")
 
 
 def _check_foreign_files(base: Path) -> Iterator[Finding]:
     own = _OWN_NAMES.union(node_files(base))
-    names = [name for name in _names(base) if name not in own and not name.startswith(".pyesdb")]
+    names = [
+        name for name in _list_names(base) if name not in own and not name.startswith(".pyesdb")
+    ]
     if names:
         yield Finding(
             "database", "hint", f"these files do not belong to pyesdb: {name_list(names)}",
@@ -119,7 +121,7 @@ def _check_foreign_files(base: Path) -> Iterator[Finding]:
 def _check_litestream(base: Path) -> Iterator[Finding]:
     """Recognize Litestream by the folder that it keeps beside a file, which may be unreadable."""
     stores, folder = base / "stores", ".store.db-litestream"
-    names = [name for name in _names(stores) if os.path.exists(stores / name / folder)]
+    names = [name for name in _list_names(stores) if os.path.exists(stores / name / folder)]
     if names:
         yield Finding(
             "stores", "hint",
@@ -129,7 +131,7 @@ def _check_litestream(base: Path) -> Iterator[Finding]:
         )  # fmt: skip
 
 
-def _names(folder: Path) -> list[str]:
+def _list_names(folder: Path) -> list[str]:
     try:
         return sorted(name for name in os.listdir(folder) if not is_system_entry(name))
     except OSError:
@@ -181,7 +183,7 @@ def _check_directories(
     db: pyesdb.Database, base: Path, stores: Mapping[str, pyesdb.StoreInfo]
 ) -> Iterator[Finding]:
     """Compare the directory with the catalog. Missing files are reported with their stores."""
-    names = _names(base / "stores")
+    names = _list_names(base / "stores")
     unknown = [name for name in names if name not in stores and not name.startswith(".")]
     if unknown:
         yield Finding(
@@ -189,7 +191,7 @@ def _check_directories(
             "open the database once for writing: it moves remains of a crash to the trash; if they "
             "stay, move them away",
         )  # fmt: skip
-    drafts = [name for name in names if name.startswith(".")] + _names(base / "drafts")
+    drafts = [name for name in names if name.startswith(".")] + _list_names(base / "drafts")
     if drafts:
         yield Finding(
             "database", "hint", f"{len(drafts):,} drafts of stores: {name_list(drafts)}",
@@ -197,7 +199,7 @@ def _check_directories(
             "them",
         )  # fmt: skip
     recoverable = {f"{trashed.store_id}.{trashed.incarnation}" for trashed in db.trash()}
-    names = _names(base / "trash")
+    names = _list_names(base / "trash")
     aside = [name for name in names if ".unknown." in name]
     if aside:
         yield Finding(
@@ -240,10 +242,10 @@ def _check_store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Findin
         except (pyesdb.Ended, pyesdb.NotFound):
             return  # removed meanwhile
         except pyesdb.PyesdbError as error:
-            yield _report_open_failure(store_id, message_of(error))
+            yield _report_open_failure(store_id, to_message(error))
             return
         if has_failed:  # in a part of the file that was not read now
-            yield _report_open_failure(store_id, message_of(info.reason))
+            yield _report_open_failure(store_id, to_message(info.reason))
         for setting, counter in _LIMITS.items():
             limit, value = getattr(info.config, setting), getattr(stats, counter)
             if limit is not None and value >= limit * NEARLY:

@@ -101,7 +101,7 @@ def _check_variables(environ: Mapping[str, str]) -> Iterator[Finding]:
 def check_disk(base: Path) -> Iterator[Finding]:
     """Check free space, the file system type and fsync latency."""
     space = shutil.disk_usage(base)
-    free = f"{space.free / (1 << 30):,.1f} GiB are free on the disk ({kind_of_file_system(base)})"
+    free = f"{space.free / (1 << 30):,.1f} GiB are free on the disk ({detect_file_system(base)})"
     if space.free < FREE_BYTES_MIN:
         yield Finding("disk", "problem", free, "free some space, or appends will raise DiskFull")
     elif space.free < space.total * FREE_LITTLE:
@@ -111,7 +111,7 @@ def check_disk(base: Path) -> Iterator[Finding]:
     yield from _check_fsync_latency(base)
 
 
-def kind_of_file_system(base: Path) -> str:
+def detect_file_system(base: Path) -> str:
     """The type of the file system, if the system reports it."""
     mount = file_system(base)
     return mount.kind if mount and mount.kind else "unknown file system"

@@ -13,7 +13,13 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.engine.sqlite import files
-from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, ids_in, try_read_manifest
+from pyesdb.operations.backup_files import (
+    SUFFIX,
+    backups_in,
+    list_files,
+    list_ids,
+    try_read_manifest,
+)
 from pyesdb.operations.stale_backups import delete_unused_marks
 from pyesdb.platform.files import remove_file
 from pyesdb.runtime.telemetry.clock import now_us
@@ -36,12 +42,12 @@ def is_erased(backup: Path) -> bool:
     mark, but it would bring the erased data back.
     """
     marks = _list_marks(backup.parent)
-    return bool(marks) and _backup_of(marks[-1]).name >= backup.name
+    return bool(marks) and _to_backup_path(marks[-1]).name >= backup.name
 
 
 def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) -> None:
     """Mark the backups of erased stores. `erased` maps ids to incarnations. Raises OSError."""
-    for store_id in sorted(erased.keys() & ids_in(directory)):
+    for store_id in sorted(erased.keys() & list_ids(directory)):
         backups = backups_in(directory, store_id)
         own = [path for path in backups if _belongs_to(path, database, erased[store_id])]
         for newer, path in enumerate(reversed(own)):
@@ -71,15 +77,15 @@ def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> No
     if in_use and backups and is_erased(backups[-1]):
         return  # the store may have been restored from these backups, and has no other backup yet
     for path in marks:
-        if _backup_of(path).exists() and _count_round(path, round_s) >= keep:
-            remove_file(_backup_of(path), missing_ok=True)
+        if _to_backup_path(path).exists() and _count_round(path, round_s) >= keep:
+            remove_file(_to_backup_path(path), missing_ok=True)
             files.sync(folder)  # before the mark is deleted
-            logger.info("The backup %s of an erased store was deleted.", _backup_of(path))
+            logger.info("The backup %s of an erased store was deleted.", _to_backup_path(path))
     delete_unused_marks(folder)
     remaining = backups_in(folder.parent, folder.name)
     for path in marks:
         hides_older = path == marks[-1] and bool(remaining) and is_erased(remaining[-1])
-        if not hides_older and not _backup_of(path).exists():
+        if not hides_older and not _to_backup_path(path).exists():
             remove_file(path, missing_ok=True)
     if not remaining and not in_use:
         with suppress(OSError):  # the folder has other files
@@ -99,12 +105,12 @@ def _count_round(path: Path, round_s: float) -> int:
 
 
 def _list_marks(folder: Path) -> list[Path]:
-    return files_of(folder, folder.name, SUFFIX + MARK)
+    return list_files(folder, folder.name, SUFFIX + MARK)
 
 
 def _mark_of(backup: Path) -> Path:
     return backup.with_name(backup.name + MARK)
 
 
-def _backup_of(path: Path) -> Path:
+def _to_backup_path(path: Path) -> Path:
     return path.with_name(path.name.removesuffix(MARK))

@@ -16,7 +16,7 @@ from pyesdb.model.results import ClusterState, ReplicatedStore
 _BEHIND = "the node that answers does not have the new list of members yet"
 
 
-def pending_addition(
+def addition_blockers(
     state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
 ) -> list[str]:
     """Return why the nodes are not yet members that have their stores.
@@ -42,7 +42,7 @@ def pending_addition(
     return [*reasons, *filter(None, [state.problem]), *_describe_problems(stores)]
 
 
-def pending_removal(
+def removal_blockers(
     state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
 ) -> list[str]:
     """Return why the nodes are not yet out of the cluster.

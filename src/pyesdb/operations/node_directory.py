@@ -9,7 +9,7 @@ import msgspec
 import pyesdb
 from pyesdb.engine.node.directory import CLUSTER_FILES, CLUSTERED, read_marker
 from pyesdb.engine.sqlite.errors import NODE_FILE
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.operations.diagnosis import Finding
 
 
@@ -42,7 +42,7 @@ def check_members(base: Path, to_finding: Callable[[str, str], Finding]) -> Iter
         saved = read_saved(base)
         node = msgspec.json.decode((base / NODE_FILE).read_bytes(), type=_Owner).node
     except pyesdb.PyesdbError as error:
-        yield to_finding("database", message_of(error))
+        yield to_finding("database", to_message(error))
         return
     except (OSError, ValueError) as error:
         yield to_finding("database", f"{NODE_FILE} cannot be read ({error})")

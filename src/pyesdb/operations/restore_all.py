@@ -18,13 +18,13 @@ from pyesdb.engine.node.backups.backup import is_same_template
 from pyesdb.engine.node.backups.restore import unlinked_warning
 from pyesdb.engine.sqlite.backup_format import Manifest, read_manifest
 from pyesdb.model.calls.administration import RestoreCatalog, RestoreExpiringTokens
-from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest, any_expires
+from pyesdb.model.catalog_summary import CatalogSummary, TokenDigest, has_expiry
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.token_expiry import has_expired
 from pyesdb.operations import backup_catalog
 from pyesdb.operations.access import ALL_EXPIRED
 from pyesdb.operations.backup_catalog import CatalogRecord
-from pyesdb.operations.backup_files import backups_in, ids_in, try_read_manifest
+from pyesdb.operations.backup_files import backups_in, list_ids, try_read_manifest
 from pyesdb.operations.erased_backups import is_erased
 from pyesdb.operations.taken_ids import ExistingStore, WantedStore, describe_existing, find_existing
 from pyesdb.runtime.telemetry.clock import now_us
@@ -143,7 +143,7 @@ class CatalogRestore:
     def _send_tokens(self, batch: tuple[TokenDigest, ...]) -> None:
         """Send the tokens. Raises Unauthenticated if adding them has turned on authentication."""
         try:
-            if any_expires(batch):
+            if has_expiry(batch):
                 self._backend.administer(RestoreExpiringTokens(batch))
             else:
                 self._backend.administer(RestoreCatalog(tokens=batch, guarded=True))
@@ -216,7 +216,7 @@ class Restore(CatalogRestore):
         self.backups: list[Path] = []
         """The backups to restore."""
         self._manifests: dict[Path, Manifest] = {}
-        for store_id in ids_in(directory):
+        for store_id in list_ids(directory):
             self._choose(backups_in(directory, store_id))
         self.record = self._newest_record(directory)
 

@@ -94,7 +94,7 @@ class ScavengeSchedule:
         summary.add(store_id, events=result.events, unfinished=not result.erased)
         periods = node.periods if result.kept_by_cluster else None
         # Age retires a shared stream, so repeating the scavenge would gain nothing there.
-        if periods and periods.is_on and not periods.records.traced_streams(runtime.incarnation):
+        if periods and periods.is_on and not periods.records.streams_with_data(runtime.incarnation):
             self._failed.add(runtime.incarnation)
         if result.held_by:
             names = ", ".join(result.held_by)

@@ -9,7 +9,7 @@ Invariant: a marked backup displaces only other marked backups.
 from pathlib import Path
 
 from pyesdb.engine.sqlite.backup_format import read_manifest
-from pyesdb.operations.backup_files import SUFFIX, backups_in, files_of, try_read_manifest
+from pyesdb.operations.backup_files import SUFFIX, backups_in, list_files, try_read_manifest
 from pyesdb.platform.files import remove_file
 
 MARK = ".stale"
@@ -40,7 +40,7 @@ def is_marked(backup: Path) -> bool:
 
 def delete_unused_marks(folder: Path) -> None:
     """Delete the marks in a store's folder whose backups are gone."""
-    for path in files_of(folder, folder.name, SUFFIX + MARK):
+    for path in list_files(folder, folder.name, SUFFIX + MARK):
         if not path.with_suffix("").exists():
             remove_file(path, missing_ok=True)
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import pyesdb
 from pyesdb.api.sync.database import backend_of
-from pyesdb.engine.node.backups.backup import settings_in
+from pyesdb.engine.node.backups.backup import extract_settings
 from pyesdb.engine.node.backups.restore import ORIGIN
 from pyesdb.engine.node.catalog.catalog import CREATED, UPDATED
 from pyesdb.engine.sqlite.backup_format import Manifest
@@ -32,7 +32,7 @@ class WantedStore(NamedTuple):
     def of(cls, manifest: Manifest) -> "WantedStore":
         """Describe the store in a backup file."""
         identity = manifest.store_id, manifest.incarnation, manifest.chain, manifest.source
-        return cls(*identity, settings_in(manifest))
+        return cls(*identity, extract_settings(manifest))
 
 
 class ExistingStore(NamedTuple):

@@ -17,8 +17,8 @@ import msgspec
 
 from pyesdb.api.handler_outage import KnownOutage
 from pyesdb.model.errors import InvalidConfig
-from pyesdb.model.events import RecordedEvent, exact_cloudevent, raw_metadata
-from pyesdb.model.formats.traceparents import trace_context_in, trace_headers
+from pyesdb.model.events import RecordedEvent, raw_metadata, to_exact_cloudevent
+from pyesdb.model.formats.traceparents import get_trace_context, trace_headers
 from pyesdb.operations.webhook_connection import ERRORS, HttpConnection, Response
 from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import now_us
@@ -127,12 +127,12 @@ class Endpoint:
             raise
 
     def _post(self, event: RecordedEvent, message_id: str) -> None:
-        body = msgspec.json.encode(exact_cloudevent(event))
+        body = msgspec.json.encode(to_exact_cloudevent(event))
         deadline = time.monotonic() + self._timeout_s
         headers = signature_headers(self._keys, message_id, now_us() // 1_000_000, body)
         headers |= {"content-type": "application/cloudevents+json", "user-agent": "pyesdb"}
         headers |= {"host": self._host, "accept-encoding": "identity"}
-        headers |= trace_headers(trace_context() or trace_context_in(raw_metadata(event)))
+        headers |= trace_headers(trace_context() or get_trace_context(raw_metadata(event)))
         backoffs = self._backoffs  # so that simultaneous requests double the pause only once
         try:
             response = self._send(headers, body, deadline)

@@ -215,7 +215,7 @@ def is_invalid_name(error: OSError) -> bool:
     return getattr(error, "winerror", 0) in (_INVALID_NAME, _BAD_DIRECTORY)
 
 
-def path_of_url(path: str) -> str:
+def url_to_path(path: str) -> str:
     """Convert the path of a file URL. On Windows, `/C:/data` means `C:/data`."""
     return path[1:] if sys.platform == "win32" and re.match("/[A-Za-z]:/", path) else path
 

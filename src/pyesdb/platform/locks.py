@@ -143,14 +143,14 @@ def has_descriptor_locks() -> bool:
     return _OFD_SETLK is not None
 
 
-def share_range(descriptor: int, first: int, count: int) -> None:
+def lock_range(descriptor: int, first: int, count: int) -> None:
     """Lock bytes in shared mode, until this descriptor is unlocked or closed."""
     if _OFD_SETLK is not None:
         fcntl.fcntl(descriptor, _OFD_SETLK, _pack_flock(fcntl.F_RDLCK, first, count))
 
 
 def unlock_ranges(descriptor: int) -> None:
-    """Undo every `share_range` of a descriptor."""
+    """Undo every `lock_range` of a descriptor."""
     if _OFD_SETLK is not None:
         fcntl.fcntl(descriptor, _OFD_SETLK, _pack_flock(fcntl.F_UNLCK, 0, 0))
 

@@ -77,7 +77,7 @@ class Layout(IntEnum):
 
 
 @cache
-def for_layout(statement: str, layout: Layout) -> str:
+def fill_layout(statement: str, layout: Layout) -> str:
     """Fill in the parts of a statement that depend on the table's columns."""
     if layout is Layout.COMPLETE:
         added = "version, selections, built, failure"
@@ -166,7 +166,7 @@ class Checkpoint:
         if not await self._has_table():
             return None
         suffix = self._model.dialect.lock_row if lock else ""
-        row = await self._model.fetch(for_layout(READ_ONE, self.layout) + suffix, **self._key)
+        row = await self._model.fetch(fill_layout(READ_ONE, self.layout) + suffix, **self._key)
         return None if row is None else to_row(row)
 
     async def lock_schema(self) -> None:
@@ -211,7 +211,7 @@ class Checkpoint:
         """Write the release into the row, which this transaction has locked."""
         if self.records_releases:
             values = {"version": version, "selections": encode_uses(uses), "built": built}
-            await self._model.execute(for_layout(_RECORD, self.layout), **self._key, **values)
+            await self._model.execute(fill_layout(_RECORD, self.layout), **self._key, **values)
 
     async def record_failure(self, failure: KnownFailure | None) -> None:
         """Write or clear the failure of the row, which this transaction has locked."""
@@ -259,7 +259,7 @@ class Checkpoint:
     async def advance(self, position: int, after: int, history: History) -> None:
         """Write the new position of this transaction. Raises ProjectionBusy."""
         changed = await self._model.execute(
-            for_layout(_ADVANCE, self.layout),
+            fill_layout(_ADVANCE, self.layout),
             **self._key,
             owner=self.owner,
             position=position,

@@ -14,7 +14,7 @@ from pyesdb.projections.checkpoint import (
     TABLE,
     CheckpointRow,
     Layout,
-    for_layout,
+    fill_layout,
     to_row,
 )
 from pyesdb.projections.readmodel import POSTGRES, SQLITE, ReadModel, Row
@@ -81,13 +81,13 @@ class CheckpointSet:
         if not await self._has_table():
             return {}
         if model.dialect is SQLITE:
-            query = for_layout(READ_ONE, self.layout)
+            query = fill_layout(READ_ONE, self.layout)
             rows: list[Row] = []
             for store_id in store_ids:
                 rows += await model.fetch_all(query, name=name, store=store_id)
             return _to_rows(rows)
-        query = for_layout(_READ_MANY, self.layout)
-        return _to_rows(await model.fetch_all(query, name=name, stores=_lines(store_ids)))
+        query = fill_layout(_READ_MANY, self.layout)
+        return _to_rows(await model.fetch_all(query, name=name, stores=_join_lines(store_ids)))
 
     async def try_lock(
         self, schema: str, name: str, store_ids: Sequence[str], wait_s: float | None
@@ -98,11 +98,11 @@ class CheckpointSet:
         """
         if not await self._has_table():
             return {}
-        keys = _lines([postgres.lock_key(schema, name, store_id) for store_id in store_ids])
-        query, values = _LOCK_MANY, {"name": name, "stores": _lines(store_ids), "keys": keys}
+        keys = _join_lines([postgres.lock_key(schema, name, store_id) for store_id in store_ids])
+        query, values = _LOCK_MANY, {"name": name, "stores": _join_lines(store_ids), "keys": keys}
         if wait_s is not None:
             query, values["wait"] = _LOCK_AND_LIMIT_WAITS, f"{round(wait_s * 1000)}ms"
-        return _to_rows(await self._model.fetch_all(for_layout(query, self.layout), **values))
+        return _to_rows(await self._model.fetch_all(fill_layout(query, self.layout), **values))
 
     async def advance(self, name: str, owner: str, moves: Sequence[Move]) -> bool:
         """Write the new positions and their owner. Returns False if a row has changed meanwhile."""
@@ -110,7 +110,7 @@ class CheckpointSet:
         if model.dialect is SQLITE or len(moves) == 1:
             for move in moves:
                 changed += await model.execute(
-                    for_layout(_MOVE_ONE, self.layout),
+                    fill_layout(_MOVE_ONE, self.layout),
                     name=name,
                     store=move.store_id,
                     owner=owner,
@@ -120,18 +120,18 @@ class CheckpointSet:
                 )
         elif moves:
             changed = await model.execute(
-                for_layout(_MOVE_MANY, self.layout),
+                fill_layout(_MOVE_MANY, self.layout),
                 name=name,
                 owner=owner,
-                stores=_lines([move.store_id for move in moves]),
-                owners=_lines([move.row.owner for move in moves]),
-                positions=_lines([move.row.position for move in moves]),
-                afters=_lines([move.after for move in moves]),
+                stores=_join_lines([move.store_id for move in moves]),
+                owners=_join_lines([move.row.owner for move in moves]),
+                positions=_join_lines([move.row.position for move in moves]),
+                afters=_join_lines([move.after for move in moves]),
             )
         return changed == len(moves)
 
 
-def _lines(values: Iterable[str | int]) -> str:
+def _join_lines(values: Iterable[str | int]) -> str:
     return "\n".join(map(str, values))
 
 

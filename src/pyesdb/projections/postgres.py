@@ -17,7 +17,7 @@ from typing import Any
 import pyesdb
 from pyesdb.projections import locks
 from pyesdb.projections.readmodel import IN_USE, POSTGRES, Row, iter_causes, pause
-from pyesdb.projections.sessions import LockSession, check_alive, plain_cursor, session_for
+from pyesdb.projections.sessions import LockSession, check_alive, get_session, plain_cursor
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 
 log = logging.getLogger(__name__)
@@ -211,7 +211,7 @@ class PostgresModel:
         key = lock_key(await self.find_lock_scope(), name, store)
         if session_key := self._session_key():
             self._key = key
-            self._session = session_for(session_key, self._connect)
+            self._session = get_session(session_key, self._connect)
             self._lock_connection = await self._session.take(key, self)
             return self._lock_connection is not None
         is_taken = await try_lock(self._run_standalone, key, blocking=self.blocking)

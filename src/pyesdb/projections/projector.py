@@ -88,7 +88,7 @@ class ProjectorCall(ModelAccess):
     async def run(self) -> None:
         """Catch up, then follow the store until stopped. Waits while its server is unreachable."""
         with suppress(_StoppedError):
-            async with self._as_owner(waits=True):
+            async with self._hold_ownership(waits=True):
                 while not self.stopped:
                     try:
                         await self._retry_outages(self._follow)
@@ -130,7 +130,7 @@ class ProjectorCall(ModelAccess):
     @bookkeeping
     async def catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
         """Continue to the current head, or until stopped."""
-        async with self._as_owner():
+        async with self._hold_ownership():
             while True:
                 try:
                     await self._take_over_release()
@@ -148,7 +148,7 @@ class ProjectorCall(ModelAccess):
         self._declared.reset_hook()  # raises RequestError if there is none
         began = time.monotonic()
         self._checkpoint.owner = REBUILD_PREFIX + self._checkpoint.owner
-        async with self._as_owner(rebuilding=True):
+        async with self._hold_ownership(rebuilding=True):
             stats = await self._origin.stats()
             head = stats.position
             await self._do(self._begin_rebuild())
@@ -176,7 +176,7 @@ class ProjectorCall(ModelAccess):
             try:
                 return await self._catch_up(None)
             except pyesdb.ProjectionBusy:  # the projector that was running catches up
-                return self._status(await self._origin.head())
+                return self._build_status(await self._origin.head())
 
     @bookkeeping
     async def status(self) -> ProjectionStatus:
@@ -290,7 +290,7 @@ class ProjectorCall(ModelAccess):
     # -- starting
 
     @asynccontextmanager
-    async def _as_owner(
+    async def _hold_ownership(
         self, *, rebuilding: bool = False, waits: bool = False
     ) -> AsyncGenerator[None]:
         """Open the read model, become its only projector, and take the checkpoint.
@@ -452,9 +452,9 @@ class ProjectorCall(ModelAccess):
                 _report_progress(on_progress, self._position, head)
                 if not batch.events and feed.caught_up:
                     break
-        return self._status(head)
+        return self._build_status(head)
 
-    def _status(self, head: int) -> ProjectionStatus:
+    def _build_status(self, head: int) -> ProjectionStatus:
         head = max(head, self._position)
         return ProjectionStatus(
             self._name, self._origin.id, self._position, head, self._checkpoint.owner, self._built

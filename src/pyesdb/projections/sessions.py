@@ -20,7 +20,7 @@ _mutex = new_lock()
 _sessions: dict[object, "LockSession"] = {}
 
 
-def session_for(database_key: object, connect: Callable[[], Awaitable[Any]]) -> "LockSession":
+def get_session(database_key: object, connect: Callable[[], Awaitable[Any]]) -> "LockSession":
     """The session for one database, identified by `database_key`."""
     inherited.detect_fork()
     with _mutex:

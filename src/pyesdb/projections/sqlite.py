@@ -21,7 +21,7 @@ import pyesdb
 from pyesdb.platform.files import remove_file
 from pyesdb.projections import inherited, locks
 from pyesdb.projections.readmodel import IN_USE, SQLITE, Row, pause
-from pyesdb.projections.store_files import refuse_store_file, remember_read_model
+from pyesdb.projections.store_files import cache_read_model, refuse_store_file
 
 log = logging.getLogger(__name__)
 
@@ -227,7 +227,7 @@ class SqliteModel:
                     self._log.remove_if_orphaned(connection)
                 connection.close()
                 if self._stays_open and self._path and not self._file_identity.is_replaced():
-                    remember_read_model(str(self._target))
+                    cache_read_model(str(self._target))
             self._connection = self._log = None
         finally:
             if self._lock is not None:

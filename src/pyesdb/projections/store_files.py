@@ -22,7 +22,7 @@ _read_models: dict[str, tuple[int, ...]] = {}
 examining the file costs as much as opening it."""
 
 
-def remember_read_model(path: str) -> None:
+def cache_read_model(path: str) -> None:
     """Record a read model that was just closed. It is not examined again while it is unchanged."""
     if len(_read_models) >= REMEMBERED_MAX:
         _read_models.clear()

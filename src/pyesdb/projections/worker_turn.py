@@ -328,11 +328,11 @@ class ProjectionTurn:
         except asyncio.CancelledError as error:
             if self._declared.is_async and _is_cancelling():
                 raise
-            self._blame(stores, error)
+            self._assign_failure(stores, error)
         except Exception as error:  # noqa: BLE001  (the worker reports it)
-            self._blame(stores, error)
+            self._assign_failure(stores, error)
 
-    def _blame(self, stores: Sequence[StoreTurn], error: Error) -> None:
+    def _assign_failure(self, stores: Sequence[StoreTurn], error: Error) -> None:
         self._has_progressed = True
         if (attempts := self._projection.setups.get(self._key)) and may_need_setup(error):
             attempts.done_for = None

@@ -69,7 +69,7 @@ class HealthMonitor:
         return lambda: self._listeners.pop(listener, None)
 
     @asynccontextmanager
-    async def until_outage(self, began: float | None = None) -> AsyncGenerator[None]:
+    async def cancel_on_outage(self, began: float | None = None) -> AsyncGenerator[None]:
         """Cancel a block with LeaderUnavailable once its call has spent `GRACE_S` in an outage.
 
         `began` is the start of the call (monotonic seconds). Without it, the block does not even

@@ -65,7 +65,7 @@ class Server:
             recovery=joined and joined.recovery,
             members=joined and joined.members,
             nodes=joined and joined.peers.addresses,
-            places=joined and joined.peers.addresses_of,
+            places=joined and joined.peers.list_addresses,
         )
         self._application = App(database, options)
         self._listener, self._certificate = listener, certificate

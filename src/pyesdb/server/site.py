@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pyesdb.model.formats.traceparents import is_traceparent, trace_context_of
+from pyesdb.model.formats.traceparents import is_traceparent, join_trace_context
 from pyesdb.runtime.telemetry.tracing import relaying, trace_context
 from pyesdb.server.console.app import Console
-from pyesdb.server.gateway.cors import with_cors
+from pyesdb.server.gateway.cors import add_cors
 from pyesdb.server.http.application import Api
 
 if TYPE_CHECKING:
@@ -20,20 +20,20 @@ class Site:
 
     def __init__(self, handles: HandlePool, origins: frozenset[str]) -> None:
         self.handles = handles
-        self._api = with_cors(origins, Api(self.handles))
+        self._api = add_cors(origins, Api(self.handles))
         self._console = Console(self.handles)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
         is_api = scope["path"].removeprefix(scope.get("root_path", "")).startswith("/api/")
         # If an instrumented application has mounted this app, its span continues the header's.
-        with relaying(trace_context() or _trace_context_of(scope)):
+        with relaying(trace_context() or _read_trace_context(scope)):
             await (self._api if is_api else self._console)(scope, receive, send)
 
 
-def _trace_context_of(scope: Scope) -> str:
+def _read_trace_context(scope: Scope) -> str:
     """Return the request's trace context. W3C Trace Context says to ignore an invalid header."""
     values = [value for name, value in scope["headers"] if name == b"traceparent"]
     text = values[0].decode("latin-1").strip() if len(values) == 1 else ""
     state = b",".join(value.strip() for name, value in scope["headers"] if name == b"tracestate")
-    return trace_context_of(text, state.decode("latin-1")) if is_traceparent(text) else ""
+    return join_trace_context(text, state.decode("latin-1")) if is_traceparent(text) else ""

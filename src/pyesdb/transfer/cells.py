@@ -79,7 +79,7 @@ class Cells:
             return value
         raise pyesdb.InvalidEvent(f"{names[0]} must be text, not {value!r:.60}.")
 
-    def required_text(self, *names: str) -> str:
+    def require_text(self, *names: str) -> str:
         """Return a required, non-empty text field. An integer is converted to text."""
         value = self.value(*names)
         if type(value) is int:

@@ -258,7 +258,7 @@ def read_native_csv(raw: bytes, new: NewId) -> Row:
         raise pyesdb.InvalidEvent(
             "data is a Python bytes literal (b'...'): decode the column first."
         )
-    cells.required_text("stream")
+    cells.require_text("stream")
     return _to_row(_convert_query_row(cells, "text"), new)
 
 
@@ -300,7 +300,7 @@ def _convert_query_row(cells: Cells, columns: Literal["json", "text"] | None) ->
     data_base64 = cells.text("data_base64")
     return export_format.Line(
         cells.text("stream"),
-        cells.required_text("type"),
+        cells.require_text("type"),
         id=cells.uuid("id"),
         time=cells.moment("time"),
         content_type=content_type,

@@ -111,7 +111,7 @@ def event_to_line(event: pyesdb.RecordedEvent) -> Line:
         event.time,
         event.content_type,
         list(event.tags),
-        _metadata_of(event),
+        _get_metadata(event),
     )
     if not can_embed_as_json(event.data, event.content_type):
         line.data_base64 = event.data
@@ -122,7 +122,7 @@ def event_to_line(event: pyesdb.RecordedEvent) -> Line:
     return line
 
 
-def _metadata_of(event: pyesdb.RecordedEvent) -> JsonDict:
+def _get_metadata(event: pyesdb.RecordedEvent) -> JsonDict:
     stored = event._metadata  # pyright: ignore[reportPrivateUsage]
     return decode_metadata(stored) if stored else {}
 
@@ -186,7 +186,7 @@ def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:
     return pyesdb.NewEvent._as_stored(  # pyright: ignore[reportPrivateUsage]
         event.type,
         event.data,
-        metadata=_metadata_of(event) or None,
+        metadata=_get_metadata(event) or None,
         tags=event.tags,
         id=id_,
         time=event.time,

@@ -49,7 +49,7 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
     writer_pid = os.getpid()
     try:
         with os.fdopen(fd, "wb") as file:
-            with _with_compression(file, path) as output:
+            with _wrap_compressor(file, path) as output:
                 yield output
             file.flush()
             flush(file.fileno())
@@ -65,18 +65,18 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
         raise
 
 
-def _with_compression(file: BinaryIO, path: str) -> AbstractContextManager[BinaryIO]:
+def _wrap_compressor(file: BinaryIO, path: str) -> AbstractContextManager[BinaryIO]:
     """Wrap the file in a compressor if its name ends in .gz or .zst."""
     if path.endswith(".gz"):
         return cast("Any", gzip.GzipFile("", "wb", 4, file, mtime=0))
     if path.endswith(".zst"):
-        if (zstd := zstd_module()) is None:
+        if (zstd := import_zstd()) is None:
             raise pyesdb.RequestError(f'{path}: to compress with zstd, pip install "pyesdb[zstd]"')
         return zstd.ZstdFile(file, "w")
     return nullcontext(file)
 
 
-def zstd_module() -> Any:
+def import_zstd() -> Any:
     """Import Zstandard (in the standard library since 3.14). Returns None if it is missing."""
     name = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
     try:

@@ -52,11 +52,11 @@ def _old_position(cells: Cells, position_field: str, version_field: str, stream:
 
 
 def _read_message_db(cells: Cells) -> Row:
-    stream = cells.required_text("stream_name")
+    stream = cells.require_text("stream_name")
     return _build_row(
         cells,
         stream,
-        cells.required_text("type"),
+        cells.require_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         cells.mapping("metadata"),
         _old_position(cells, "global_position", "position", stream),
@@ -66,7 +66,7 @@ def _read_message_db(cells: Cells) -> Row:
 
 
 def _read_marten(cells: Cells) -> Row:
-    stream = cells.required_text("stream_id")
+    stream = cells.require_text("stream_id")
     metadata = cells.mapping("headers")
     for name in ("correlation_id", "causation_id", "user_name", "tenant_id"):
         value = cells.text(name)
@@ -75,7 +75,7 @@ def _read_marten(cells: Cells) -> Row:
     return _build_row(
         cells,
         stream,
-        cells.required_text("type"),
+        cells.require_text("type"),
         (cells.json("data") or b"{}", "application/json"),
         metadata,
         _old_position(cells, "seq_id", "version", stream),
@@ -85,7 +85,7 @@ def _read_marten(cells: Cells) -> Row:
 
 
 def _read_axon(cells: Cells) -> Row:
-    stream = cells.required_text("aggregate_identifier")
+    stream = cells.require_text("aggregate_identifier")
     payload = cells.value("payload")
     if isinstance(payload, int) or (isinstance(payload, str) and payload.isdecimal()):
         raise pyesdb.InvalidEvent(
@@ -104,7 +104,7 @@ def _read_axon(cells: Cells) -> Row:
     return _build_row(
         cells,
         stream,
-        cells.required_text("payload_type"),
+        cells.require_text("payload_type"),
         cells.content("payload"),
         metadata,
         _old_position(cells, "global_index", "sequence_number", stream),
@@ -115,7 +115,7 @@ def _read_axon(cells: Cells) -> Row:
 
 def _read_eventsourcing(cells: Cells) -> Row:
     """Convert a row to the format of `pyesdb.eventsourcing`, so its application can continue."""
-    stream = cells.required_text("originator_id")
+    stream = cells.require_text("originator_id")
     try:
         stream = str(UUID(stream))  # its SQLite module writes UUIDs without hyphens
     except ValueError:
@@ -126,7 +126,7 @@ def _read_eventsourcing(cells: Cells) -> Row:
     return _build_row(
         cells,
         stream,
-        cells.required_text("topic"),
+        cells.require_text("topic"),
         cells.content("state"),
         {"originator_version": version},
         _old_position(cells, "notification_id", "originator_version", stream),
@@ -134,8 +134,8 @@ def _read_eventsourcing(cells: Cells) -> Row:
 
 
 def _read_kurrent(cells: Cells) -> Row:
-    stream = cells.required_text("stream_id", "event_stream_id", "stream_name")
-    type_ = cells.required_text("event_type", "type")
+    stream = cells.require_text("stream_id", "event_stream_id", "stream_name")
+    type_ = cells.require_text("event_type", "type")
     if stream.startswith("$") or type_.startswith("$"):
         raise pyesdb.InvalidEvent(
             f"{type_!r} of {stream!r} is a system event of KurrentDB: omit the events whose stream "

@@ -19,7 +19,7 @@ import pyesdb
 from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.export_format import LINE_BYTES_MAX
-from pyesdb.transfer.files import PathOrFile, refuse_database_file, zstd_module
+from pyesdb.transfer.files import PathOrFile, import_zstd, refuse_database_file
 
 T = TypeVar("T")
 _BLOCK = 1 << 16
@@ -160,7 +160,7 @@ class LineReader(Iterator[bytes]):
         try:
             self._file = _to_buffered(self._raw)
             self._convert_errors(self._decompress)
-            self._file = self._convert_errors(lambda: self._as_utf8(encoding))
+            self._file = self._convert_errors(lambda: self._to_utf8(encoding))
             start = self._convert_errors(self._peek)
             if b"\r" in start[:-1] and b"\n" not in start:
                 self._file = _to_buffered(_CarriageReturnConverter(self._file))
@@ -178,7 +178,7 @@ class LineReader(Iterator[bytes]):
                 raise self.invalid(f"not a file of events but {description}", 1)
 
     def _open_zstd(self) -> _Readable:
-        if (zstd := zstd_module()) is None:
+        if (zstd := import_zstd()) is None:
             raise self.invalid(
                 'it is compressed with zstd: pip install "pyesdb[zstd]", or unpack it '
                 "(zstd -dc FILE | pyesdb import -)",
@@ -188,7 +188,7 @@ class LineReader(Iterator[bytes]):
         options = {zstd.DecompressionParameter.window_log_max: _ZSTD_WINDOW_LOG}
         return zstd.ZstdFile(self._file, options=options)
 
-    def _as_utf8(self, encoding: str | None) -> io.BufferedReader:
+    def _to_utf8(self, encoding: str | None) -> io.BufferedReader:
         start = self._peek()
         for mark, name in _BYTE_ORDER_MARKS:
             if start.startswith(mark):

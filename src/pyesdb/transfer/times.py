@@ -23,7 +23,7 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
     if isinstance(value, int | float) and not isinstance(value, bool):
         for per_second in (1, 1_000, 1_000_000, 1_000_000_000):
             if _YEAR_1973 * per_second <= value < _YEAR_2100 * per_second:
-                return _from_unix_time(value, per_second)
+                return _parse_unix_time(value, per_second)
         raise pyesdb.InvalidEvent(f"{name} is a number of unknown unit: {value}; use ISO 8601.")
     if not isinstance(value, str):
         raise pyesdb.InvalidEvent(f"{name} must be a time, not {value!r:.60}.")
@@ -37,7 +37,7 @@ def parse_time(value: object, name: str, *, utc: bool = False) -> datetime:
     return time
 
 
-def _from_unix_time(value: float, per_second: int) -> datetime:
+def _parse_unix_time(value: float, per_second: int) -> datetime:
     if isinstance(value, float):
         return _EPOCH + timedelta(seconds=value / per_second)
     seconds, rest = divmod(value, per_second)

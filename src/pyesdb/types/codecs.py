@@ -12,7 +12,7 @@ import msgspec
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.event_classes import kind_of, name_of
 from pyesdb.model.events import NewEvent, Origin, RecordedEvent, raw_metadata, to_recorded
-from pyesdb.model.fingerprints import digest, of_shape, of_value
+from pyesdb.model.fingerprints import describe_value, digest, of_shape
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.pydantic_models import build_decoder, supports_by_name
 from pyesdb.types.comparing import find_difference
@@ -66,7 +66,7 @@ class Codec:
 
     def shape(self, *, code: bool) -> str:
         """Return a digest of the version, the class and the upcasters."""
-        chain = (of_value(upcaster, code=code) for upcaster in self._chain)
+        chain = (describe_value(upcaster, code=code) for upcaster in self._chain)
         return digest(str(self.version), of_shape(self.cls, code=code), *chain)
 
     def body(self, event: RecordedEvent) -> object:

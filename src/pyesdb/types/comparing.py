@@ -17,7 +17,7 @@ import msgspec
 
 from pyesdb.model.event_classes import kind_of
 from pyesdb.model.formats import encoding
-from pyesdb.model.formats.all_fields import fields_of, is_encodable, with_omitted_fields
+from pyesdb.model.formats.all_fields import fields_of, fill_omitted_fields, is_encodable
 from pyesdb.model.formats.pydantic_models import (
     dump_with_subclasses,
     has_dataclasses,
@@ -62,8 +62,8 @@ def _has_same_encoding(new: object, old: object) -> bool:
             return not has_dataclasses(cls) or _class_counts(new) == _class_counts(old)
         # unlike JSON, msgpack distinguishes bytes from text
         left, right = (
-            _packer.encode(with_omitted_fields(new)),
-            _packer.encode(with_omitted_fields(old)),
+            _packer.encode(fill_omitted_fields(new)),
+            _packer.encode(fill_omitted_fields(old)),
         )
     except (TypeError, ValueError, OverflowError, RecursionError):
         return False
@@ -75,7 +75,7 @@ def _class_counts(value: object) -> Counter[type]:
     cls = type(value)
     counts = Counter[type]([cls] if _kind(cls) == "dataclass" else [])
     if _kind(cls) or isinstance(value, _CONTAINERS):
-        for part in (_members_of(value, unordered=False) or {}).values():
+        for part in (_get_members(value, unordered=False) or {}).values():
             counts.update(_class_counts(part))
     return counts
 
@@ -92,7 +92,7 @@ def _find_difference(decoded: object, original: object, path: Path) -> Differenc
     if len(kinds) == 2 and kinds & {None, "pydantic"}:  # one is a dictionary, or encoded as one
         return _find_difference(_to_document(decoded), _to_document(original), path)
     unordered = issubclass(new, AbstractSet) or issubclass(old, AbstractSet)
-    new_parts, old_parts = _members_of(decoded, unordered), _members_of(original, unordered)
+    new_parts, old_parts = _get_members(decoded, unordered), _get_members(original, unordered)
     if new_parts is None or old_parts is None:
         if _is_same_scalar(decoded, original):
             return None
@@ -178,7 +178,7 @@ def _to_document(value: object) -> object:
     return encoding.decode_json(encoding.encode(value, "data"), "data")
 
 
-def _members_of(value: object, unordered: bool) -> Mapping[Any, object] | None:  # noqa: FBT001
+def _get_members(value: object, unordered: bool) -> Mapping[Any, object] | None:  # noqa: FBT001
     """Return the members of a container or the fields of an object, or None for a scalar."""
     if isinstance(value, Mapping):
         items = cast("Mapping[object, object]", value)

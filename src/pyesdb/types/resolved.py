@@ -5,15 +5,15 @@ from collections.abc import Callable, Iterable
 from typing import Any
 from uuid import UUID
 
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import InvalidEvent, InvalidSelector
-from pyesdb.model.event_classes import kind_of, name_of, not_an_event, to_event_list
+from pyesdb.model.event_classes import kind_of, name_of, non_event_error, to_event_list
 from pyesdb.model.events import (
     NewEvent,
     RecordedEvent,
     raw_metadata,
+    replace_metadata,
     source_object,
-    with_metadata,
     with_tags,
 )
 from pyesdb.model.formats import encoding
@@ -121,22 +121,22 @@ class ResolvedTypes:
             if codec is None:
                 return item
             event = self._add_version(item, codec)
-            return self._with_tags(event, codec, codec.check(event, source_object(event)))
+            return self._add_tags(event, codec, codec.check(event, source_object(event)))
         codec = self._by_class.get(type(item))
         if codec is None:
             raise self._unregistered_error(item)
         id_ = derived_id(command_id, stream, number) if isinstance(command_id, UUID) else None
-        event = with_metadata(NewEvent(codec.name, item, id=id_), codec.stamp)
-        return self._with_tags(event, codec, codec.check(event, item))
+        event = replace_metadata(NewEvent(codec.name, item, id=id_), codec.stamp)
+        return self._add_tags(event, codec, codec.check(event, item))
 
-    def _with_tags(self, event: NewEvent, codec: Codec, body: object) -> NewEvent:
+    def _add_tags(self, event: NewEvent, codec: Codec, body: object) -> NewEvent:
         """Add the tags of the event's class to its own. `body` is the event as it will be read."""
         for tagger in self._taggers.get(codec.cls, ()):
             try:
                 # sorted, or a set would make a repeated call differ in another process
                 tags = check_tags((*event.tags, *sorted(check_tags(tagger(body)))))
             except Exception as error:  # the user's function may raise anything
-                reason = message_of(error) if isinstance(error, InvalidEvent) else repr(error)
+                reason = to_message(error) if isinstance(error, InvalidEvent) else repr(error)
                 raise InvalidEvent(
                     f"The function that is registered as tags= of {name_of(codec.cls)} has failed, "
                     "so nothing was stored: " + reason,
@@ -156,7 +156,7 @@ class ResolvedTypes:
         cls = None if source is None else source.__class__
         if cls is codec.cls:
             if stated is None:
-                return with_metadata(event, _add_version(metadata, codec))
+                return replace_metadata(event, _add_version(metadata, codec))
             if stated == codec.version:
                 return event
             raise InvalidEvent(
@@ -170,7 +170,7 @@ class ResolvedTypes:
                 f"is registered for {name_of(codec.cls)}: append the object itself, or use the "
                 "event type that is registered for its class."
             )
-        if cls is not None and (base := self._base_of(cls)):
+        if cls is not None and (base := self._find_base(cls)):
             raise _subclass_error(cls, base)
         if (stated or 1) > codec.version or (stated is None and codec.version > 1):
             raise InvalidEvent(
@@ -185,15 +185,15 @@ class ResolvedTypes:
     def _unregistered_error(self, item: object) -> InvalidEvent:
         cls = type(item)
         if kind_of(cls) is None:
-            return not_an_event(item)
-        if base := self._base_of(cls):
+            return non_event_error(item)
+        if base := self._find_base(cls):
             return _subclass_error(cls, base)
         return InvalidEvent(
             f"{name_of(cls)} is not registered: add it to the EventTypes before you open the store "
             f"with them, or append NewEvent({cls.__name__!r}, data)."
         )
 
-    def _base_of(self, cls: type) -> type | None:
+    def _find_base(self, cls: type) -> type | None:
         """Return a registered base class of this class."""
         return next((base for base in cls.__mro__[1:] if base in self._by_class), None)
 

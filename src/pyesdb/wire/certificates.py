@@ -115,7 +115,7 @@ def expiry_warning(expires: datetime) -> str:
         return ""
     return (
         f"its certificate or an authority in the chain "
-        f"{'expired' if has_expired(expires) else 'expires'} on {_utc(expires)}, and new "
+        f"{'expired' if has_expired(expires) else 'expires'} on {_to_utc(expires)}, and new "
         "connections fail from then on. Replace the files with renewed ones, then send SIGHUP to "
         "the server (systemctl reload)"
     )
@@ -161,12 +161,12 @@ def _read_chain(cert: Path, ca: Path | None = None) -> list[x509.X509]:
 def _check_dates(cert: Path, leaf: x509.X509) -> None:
     if has_expired(leaf.not_after):
         raise RequestError(
-            f"The certificate {cert} expired on {_utc(leaf.not_after)}, so clients would refuse "
+            f"The certificate {cert} expired on {_to_utc(leaf.not_after)}, so clients would refuse "
             "it. Renew it."
         )
     if to_datetime(now_us()) < leaf.not_before:
         raise RequestError(
-            f"The certificate {cert} is not valid before {_utc(leaf.not_before)}, so clients "
+            f"The certificate {cert} is not valid before {_to_utc(leaf.not_before)}, so clients "
             "would refuse it. Check the clock of this machine, or use the certificate later."
         )
 
@@ -215,5 +215,5 @@ def _reason(error: ssl.SSLError | None) -> str:
     return str(getattr(error, "verify_message", "") or error.reason or error).strip(".")
 
 
-def _utc(time: datetime) -> str:
+def _to_utc(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M} UTC"

@@ -3,7 +3,7 @@
 import re
 from uuid import UUID
 
-from pyesdb.model.error_text import Message, advice, mark_group, message_of, named, private
+from pyesdb.model.error_text import Message, advice, mark_group, named, private, to_message
 from pyesdb.model.errors import NewerFormat, PyesdbError, error_for
 from pyesdb.model.states import StreamState
 from pyesdb.wire.messages import Failed
@@ -27,12 +27,12 @@ def encode_error(n: int, error: PyesdbError) -> Failed:
             fields[name] = "uuid", value.bytes
         elif isinstance(value, (str, int, float, bytes, type(None))):
             fields[name] = "plain", value
-    return Failed(n, error.code, str(error), fields, message_of(error).parts)
+    return Failed(n, error.code, str(error), fields, to_message(error).parts)
 
 
 def decode_error(failed: Failed) -> PyesdbError:
     """Rebuild an error of another process, with the same class, fields and marks."""
-    message = Message(failed.parts) if failed.parts else _from_earlier_release(failed.message)
+    message = Message(failed.parts) if failed.parts else _add_missing_marks(failed.message)
     if call := message.get("unknown_call"):
         return NewerFormat(_TOO_OLD.format(f"the call {call}"))
     if message.get("unknown_argument"):
@@ -50,10 +50,10 @@ def mark_unknown(reason: str, what: str) -> Message:
         return mark_group(match, named("unknown_call", match[1]))
     if what == "command" and re.fullmatch(_UNKNOWN_FIELD, reason):
         return named("unknown_argument", reason)
-    return message_of(reason)
+    return to_message(reason)
 
 
-def _from_earlier_release(text: str) -> Message:
+def _add_missing_marks(text: str) -> Message:
     """Add the marks that the releases up to 4356f45f do not send. Their wording cannot change."""
     if match := re.search(r"recovered (as '([^']*)')$", text):
         return mark_group(match, private(match[1], "under another id", store=match[2]))
@@ -64,7 +64,7 @@ def _from_earlier_release(text: str) -> Message:
     if match := re.search(r"no key was given for it(: .*)", text):
         return mark_group(match, advice(match[1], "give_key"))
     if match := re.fullmatch(r"((?:this is no|malformed) (\w+): )(.*)", text):
-        return message_of(match[1]) + mark_unknown(match[3], match[2])
+        return to_message(match[1]) + mark_unknown(match[3], match[2])
     if text == "an append must name each of its streams once":
         return named("unknown_argument", text)
-    return message_of(text)
+    return to_message(text)

@@ -8,7 +8,7 @@ from os import PathLike
 from typing import TypeVar, cast
 
 import pyesdb
-from pyesdb.api.for_workers import database_types
+from pyesdb.api.for_workers import get_event_types
 from pyesdb.model.docstrings import documented_like
 from pyesdb.model.durations import seconds
 from pyesdb.platform.sockets import new_loop_for_drivers
@@ -49,7 +49,7 @@ class AsyncWorker(BaseWorker):
         release: str | None = None,
     ) -> None:
         if types is None and isinstance(database, pyesdb.AsyncDatabase):
-            types = database_types(database)
+            types = get_event_types(database)
         super().__init__(
             prefix, tags, types, concurrency, record_cause=record_cause, name=name, release=release
         )

@@ -4,7 +4,7 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
-from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
+from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_backend
 from pyesdb.model.errors import DatabaseClosed, Ended, Fault, Forked, StoreNotFound, StoreRemoved
 from pyesdb.projections.failures import describe_error
 from pyesdb.projections.readmodel import iter_causes
@@ -77,7 +77,7 @@ class StoreWalk:
             except (StoreNotFound, StoreRemoved):
                 pass
             except Exception as error:
-                if not keep_going or self._concerns_all(error, store_id, store_ids[index - 1]):
+                if not keep_going or self._affects_all(error, store_id, store_ids[index - 1]):
                     failed = f". It had failed for: {', '.join(errors)}" if errors else ""
                     error.add_note(
                         f"In store {store_id!r}. {what} has stopped after {index} of "
@@ -88,15 +88,15 @@ class StoreWalk:
                 if len(errors) > TRACEBACKS_MAX:
                     for cause in iter_causes(error):
                         cause.__traceback__ = None
-            await result_of(watched_backend(self._database).close_files(store_id))
+            await result_of(get_watched_backend(self._database).close_files(store_id))
             report(index + 1, len(store_ids))
         return errors
 
-    def _concerns_all(self, error: Exception, store_id: str, other_id: str) -> bool:
+    def _affects_all(self, error: Exception, store_id: str, other_id: str) -> bool:
         """Whether the call was stopped, or a server is down that further stores would wait for."""
         if isinstance(error, (DatabaseClosed, Forked)) or type(error) is Ended:
             return True
         if isinstance(self._plan, ProjectionPlan) and _is_postgres_down(error):
             with suppress(Exception):  # the application's `into` may fail for the other store
                 return bool(self._plan.into(store_id) == self._plan.into(other_id))
-        return not watched_backend(self._database).is_connected
+        return not get_watched_backend(self._database).is_connected

@@ -231,7 +231,7 @@ class ConsumerTurns:
     async def _check_idle(self, job: ConsumerJob, wait_s: float) -> float:
         """After a poll without an event, return the time until the next poll."""
         if self._strict or (job.has_failed_event and wait_s > RETRY_SOON_S):
-            with q.from_any_replica():
+            with q.allow_stale_reads():
                 store = self._stores.open(job.tenant)
                 info = await result_of(store.subscription_info(job.plan.name))
             pending = info.lag or info.in_flight

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, cast, ove
 
 import pyesdb
 from pyesdb.api import requests
-from pyesdb.api.for_workers import EitherDatabase, database_types
+from pyesdb.api.for_workers import EitherDatabase, get_event_types
 from pyesdb.api.sync.consumer import check_run, is_handler_kind
 from pyesdb.api.typed import resolve_selector, resolve_types
 from pyesdb.model.checks import check_bool
 from pyesdb.model.durations import seconds, to_us
 from pyesdb.model.errors import InvalidConfig, RequestError
-from pyesdb.model.event_classes import members_of
+from pyesdb.model.event_classes import split_union
 from pyesdb.model.limits import CLAIM_EVENTS_MAX, SUBSCRIPTION_WINDOW_MAX
 from pyesdb.model.names import check_label, check_tags
 from pyesdb.model.selectors import ClassSelector
@@ -128,8 +128,8 @@ def _subscription_names(plan: Plan) -> set[str]:
 
 def _to_selector(select: object) -> pyesdb.Selector:
     """Convert a consumer's classes to a selector. Any other value is checked later."""
-    items = cast("tuple[object, ...]", select) if isinstance(select, tuple) else members_of(select)
-    classes = [member for item in items for member in members_of(item)]
+    items = cast("tuple[object, ...]", select) if isinstance(select, tuple) else split_union(select)
+    classes = [member for item in items for member in split_union(item)]
     if classes and all(isinstance(cls, type) for cls in classes):
         return pyesdb.select.event_type(*cast("list[type]", classes))
     return cast("pyesdb.Selector", select)
@@ -340,7 +340,7 @@ class Declaration:
         A worker without types uses the database's types. Raises RequestError.
         """
         clone = copy.copy(self)
-        clone.types = self.types or database_types(database)
+        clone.types = self.types or get_event_types(database)
         resolve, clone.plans = partial(resolve_selector, types=resolve_types(clone.types)), {}
         for name, plan in self.plans.items():
             if isinstance(plan, ConsumerPlan):

@@ -8,7 +8,7 @@ from pyesdb.model.errors import (
     SubscriptionAlreadyExists,
     SubscriptionNotFound,
 )
-from pyesdb.model.formats.encoding import scalar_of_key
+from pyesdb.model.formats.encoding import key_to_scalar
 from pyesdb.model.selectors import Clause, Selector
 from pyesdb.model.subscriptions import SubscriptionInfo, check_settings
 from pyesdb.projections import ProjectionSuperseded
@@ -118,5 +118,5 @@ def _format_clause(clause: Clause) -> str:
             parts.append(f"select.{function}({', '.join(map(repr, names))})")
     parts += [f"select.pattern(stream={pattern!r})" for pattern in clause.stream_patterns]
     parts += [f"select.pattern(type={pattern!r})" for pattern in clause.type_patterns]
-    parts += [f"select.payload({ {path: scalar_of_key(key)} })" for path, key in clause.payload]
+    parts += [f"select.payload({ {path: key_to_scalar(key)} })" for path, key in clause.payload]
     return " & ".join(parts) or "select.everything"

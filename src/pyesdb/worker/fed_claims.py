@@ -214,7 +214,7 @@ class FedClaims:
         is_expected = self._subscription.is_on and holder == self._holder
         is_whole = all(position in rows for position in claim.positions)
         if not (is_expected and is_whole and self._held.issuperset(claim.held)):
-            self._return(holder, claim.positions)
+            self._return_claims(holder, claim.positions)
             return False
         self._held = {*claim.held, *claim.positions}
         lease = Lease(holder.consumer, holder.epoch)
@@ -278,13 +278,13 @@ class FedClaims:
         """Return the events that are not started. The caller holds the mutex."""
         if ready := self._ready:
             self._clear_ready()
-            self._return(ready[0].holder, [delivery.event.position for delivery in ready])
+            self._return_claims(ready[0].holder, [delivery.event.position for delivery in ready])
 
     def _clear_ready(self) -> None:
         self._ready, self.bytes = None, 0  # an empty deque would cost each idle store 600 bytes
         self._feed.ready.pop(self, None)
 
-    def _return(self, holder: _Holder, positions: Iterable[int]) -> None:
+    def _return_claims(self, holder: _Holder, positions: Iterable[int]) -> None:
         for position in positions:
             self._add_settlement(holder, position, c.Nack(position, "return", "", 0))
 

@@ -2,7 +2,7 @@
 
 from datetime import datetime
 
-from pyesdb.api.for_workers import EitherDatabase, EitherStore, store_backend, watched_backend
+from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_backend, store_backend
 from pyesdb.api.sync.store import Store
 from pyesdb.model.calls import queries as q
 from pyesdb.model.calls.administration import ChangedStores
@@ -93,7 +93,7 @@ def _find_plan(declaration: Declaration, name: object) -> Plan:
 async def _list_states(declaration: Declaration, database: EitherDatabase) -> dict[str, str]:
     """Return "running" or "frozen" for each of the worker's stores, sorted by id."""
     request = ChangedStores(declaration.prefix, declaration.tags, b"")
-    report = await result_of(watched_backend(database).administer(request))
+    report = await result_of(get_watched_backend(database).administer(request))
     return dict(sorted((s.store_id, s.state) for s in report.stores if s.state != "gone"))
 
 

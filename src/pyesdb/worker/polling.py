@@ -85,7 +85,7 @@ class Poller:
         if (row := job.row) is None:
             await ensure_subscription(plan, self._stores.open(job.tenant))
             database.check_writable()
-            with q.from_any_replica():  # a linearizable read commits an entry
+            with q.allow_stale_reads():  # a linearizable read commits an entry
                 row = await result_of(store.ask(q.SubscriptionToConsume(plan.name)))
             if set(row.select.clauses) != set(plan.select.clauses):  # it was just widened
                 raise SubscriptionRemoved(f"The selector of {plan.name!r} has just changed.")

@@ -4,7 +4,7 @@ from contextlib import suppress
 from datetime import timedelta
 
 from pyesdb.api import requests
-from pyesdb.api.for_workers import EitherDatabase, EitherStore, watched_backend
+from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_backend
 from pyesdb.model.calls.browsing import ROWS_MAX
 from pyesdb.model.calls.monitoring import DescribeWorkers, ListNodeWorkers
 from pyesdb.model.checks import check_progress
@@ -124,7 +124,7 @@ async def _ask_server(
     name: str, store_ids: list[str], database: EitherDatabase
 ) -> tuple[list[str], list[str]]:
     """Return the workers that may run the consumer in these stores, and the silent nodes."""
-    administer = watched_backend(database).administer
+    administer = get_watched_backend(database).administer
     overview = await result_of(administer(DescribeWorkers(limit=1)))
     rows = [row for row in overview.workers if row.state in _CONNECTED and name in row.consumers]
     # a worker that has just connected has not reported its stores yet
@@ -138,7 +138,7 @@ async def _ask_server(
 
 async def _ask_process(name: str, store_ids: list[str], database: EitherDatabase) -> list[str]:
     """Return the workers of this process that may run the consumer in these stores."""
-    node = await result_of(watched_backend(database).administer(ListNodeWorkers()))
+    node = await result_of(get_watched_backend(database).administer(ListNodeWorkers()))
     wanted = set(store_ids)
     return [
         _label(record.identity.name, record.identity.host)

@@ -8,9 +8,9 @@ from pyesdb.api.for_workers import (
     EitherDatabase,
     EitherStore,
     bind_to,
+    get_watched_backend,
     handle_with,
     store_backend,
-    watched_backend,
 )
 from pyesdb.model.calls import queries as q
 from pyesdb.model.commands import AppendEvents
@@ -54,7 +54,7 @@ class TenantStores:
         self._types = declaration.types
         self._records_cause = declaration.record_cause
         self._cause_warnings: dict[str, _MissingCauseWarning] = {}
-        self.database = watched_backend(database)
+        self.database = get_watched_backend(database)
 
     def handle(self, tenant: Tenant) -> EitherStore:
         """Return the handle for a handler. This performs no I/O."""

@@ -6,7 +6,7 @@ from functools import partial
 from os import PathLike
 
 import pyesdb
-from pyesdb.api.for_workers import database_types
+from pyesdb.api.for_workers import get_event_types
 from pyesdb.api.sync.consumer import run_threads
 from pyesdb.model.durations import seconds
 from pyesdb.projections import Projection
@@ -54,7 +54,7 @@ class Worker(BaseWorker):
         release: str | None = None,
     ) -> None:
         if types is None and isinstance(database, pyesdb.Database):
-            types = database_types(database)
+            types = get_event_types(database)
         super().__init__(
             prefix, tags, types, concurrency, record_cause=record_cause, name=name, release=release
         )

@@ -117,7 +117,7 @@ def test_batches_are_ordered_by_day_and_each_stream_by_time(
                 timed = [(e.type, int(e.time.timestamp()) // 60) for e in events if e.time]
                 found.setdefault(stream, []).extend(timed)
                 minutes |= {minute for _, minute in timed}
-            (day,) = set(map(flights.day_number, minutes))
+            (day,) = set(map(flights.to_day_number, minutes))
             days.append(day)
         assert days == sorted(set(days))
         assert found == wanted
@@ -126,7 +126,7 @@ def test_batches_are_ordered_by_day_and_each_stream_by_time(
 def test_airlines_are_divided_evenly_among_the_loaders(
     january: dict[str, list[flights.Flight]],
 ) -> None:
-    shares = [loader.airlines_for(january, part, 2) for part in range(2)]
+    shares = [loader.assign_airlines(january, part, 2) for part in range(2)]
     assert sorted(shares[0] + shares[1]) == sorted(january)
     sizes = [sum(len(january[code]) for code in share) for share in shares]
     assert max(sizes) < 1.2 * min(sizes)

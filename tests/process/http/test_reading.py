@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from pyesdb import NewEvent, StoreFailed, select
 from pyesdb.engine.store.reading import read
-from pyesdb.model.events import with_metadata
+from pyesdb.model.events import replace_metadata
 from pyesdb.server.http import paging
 from pyesdb.server.http.routes import reading
 from pyesdb.server.http.selectors import Select, selector_to_json, to_selector
@@ -203,7 +203,7 @@ def test_malformed_stored_values_cannot_corrupt_a_json_response(shop: Shop) -> N
     id_ = uuid4()
     claim = {"cloudevent": {"source": "x", "id": str(id_), "data": "json"}}
     shop.store.append(
-        "s", [with_metadata(old, b'{"a":}'), NewEvent("E", b"}", id=id_, metadata=claim)]
+        "s", [replace_metadata(old, b'{"a":}'), NewEvent("E", b"}", id=id_, metadata=claim)]
     )
     found = shop.get("/events/1")
     assert (found["stream"], found["metadata"], found["metadata_base64"]) == ("s", {}, "eyJhIjp9")

@@ -19,7 +19,7 @@ def test_an_import_of_the_year_that_is_killed_five_times_stores_each_event_once(
     tmp_path: Path,
 ) -> None:
     try:
-        year = source.whole_year().path
+        year = source.find_full_year().path
     except click.UsageError as error:
         pytest.skip(str(error))
     data, file = tmp_path / "data", tmp_path / "year.jsonl"

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cli.commands import cluster_members
-from pyesdb.cluster.admin.member_status import Observations, with_members
+from pyesdb.cluster.admin.member_status import Observations, add_member_status
 from pyesdb.cluster.members import parse_members, parse_nodes
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers
@@ -73,7 +73,7 @@ class ScriptedCluster:
         return self.list
 
     def remove_nodes(self, _: str, *names: str) -> MemberList:
-        self.list = changes.with_leaving(self.list, names)
+        self.list = changes.mark_leaving(self.list, names)
         return self.list
 
     def describe(self, _: str, __: str = "*") -> ClusterState:
@@ -91,7 +91,7 @@ class ScriptedCluster:
         size = len(names) + len(self.guests) + self.former_servers
         seen = Observations(connected, size, self.former_servers, (), "", NOW)
         state = ClusterState("shop", tuple(nodes), (store,), self.problem, machine=self.machine)
-        return with_members(state, view, seen)
+        return add_member_status(state, view, seen)
 
     def handlers(self) -> tuple[Handler[Any], ...]:
         """Let a server answer with this cluster, as its `overview`."""
@@ -107,7 +107,7 @@ class ScriptedCluster:
         return []
 
     def undo_removal(self, name: str) -> None:
-        self.list = changes.with_active(self.list, [name], "leaving")
+        self.list = changes.mark_active(self.list, [name], "leaving")
 
     def pause(self, _: float) -> None:
         if not self.steps:
@@ -115,10 +115,10 @@ class ScriptedCluster:
         self.steps.pop(0)()
 
     def activate(self) -> None:
-        self.list = changes.with_active(self.list, self.list.names(), "joining")
+        self.list = changes.mark_active(self.list, self.list.names(), "joining")
 
     def drop(self) -> None:
-        self.list = changes.without_leaving(self.list, self.list.names())
+        self.list = changes.drop_leaving(self.list, self.list.names())
 
     def grow(self, nodes: str) -> None:
         self.add_nodes("", nodes)

@@ -35,7 +35,7 @@ def reconfigure(application: Any, **options: Any) -> None:
 
 
 def name_homes(nodes: Nodes, servers: list[Any]) -> None:
-    """Let servers tell their clients where each store is, as `Peers.addresses_of` does."""
+    """Let servers tell their clients where each store is, as `Peers.list_addresses` does."""
     ports = {name: server.port for name, server in zip(nodes.names, servers, strict=True)}
 
     def places(placement: Any, incarnation: int) -> list[tuple[str, int]]:

@@ -350,5 +350,5 @@ class SimulatedCarrier:
         for location in locations[: self._shared._random.randrange(4)]:
             message: Any = self._shared.entries[location.message - 1]
             index.restore(message.seq, message.time, message.commands[0])
-            batches[location] = index.batch_at(location)
+            batches[location] = index.get_batch(location)
         self.call_later(0.0, partial(log.on_fetched, index, batches))

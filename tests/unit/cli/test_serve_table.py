@@ -12,8 +12,8 @@ from click.testing import CliRunner
 
 import pyesdb
 from pyesdb.cli.commands.serve import serve
-from pyesdb.cli.options.cluster import cluster_from_options
-from pyesdb.cli.options.serve_table import with_serve_table
+from pyesdb.cli.options.cluster import read_cluster_options
+from pyesdb.cli.options.serve_table import apply_serve_table
 from pyesdb.cli.options.settings import current, flag, local_directory
 from pyesdb.config.serve_table import KINDS
 from tests.support.cli.fixtures import run_here
@@ -51,11 +51,11 @@ def options_of_serve(*words: str, **variables: str) -> dict[str, Any]:
     seen: dict[str, Any] = {}
 
     def record(**arguments: Any) -> int:
-        cluster = cluster_from_options(arguments["tls_cert"], arguments["tls_key"])
+        cluster = read_cluster_options(arguments["tls_cert"], arguments["tls_key"])
         seen.update(arguments, cluster=cluster, data=local_directory(current().data))
         return 0
 
-    command = click.Command("serve", params=serve.params, callback=with_serve_table(record))
+    command = click.Command("serve", params=serve.params, callback=apply_serve_table(record))
     result = CliRunner().invoke(command, words, env=variables, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return seen

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from pyesdb import LeaderUnavailable, Unavailable
-from pyesdb.cluster.admin.short_logs import newest_node
+from pyesdb.cluster.admin.short_logs import pick_newest_node
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.placement import Placement
@@ -83,7 +83,7 @@ def test_a_node_of_an_earlier_release_is_reported_with_unknown_progress() -> Non
 
 def test_the_newest_node_is_chosen_only_after_all_nodes_have_answered() -> None:
     answers = {"c": Progress(7, 70), "b": Progress(7, 70)}
-    assert newest_node("cba", answers | {"a": Progress(5, 50)}) == "b"
+    assert pick_newest_node("cba", answers | {"a": Progress(5, 50)}) == "b"
     for third in {}, {"a": UNKNOWN}, {"a": Progress(5, 80)}, {"a": Progress(7, 60)}:
         with pytest.raises(Unavailable):
-            newest_node("abc", answers | third)
+            pick_newest_node("abc", answers | third)

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from pyesdb.cluster.logs import new_streams
-from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, StreamCreator, recordable_until
+from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, StreamCreator, parse_deadline
 from pyesdb.cluster.nats.connection import NO_SERVERS, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.sharing import is_shared, replicas_of
@@ -37,10 +37,10 @@ class JetStream:
 @pytest.mark.parametrize("shares", [False, True])
 def test_a_stream_key_encodes_the_kind_and_the_expiry_of_its_stream(shares: bool) -> None:
     stream = new_streams.new_stream_key(5_000_000, 5, is_shared=shares)
-    assert recordable_until(stream.key) == stream.until == 5_000_000 + LIFE_US
+    assert parse_deadline(stream.key) == stream.until == 5_000_000 + LIFE_US
     assert is_shared(stream.key) is shares
     assert not shares or replicas_of(stream.key) == 5
-    assert [recordable_until(key) for key in ("7", "c3xab", "m")] == [None] * 3
+    assert [parse_deadline(key) for key in ("7", "c3xab", "m")] == [None] * 3
 
 
 def test_a_key_is_requested_once_even_if_the_answer_is_lost() -> None:

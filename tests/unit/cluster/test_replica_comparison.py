@@ -55,7 +55,7 @@ def setting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(replica_comparison, "time", SimpleNamespace(monotonic=lambda: setting.now))
     monkeypatch.setattr(
         replica_comparison,
-        "idle_state",
+        "read_idle_state",
         lambda *_: Mock(entry=setting.entry) if setting.entry else None,
     )
     setting.start()

@@ -149,12 +149,12 @@ def test_key_sources_are_released_with_their_handles(
         ]
         several = [opened(**table) for table in tables * 3]
         asked.clear()
-        assert ring.keys_for("x") == ()
+        assert ring.find_keys("x") == ()
         assert asked == ["x"]
         for handle in several[:-1]:
             handle.close()
             handle.close()
-        assert ring.keys_for("x") == ()
+        assert ring.find_keys("x") == ()
         assert asked == ["x"]
         assert len(ring._sources) == 1
         several[-1].close()

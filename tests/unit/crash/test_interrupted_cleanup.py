@@ -5,11 +5,11 @@ import errno
 import pytest
 
 from pyesdb import DiskFull
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 
 
 def interrupt_and_fail(number: int) -> None:
-    with typed_errors("trash"):
+    with map_errors("trash"):
         try:
             raise KeyboardInterrupt
         finally:

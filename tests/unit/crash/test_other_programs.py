@@ -331,7 +331,10 @@ def test_damage_is_found_although_another_program_has_added_a_table(
 
 def test_only_the_tables_of_another_program_count_as_foreign(with_counter: Path) -> None:
     with closing(files.open_without_checkpoint(file_of(with_counter))) as connection:
-        assert set(other_programs.added_roots(connection)) == {"tool", "sqlite_autoindex_tool_1"}
+        assert set(other_programs.find_foreign_roots(connection)) == {
+            "tool",
+            "sqlite_autoindex_tool_1",
+        }
 
 
 @pytest.mark.parametrize("tables", [1, 2])

@@ -204,7 +204,7 @@ def test_lesson_7_a_lost_answer_stores_nothing_twice(
 ) -> None:
     store = plain.create_store("x")
     lose = [False]
-    real = group_commit.WaitingCalls._answer_of
+    real = group_commit.WaitingCalls._get_outcome
 
     def answer(queue: Any, call: Any) -> Any:
         found = real(queue, call)
@@ -214,13 +214,13 @@ def test_lesson_7_a_lost_answer_stores_nothing_twice(
         return found
 
     store.append("warm", NewEvent("Warm"))
-    monkeypatch.setattr(group_commit.WaitingCalls, "_answer_of", answer)
+    monkeypatch.setattr(group_commit.WaitingCalls, "_get_outcome", answer)
     for n in range(30):
         command, event = uuid4(), NewEvent("E", n)
         with pytest.raises(pyesdb.OutcomeUnknown):
             store.append(f"s{n % 3}", event, command_id=command)
         with pytest.MonkeyPatch.context() as between:  # somebody comes in between
-            between.setattr(group_commit.WaitingCalls, "_answer_of", real)
+            between.setattr(group_commit.WaitingCalls, "_get_outcome", real)
             store.append(f"s{n % 3}", NewEvent("Other"))
         found = store.append(f"s{n % 3}", event, command_id=command)
         assert (found.duplicate, found.position) == (True, 2 * n + 2)

@@ -38,7 +38,7 @@ def test_a_joining_node_becomes_active_by_itself(make_world: MakeWorld) -> None:
 
 def test_a_joining_node_waits_until_each_running_member_knows_it(make_world: MakeWorld) -> None:
     world = make_world()
-    with world["c"].membership.locked_view() as view:
+    with world["c"].membership.lock_view() as view:
         view.learn = lambda _: None
     world.add("d")
     world.start("d", "abcd")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
-from pyesdb.cluster.upkeep.moving_logs import leaving_server
+from pyesdb.cluster.upkeep.moving_logs import pick_drained_server
 from tests.support.cluster.answers import to_info
 
 UNKNOWN = "Server name unknown at this time (peerID: x)"
@@ -76,13 +76,13 @@ def log(leader: str, current: str, offline: str) -> StreamInfo:
 
 
 def test_two_dead_drained_nodes_are_removed_from_a_log_one_at_a_time() -> None:
-    assert leaving_server(log("a", "bc", "de"), set("de")) == "d-1"
-    assert leaving_server(log("a", "bc", "de"), set("d")) is None
+    assert pick_drained_server(log("a", "bc", "de"), set("de")) == "d-1"
+    assert pick_drained_server(log("a", "bc", "de"), set("d")) is None
 
 
 def test_a_dead_node_is_removed_from_a_log_before_a_running_one() -> None:
-    assert leaving_server(log("a", "bcd", "e"), set("de")) == "e-1"
+    assert pick_drained_server(log("a", "bcd", "e"), set("de")) == "e-1"
 
 
 def test_no_node_is_removed_from_a_log_without_a_majority() -> None:
-    assert leaving_server(log("a", "", "de"), set("de")) is None
+    assert pick_drained_server(log("a", "", "de"), set("de")) is None

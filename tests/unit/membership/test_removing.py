@@ -243,7 +243,7 @@ def test_a_removed_node_does_not_replace_the_server_of_a_new_node_with_its_name(
     world.stop(name)
     world.homes[name], world.cut_off = removed, {name}
     world.start(name)
-    with world[name].membership.locked_view() as view:
+    with world[name].membership.lock_view() as view:
         view.learn = lambda _: None  # it is slow to hear of its removal
     world.cut_off = set()
     world.tick(20)

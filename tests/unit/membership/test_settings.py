@@ -173,20 +173,20 @@ def view_after(option: tuple[Member, ...], *lists: MemberList) -> MemberView:
 
 THREE = tuple(map(address_of, "abc"))
 FIRST = changes.first_list("shop", "database", THREE)
-MOVED = changes.with_address(FIRST, Member("c", "recorded"))
+MOVED = changes.change_address(FIRST, Member("c", "recorded"))
 
 
 def test_the_newer_of_two_addresses_is_used() -> None:
     option = (*THREE[:2], Member("c", "private-name"))
-    assert view_after(option, FIRST).in_effect()[2].host == "private-name"
+    assert view_after(option, FIRST).resolve_members()[2].host == "private-name"
     view = view_after(THREE, FIRST, MOVED)
-    assert view.in_effect()[2].host == "recorded"
+    assert view.resolve_members()[2].host == "recorded"
     restarted = MemberView("a", at_start(view.saved, THREE, is_new=False))
-    assert restarted.in_effect()[2].host == "recorded"
+    assert restarted.resolve_members()[2].host == "recorded"
     edited = MemberView("a", at_start(view.saved, option, is_new=False))
-    assert edited.in_effect()[2].host == "private-name"
+    assert edited.resolve_members()[2].host == "private-name"
     longer = MemberView("a", at_start(view.saved, (*THREE, address_of("d")), is_new=False))
-    assert longer.in_effect()[2].host == "recorded"
+    assert longer.resolve_members()[2].host == "recorded"
 
 
 def test_an_older_list_or_a_list_of_another_database_is_ignored() -> None:
@@ -203,7 +203,7 @@ def test_an_emptied_directory_forgets_that_it_was_removed() -> None:
     four = changes.first_list("shop", "database", map(address_of, "abcd"))
     view = view_after(THREE, four)
     view.bind()
-    view.learn(changes.without_leaving(changes.with_leaving(four, "a"), "a"))
+    view.learn(changes.drop_leaving(changes.mark_leaving(four, "a"), "a"))
     assert view.is_removed
     assert not MemberView("a", at_start(view.saved, THREE, is_new=True)).is_removed
 

@@ -8,7 +8,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cli import failures
-from pyesdb.model.error_text import advice, literal, message_of, private
+from pyesdb.model.error_text import advice, literal, private, to_message
 from pyesdb.server.http.problems import to_problem
 from pyesdb.wire import codec
 from pyesdb.wire.errors import decode_error, encode_error
@@ -27,7 +27,7 @@ def test_the_marked_parts_of_a_message_survive_pickling_and_the_wire(
     error = kind("a " + private("b", "c", store="d") + advice(": e", "f"), retry_after=1.0)
     for other in (pickle.loads(pickle.dumps(error)), copy.deepcopy(error), send(error)):
         assert (type(other), type(str(other)), str(other)) == (kind, str, "a b: e")
-        assert message_of(other).parts == message_of(error).parts
+        assert to_message(other).parts == to_message(error).parts
         assert vars(other) == {"retry_after": 1.0}
 
 
@@ -47,7 +47,7 @@ def test_only_advice_for_python_is_omitted() -> None:
 def test_a_newer_client_learns_that_the_server_is_too_old() -> None:
     with pytest.raises(pyesdb.RequestError) as caught:
         codec.decode_query(msgspec.msgpack.encode({"type": "Later"}))
-    error = send(pyesdb.RequestError(message_of(caught.value).map(str.upper)))
+    error = send(pyesdb.RequestError(to_message(caught.value).map(str.upper)))
     assert isinstance(error, pyesdb.NewerFormat)
     assert "LATER" in str(error)
 

@@ -16,9 +16,9 @@ import pytest
 
 from pyesdb import Decider
 from pyesdb.deciders import legacy
-from pyesdb.deciders.decider import codec_of
+from pyesdb.deciders.decider import get_codec
 from pyesdb.deciders.legacy import legacy_schema
-from pyesdb.model.fingerprints import digest, of_shape, of_value
+from pyesdb.model.fingerprints import describe_value, digest, of_shape
 from tests.support.model import accounts, states
 
 DESCRIBED: dict[str, tuple[Any, str]] = {
@@ -32,7 +32,7 @@ DESCRIBED: dict[str, tuple[Any, str]] = {
 @pytest.mark.parametrize("name", DESCRIBED)
 def test_the_fingerprint_of_a_function_is_the_same_on_every_python(name: str) -> None:
     function, expected = DESCRIBED[name]
-    assert digest(of_value(function, code=True)) == expected
+    assert digest(describe_value(function, code=True)) == expected
 
 
 class Counting:
@@ -52,7 +52,7 @@ class Counting:
 
 def test_the_fingerprint_of_a_dispatching_method_is_the_same_on_every_python() -> None:
     methods = Counting(1).evolve, Counting(2).evolve, Counting.evolve
-    assert [digest(of_value(method, code=True)) for method in methods] == [
+    assert [digest(describe_value(method, code=True)) for method in methods] == [
         "25ba5f1225eb6966",
         "eba2c1e483f36fb5",
         "4c4d3e3c790b6430",
@@ -73,7 +73,7 @@ def test_snapshots_of_0_1_0_are_found_by_their_names() -> None:
         Decider(initial=accounts.Account, evolve=accounts.evolve),
         Decider(initial=int, evolve=accounts.times(3)),
     ]
-    found = [codec_of(decider, None).legacy_sources[0].rpartition("/")[2] for decider in deciders]
+    found = [get_codec(decider, None).legacy_sources[0].rpartition("/")[2] for decider in deciders]
     assert tuple(found) == FORMER[sys.version_info[:2]]
 
 
@@ -115,7 +115,7 @@ OTHER = {
 
 
 def text_of(source: str) -> str:
-    return of_value(made(source), code=True)
+    return describe_value(made(source), code=True)
 
 
 @pytest.mark.parametrize("change", SAME)
@@ -132,12 +132,12 @@ def test_a_source_file_that_was_replaced_at_run_time_is_not_trusted() -> None:
     running = made(ONE)
     known = text_of(ONE)
     made(OTHER["its own code"])
-    assert of_value(running, code=True) not in (known, text_of(OTHER["its own code"]))
+    assert describe_value(running, code=True) not in (known, text_of(OTHER["its own code"]))
 
 
 def test_functions_on_one_line_are_distinguished() -> None:
     one, two, three = (lambda x: x, lambda x: x + 1, lambda x: lambda: x)
-    texts = {of_value(function, code=True) for function in (one, two, three, three(1))}
+    texts = {describe_value(function, code=True) for function in (one, two, three, three(1))}
     assert len(texts) == 4
 
 
@@ -146,7 +146,7 @@ def test_a_recursive_cached_function_has_a_stable_fingerprint() -> None:
     def fib(n: int) -> int:
         return n if n < 2 else fib(n - 1) + fib(n - 2)
 
-    assert of_value(fib, code=True) == of_value(fib, code=True)
+    assert describe_value(fib, code=True) == describe_value(fib, code=True)
 
 
 class Struct(msgspec.Struct, rename="camel", tag="s"):

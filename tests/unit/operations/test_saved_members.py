@@ -14,7 +14,7 @@ from pyesdb.engine.node.directory import create_for_node
 
 FOUR = parse_members("a=a,b=b,c=c,d=d")
 WITH_D = changes.first_list("shop", "database", FOUR)
-WITHOUT_D = changes.without_leaving(changes.with_leaving(WITH_D, ["d"]), ["d"])
+WITHOUT_D = changes.drop_leaving(changes.mark_leaving(WITH_D, ["d"]), ["d"])
 
 
 def test_doctor_reports_a_removed_node_and_a_damaged_list(tmp_path: Path) -> None:

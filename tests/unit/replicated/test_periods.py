@@ -13,7 +13,7 @@ from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.periods import End, LogRecord, Period
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.store.reading import progress
-from pyesdb.engine.store.writing.applier import last_close_in
+from pyesdb.engine.store.writing.applier import parse_last_close
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended, Done
 from pyesdb.model.errors import DeadlineExceeded, OutcomeUnknown, PyesdbError, Unavailable
@@ -145,8 +145,8 @@ def test_a_replica_does_not_follow_a_period_that_it_has_already_closed() -> None
     """After a power cut, the catalog may still name that period as the open one."""
     period = Period("s", 3)
     older = LogRecord(periods=(period,), last=None)
-    assert older.period_after(7, closed=3) == period
-    assert older.period_after(7, closed=7) is None
+    assert older.find_next_period(7, closed=3) == period
+    assert older.find_next_period(7, closed=7) is None
 
 
 def test_a_read_does_not_wake_a_store_and_a_write_does(cluster: SimulatedCluster) -> None:
@@ -354,9 +354,9 @@ def test_a_copy_with_another_identity_ignores_the_close_entry_of_its_source(
     node.post(append(1))
     cluster.fall_asleep()
     meta = node.store.peek(lambda reader: dict(reader.all("meta")))
-    assert last_close_in(meta) == End(2)
+    assert parse_last_close(meta) == End(2)
     assert (
-        last_close_in(meta | {"incarnation": STORE + 1})
-        == last_close_in(meta | {"database": "x"})
+        parse_last_close(meta | {"incarnation": STORE + 1})
+        == parse_last_close(meta | {"database": "x"})
         == End()
     )

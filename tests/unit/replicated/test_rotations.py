@@ -279,7 +279,7 @@ def test_a_record_keeps_the_trace_of_a_shared_stream_until_the_stream_is_deleted
     cluster.upkeep_until(lambda: records.stores_in(key) == {2})
     records.write(1, LogRecord(records.of(1).version, (), 2), nothing)
     cluster.settle()
-    assert records.traced_streams(1) == {key}
+    assert records.streams_with_data(1) == {key}
     records.retire([key], nothing)
     cluster.upkeep_until(lambda: not cluster.streams)
     write(cluster, 1)

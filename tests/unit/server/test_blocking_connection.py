@@ -144,7 +144,7 @@ def test_pings_are_answered_while_a_call_waits() -> None:
         client.send(m.frame([m.encode(welcome)]))
         for data in client:
             assert isinstance(data, bytes)
-            for call in m.from_client(data):
+            for call in m.decode_client_messages(data):
                 assert isinstance(call, m.Call)
                 if call.kind == "query":
                     pongs.append(client.ping().wait(SOON_S))

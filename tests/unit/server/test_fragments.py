@@ -20,7 +20,7 @@ def test_the_parts_of_an_answer_keep_their_order() -> None:
         client.recv()
         welcome = m.Welcome(m.PROTOCOL, "test", "database", "default", 10, 1 << 20)
         client.send(m.frame([m.encode(welcome)]))
-        (call,) = m.from_client(client.recv(decode=False))
+        (call,) = m.decode_client_messages(client.recv(decode=False))
         assert isinstance(call, m.Call)
         part = m.frame([m.encode(m.Answer(call.n, value[:1000], more=True))])
         last = m.frame([m.encode(m.Answer(call.n, value[1000:]))])

@@ -16,7 +16,7 @@ from pyesdb.engine.node import locking, reconcile
 from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.sqlite.errors import translate
 from pyesdb.engine.store.writing import group_commit
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.server.access.paths import PathRedactor
 from pyesdb.server.access.rights import Identity
 from pyesdb.wire import messages
@@ -36,7 +36,7 @@ def reworded(monkeypatch: pytest.MonkeyPatch) -> None:
     create = pyesdb.PyesdbError.__init__
 
     def create_reworded(error: Any, message: str = "", **fields: Any) -> None:
-        text = message_of(message).map(lambda part: re.sub(r"(?<!\S)[^\s\d/]+(?!\S)", "~", part))
+        text = to_message(message).map(lambda part: re.sub(r"(?<!\S)[^\s\d/]+(?!\S)", "~", part))
         create(error, text, **fields)
 
     monkeypatch.setattr(pyesdb.PyesdbError, "__init__", create_reworded)

@@ -169,7 +169,7 @@ BYTES = st.binary(max_size=200) | VALUES.map(encode)
 @given(BYTES)
 def test_no_bytes_break_a_decoder(data: bytes) -> None:
     """Each is a value of its type, or refused."""
-    for decoder in (m.from_client, m.from_server):
+    for decoder in (m.decode_client_messages, m.from_server):
         try:
             assert isinstance(decoder(data), list)
         except (msgspec.MsgspecError, ValueError, RecursionError):

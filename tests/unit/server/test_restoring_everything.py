@@ -51,7 +51,7 @@ def restore(folder: Path, *words: str, code: int = 0) -> Answer:
 
 
 def record_of(db: Any, folder: Path) -> Path:
-    return backup_catalog.path_of(folder, backup_catalog.identity_of(db))
+    return backup_catalog.record_path(folder, backup_catalog.identity_of(db))
 
 
 @pytest.mark.parametrize("way", ["directory", "server", "open server"])

@@ -7,7 +7,7 @@ from typing import Any, get_args
 import pytest
 
 from pyesdb.model import commands as c
-from pyesdb.model.access import all_rights
+from pyesdb.model.access import expand_rights
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import AccessDenied
@@ -62,7 +62,7 @@ ON_ITS_STORE = {
 
 @pytest.mark.parametrize("right", ["write", "read", "manage"])
 def test_a_right_allows_exactly_the_expected_requests(right: Any) -> None:
-    client = Identity("client", ("tenant-8",), all_rights([right]))
+    client = Identity("client", ("tenant-8",), expand_rights([right]))
     allowed = {
         kind.__name__
         for kind in (*a.Request.__subclasses__(), *a.Job.__subclasses__())
@@ -73,7 +73,7 @@ def test_a_right_allows_exactly_the_expected_requests(right: Any) -> None:
 
 
 def test_a_call_that_declares_no_right_needs_an_administrator() -> None:
-    manager = Identity("manager", ("*",), all_rights(["manage"]))
+    manager = Identity("manager", ("*",), expand_rights(["manage"]))
     of_a_store = a.SetCopyAside("tenant-8", 1)
     assert "RIGHT" not in vars(a.SetCopyAside)
     assert required_rights(of_a_store, "tenant-8") == [("admin", SYSTEM)]

@@ -422,7 +422,9 @@ def test_the_catalog_summary_for_earlier_releases_omits_expiring_tokens(
 
     def record_version() -> int:
         operations.back_up(database, tmp_path / "backups")
-        path = backup_catalog.path_of(tmp_path / "backups", backup_catalog.identity_of(database))
+        path = backup_catalog.record_path(
+            tmp_path / "backups", backup_catalog.identity_of(database)
+        )
         return json.loads(path.read_bytes())["version"]
 
     add(database, "permanent", None)

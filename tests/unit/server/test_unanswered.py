@@ -72,7 +72,7 @@ def test_a_cancelled_command_is_not_sent_again(database: Any) -> None:
                 link: Any = db._backend.connection.link
                 former = link.welcome
                 task.cancel()
-                link.reconnector.hang_up()
+                link.reconnector.leave_server()
                 await asyncio.to_thread(until, lambda: link.welcome is not former)
                 await store.stats()  # after whatever was sent again
                 assert queued() <= 1
@@ -204,7 +204,7 @@ def test_a_repeated_request_does_not_conflict_with_its_own_success_after_a_resta
         def lose(_: bytes) -> None:
             link.receive = receive
             service._handlers.requests._running = RecentRequests()
-            link.reconnector.hang_up()
+            link.reconnector.leave_server()
 
         link.receive = lose
         db.create_store("a")

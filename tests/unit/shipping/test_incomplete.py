@@ -131,7 +131,7 @@ def test_a_journal_is_searched_for_missing_entries_only_once(
     journal.clear(site.data / "stores/acme")
     monkeypatch.setattr(bases, "write_base", Mock(side_effect=pyesdb.DiskFull("No room.")))
     for is_first in (True, False):
-        monkeypatch.setattr(journal, "records_in", reads := Mock(wraps=journal.records_in))
+        monkeypatch.setattr(journal, "parse_records", reads := Mock(wraps=journal.parse_records))
         with pytest.raises(pyesdb.Unavailable):
             site.write("acme", "c")
         assert reads.called == is_first

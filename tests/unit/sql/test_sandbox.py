@@ -15,7 +15,7 @@ import pytest
 import pyesdb
 from pyesdb import InvalidSql, NewEvent, SqlResult
 from pyesdb.engine.sqlite import sandbox
-from pyesdb.model.sql import VIEWS, check_statement, csv_lines, json_rows
+from pyesdb.model.sql import VIEWS, check_statement, to_csv_lines, to_json_rows
 from pyesdb.testing import frozen_clock
 
 Run = Callable[..., SqlResult]
@@ -201,13 +201,13 @@ def test_the_file_of_another_store_is_not_read(run: Run) -> None:
     "text", ["=1+1", "+1", "-1", "@A1", "\tx", "\rx", " =1", "\n=1", "\uff1d1"]
 )
 def test_no_cell_of_csv_is_a_formula(text: str) -> None:
-    assert csv_lines([text], [[text]]) == [f'"\'{text}"'] * 2
+    assert to_csv_lines([text], [[text]]) == [f'"\'{text}"'] * 2
 
 
 def test_values_are_encoded_for_csv_and_json() -> None:
     row = (-1, -0.5, None, "", 'a,"b"', b"\xfb\xff", float("-inf"))
-    assert csv_lines("a", [row])[1] == '-1,-0.5,,"","a,""b""","\'+/8=","\'-Infinity"'
-    found = json_rows(SqlResult((), [row], truncated=False, head=0))
+    assert to_csv_lines("a", [row])[1] == '-1,-0.5,,"","a,""b""","\'+/8=","\'-Infinity"'
+    found = to_json_rows(SqlResult((), [row], truncated=False, head=0))
     assert found == [[-1, -0.5, None, "", 'a,"b"', {"base64": "+/8="}, "-Infinity"]]
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb.engine.machine.state import newest_state
+from pyesdb.engine.machine.state import load_last_state
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import FileSnapshot
 from pyesdb.engine.store.checking.verify import verify_file
@@ -65,6 +65,6 @@ def test_a_copy_has_a_chain_of_its_own(tmp_path: Path) -> None:
         closing(FileSnapshot(source, read_only=False)) as old,
         closing(FileSnapshot(copy, read_only=False)) as new,
     ):
-        before, behind = newest_state(old.all), newest_state(new.all)
+        before, behind = load_last_state(old.all), load_last_state(new.all)
     assert behind.seq == before.seq + 1
     assert behind.chain != before.chain

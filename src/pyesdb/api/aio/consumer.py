@@ -110,7 +110,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
                 steps.stop()
         return self._steps
 
-    async def _drive(self, steps: Steps[T], waiter: AsyncWaiter) -> T:
+    async def _run_steps(self, steps: Steps[T], waiter: AsyncWaiter) -> T:
         """Run the steps without blocking the event loop, and return their result."""
         store = self._store
         try:
@@ -142,7 +142,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         event = steps.take(owner)
         if event is None:
             waiter = AsyncWaiter(self._loop.check())
-            event = await self._drive(steps.get(owner, waiter, timeout_s), waiter)
+            event = await self._run_steps(steps.get(owner, waiter, timeout_s), waiter)
         return event
 
     def __aiter__(self) -> Self:
@@ -195,7 +195,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         """See `Consumer.flush`."""
         steps = await self._start()
         waiter = AsyncWaiter(self._loop.check())
-        await self._drive(steps.flush(waiter), waiter)
+        await self._run_steps(steps.flush(waiter), waiter)
 
     async def run(self, handler: Handler, *, workers: int = 1) -> None:
         """See `Consumer.run`. `handler` may be a function or a coroutine function."""
@@ -240,7 +240,7 @@ class AsyncConsumer(AsyncIterator[DeliveredEvent]):
         self._stopped = True
         if self._steps is not None:
             waiter = AsyncWaiter(self._loop.check())
-            await self._drive(self._steps.close(waiter, cause), waiter)
+            await self._run_steps(self._steps.close(waiter, cause), waiter)
 
     async def __aenter__(self) -> Self:
         await self._start()

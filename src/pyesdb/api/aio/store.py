@@ -16,7 +16,7 @@ from pyesdb.api.aio.follower import AsyncFollower
 from pyesdb.api.binding import Binding
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import build_redaction_job, check_still_readable, reads_of
+from pyesdb.api.redacting import build_redaction_job, check_still_readable, plan_reads
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.store import Store, SubscriptionCalls
 from pyesdb.api.typed import resolve_selector
@@ -508,7 +508,7 @@ class AsyncStore(AsyncSubscriptionCalls):
             missing_ok=missing_ok,
         )
         outcome = await self._submit(command)
-        return requests.with_revision(await self.stream_info(stream), outcome)
+        return requests.apply_revision(await self.stream_info(stream), outcome)
 
     async def redact(
         self,
@@ -528,7 +528,7 @@ class AsyncStore(AsyncSubscriptionCalls):
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         target = resolve_selector(target, self._types)
         job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
-        for bounds in reads_of(job) if self._types is not None else ():
+        for bounds in plan_reads(job) if self._types is not None else ():
             async for event in self.read_all(**bounds):
                 check_still_readable(event, job)
         return await self._run(job, on_progress)
@@ -631,7 +631,7 @@ class AsyncStore(AsyncSubscriptionCalls):
             all_streams = check_bool(system, "system")
             hidden_flag = requests.check_hidden(hidden)
             store = await self._store()
-            first = requests.position_after(after, store.store_id, store.incarnation)
+            first = requests.resolve_start(after, store.store_id, store.incarnation)
             head = await store.ask(q.Head())
             if is_past(after, head):  # this node may just be lagging
                 await store.catch_up(store.timeout_s)

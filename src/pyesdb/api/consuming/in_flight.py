@@ -135,7 +135,7 @@ class InFlight:
         with self._mutex:
             if self._given_up:
                 self._given_up = late = {s: n for s, n in self._given_up.items() if n > number}
-                self._return([event for event in deliveries if event.stream in late])
+                self._return_events([event for event in deliveries if event.stream in late])
                 deliveries = [event for event in deliveries if event.stream not in late]
             if not deliveries:
                 return
@@ -195,7 +195,7 @@ class InFlight:
         owners = self._streams.get(stream)
         return owners is None or all(o == owner or self._has_ended(o) for o in owners)
 
-    def all_held_by(self, owners: Collection[Owner]) -> bool:
+    def is_all_held_by(self, owners: Collection[Owner]) -> bool:
         """Return True if every held event belongs to one of `owners` or to an owner that ended."""
         with self._mutex:
             return all(e.owner in owners or self._has_ended(e.owner) for e in self.held.values())
@@ -302,7 +302,7 @@ class InFlight:
                 later_events = [e for e in self.ready if e.stream == delivery.stream]
                 if later_events:
                     self.ready = deque(e for e in self.ready if e.stream != delivery.stream)
-                    self._return(later_events)
+                    self._return_events(later_events)
             self._mark_unsent()
 
     def defer(self, event: object, until_us: int) -> None:
@@ -489,11 +489,11 @@ class InFlight:
     def _return_ready(self) -> None:
         if self._in_order:
             self._given_up |= {event.stream: self._number for event in self.ready}
-        self._return(self.ready)
+        self._return_events(self.ready)
         self.ready.clear()
         self.stale_at = inf
 
-    def _return(self, events: Iterable[DeliveredEvent]) -> None:
+    def _return_events(self, events: Iterable[DeliveredEvent]) -> None:
         self._nacks += [Nack(event.position, "return", "", 0) for event in events]
         self._mark_unsent()
 

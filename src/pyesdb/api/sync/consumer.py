@@ -260,7 +260,7 @@ class Consumer(Iterator[DeliveredEvent]):
     def __repr__(self) -> str:
         return f"<Consumer of {self._steps.name!r} in {self._store.store_id!r}>"
 
-    def _drive(self, steps: Steps[T], waiter: SyncWaiter) -> T:
+    def _run_steps(self, steps: Steps[T], waiter: SyncWaiter) -> T:
         """Run the steps on this thread and return their result."""
         store = self._store
         try:
@@ -289,7 +289,7 @@ class Consumer(Iterator[DeliveredEvent]):
         event = self._take(owner)
         if event is None:
             waiter = SyncWaiter()
-            event = self._drive(self._steps.get(owner, waiter, timeout_s), waiter)
+            event = self._run_steps(self._steps.get(owner, waiter, timeout_s), waiter)
         return event
 
     def __iter__(self) -> Self:
@@ -403,7 +403,7 @@ class Consumer(Iterator[DeliveredEvent]):
     def flush(self) -> None:
         """Wait until all earlier acks and nacks are durable. Raises an error if storing fails."""
         waiter = SyncWaiter()
-        self._drive(self._steps.flush(waiter), waiter)
+        self._run_steps(self._steps.flush(waiter), waiter)
 
     def run(self, handler: Callable[[DeliveredEvent], object], *, workers: int = 1) -> None:
         """Call `handler` for each event, until `stop` is called.
@@ -431,7 +431,7 @@ class Consumer(Iterator[DeliveredEvent]):
         self, t: type[BaseException] | None, e: BaseException | None, tb: TracebackType | None
     ) -> None:
         waiter = SyncWaiter()
-        self._drive(self._steps.close(waiter, e), waiter)
+        self._run_steps(self._steps.close(waiter, e), waiter)
 
     def __del__(self, _warn: Callable[..., None] = warnings.warn) -> None:
         warn_if_unclosed(self, getattr(self, "_steps", None), _warn)

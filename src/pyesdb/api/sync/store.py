@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyesdb.api import appending, requests
 from pyesdb.api.binding import Binding
 from pyesdb.api.following import FollowState, check_not_past, is_past
-from pyesdb.api.redacting import build_redaction_job, check_still_readable, reads_of
+from pyesdb.api.redacting import build_redaction_job, check_still_readable, plan_reads
 from pyesdb.api.requests import PARKED_PAGE, UNCHANGED, UnparkSteps
 from pyesdb.api.sync.events import Events, Loaded
 from pyesdb.api.sync.follower import Follower
@@ -811,7 +811,7 @@ class Store(SubscriptionCalls):
             missing_ok=missing_ok,
         )
         outcome = self._submit(command)
-        return requests.with_revision(self.stream_info(stream), outcome)
+        return requests.apply_revision(self.stream_info(stream), outcome)
 
     def redact(
         self,
@@ -857,7 +857,7 @@ class Store(SubscriptionCalls):
         options = {"keep_snapshots": keep_snapshots, "dry_run": dry_run}
         target = resolve_selector(target, self._types)
         job = build_redaction_job(target, data, metadata, whole_data, reason, **options)
-        for bounds in reads_of(job) if self._types is not None else ():
+        for bounds in plan_reads(job) if self._types is not None else ():
             for event in self.read_all(**bounds):
                 check_still_readable(event, job)
         return self._run(job, on_progress)
@@ -1082,7 +1082,7 @@ class Store(SubscriptionCalls):
         system = check_bool(system, "system")
         hidden_flag = requests.check_hidden(hidden)
         store = self._store()
-        start = requests.position_after(after, store.store_id, store.incarnation)
+        start = requests.resolve_start(after, store.store_id, store.incarnation)
         head = store.ask(q.Head())
         if is_past(after, head):  # this node may just be lagging
             store.catch_up(store.timeout_s)

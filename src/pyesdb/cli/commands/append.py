@@ -14,7 +14,7 @@ from click.shell_completion import CompletionItem
 import pyesdb
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import TIME, ParamType, json_fields, json_object, json_text
+from pyesdb.cli.options.values import TIME, ParamType, json_text, parse_object, split_object
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Appended
 from pyesdb.model.formats.encoding import is_json
@@ -85,7 +85,7 @@ def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewE
     """Decode an event in the format that `pyesdb read --json` prints."""
     from pyesdb.transfer.times import parse_time
 
-    fields = json_object(line, what)
+    fields = parse_object(line, what)
     if unknown := fields.keys() - EVENT_FIELDS - STORED_FIELDS:
         raise click.UsageError(f"{what} has the unknown field {min(unknown)!r}.")
     if "type" not in fields:
@@ -96,8 +96,8 @@ def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewE
         if not isinstance(fields[name], kind):
             raise click.UsageError(f"{what}: {name} must be a JSON {word}")
     tags: list[str] = fields["tags"]
-    raw = json_fields(line, what)
-    metadata = json_fields(bytes(raw["metadata"]), what) if fields["metadata"] else {}
+    raw = split_object(line, what)
+    metadata = split_object(bytes(raw["metadata"]), what) if fields["metadata"] else {}
     try:
         encoded = fields.get("data_base64")
         data = raw.get("data") if encoded is None else base64.b64decode(encoded, validate=True)
@@ -168,7 +168,7 @@ def append(
 
     Many events are one append: all or nothing.
     """  # noqa: D301
-    shared = {"metadata": json_fields(metadata, "--metadata"), "tags": list(tags), "time": time}
+    shared = {"metadata": split_object(metadata, "--metadata"), "tags": list(tags), "time": time}
     events = _parse_events(event_type, payload, event_id, shared)
     pyesdb.Append(stream, events)  # raises on invalid input before a database is created
     settings = current()

@@ -9,7 +9,7 @@ import click
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Event
-from pyesdb.model.members import members_in
+from pyesdb.model.members import parse_member_list
 
 
 @click.command(cls=show.JsonCommand, prints=Event)
@@ -36,7 +36,7 @@ def audit(after: int, limit: int | None) -> None:
                 author = f"{actor.get('user', '?')}@{actor.get('host', '?')}"
                 subject = event.stream.partition("-")[2]
                 details = json.dumps(event.json(), ensure_ascii=False)
-                if members := members_in(event):
+                if members := parse_member_list(event):
                     subject, details = members.cluster, members.summary()
                 reason = event.metadata.get("reason", "")
                 rows.append(

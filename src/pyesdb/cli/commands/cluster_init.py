@@ -91,7 +91,7 @@ def init(
         show.line(document)
         return
     print_folders(folder, document.nodes)
-    for line in ["", *_next_steps(result.nodes), *_connection_lines(document)]:
+    for line in ["", *_list_next_steps(result.nodes), *_connection_lines(document)]:
         click.echo(text.printable(line))
 
 
@@ -123,7 +123,7 @@ def print_folders(folder: str, nodes: list[InitializedNode]) -> None:
     )
 
 
-def _next_steps(nodes: "list[NodeFolder]") -> list[str]:
+def _list_next_steps(nodes: "list[NodeFolder]") -> list[str]:
     """Return what the operator must do with the files that were written."""
     from pyesdb.cluster.node_folders import SECRET, SETTINGS
 

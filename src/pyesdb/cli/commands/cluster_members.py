@@ -59,7 +59,7 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     """
     from pyesdb.cluster.members import parse_nodes
     from pyesdb.operations import cluster
-    from pyesdb.operations.member_progress import pending_addition
+    from pyesdb.operations.member_progress import addition_blockers
 
     new = parse_nodes(",".join(nodes))
     names = [node.name for node in new]
@@ -67,10 +67,10 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     lifetime = timedelta(seconds=valid_for)
     with database() as db:
         members = _fetch_members(db)
-        staying = [node for node in _addresses(members) if node.name not in names]
+        staying = [node for node in _parse_members(members) if node.name not in names]
         _plan_folder(path, members.cluster, [*staying, *new], names, lifetime)
         members = cluster.add_nodes(db, ",".join(map(str, new)))
-    change = _plan_folder(path, members.cluster, _addresses(members), names, lifetime)
+    change = _plan_folder(path, members.cluster, _parse_members(members), names, lifetime)
     _write_folder(change)
     _warn_of_even_size(members)
     document = AddedNodes(
@@ -86,7 +86,7 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     if len(staying) == 1:
         _warn_of_single_node(staying[0].name, document.nodes, folder)
     if wait:
-        _wait_for(pending_addition, members, names)
+        _wait_for(addition_blockers, members, names)
         document.joining = []
         _print_lines([f"node {name} is a member, and has its stores" for name in names])
     if current().json:
@@ -148,18 +148,18 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
     """
     from pyesdb.cluster.members import check_node_name
     from pyesdb.operations import cluster
-    from pyesdb.operations.member_progress import pending_removal
+    from pyesdb.operations.member_progress import removal_blockers
 
     names = sorted({check_node_name(name) for word in nodes for name in word.split(",")})
     path = None if folder is None else cluster_init.check_folder(folder)
     with database() as db:
         members = _fetch_members(db)
-        _plan_folder(path, members.cluster, _addresses(members))
+        _plan_folder(path, members.cluster, _parse_members(members))
         if active := sorted(members.names("active").intersection(names)):
             show.confirm(f"Remove {_name_nodes(active)} from cluster {members.cluster}?", yes=yes)
         members = cluster.remove_nodes(db, *names)
-    members = _wait_for(pending_removal, members, names)
-    change = _plan_folder(path, members.cluster, _addresses(members))
+    members = _wait_for(removal_blockers, members, names)
+    change = _plan_folder(path, members.cluster, _parse_members(members))
     _write_folder(change)
     _warn_of_even_size(members)
     document = RemovedNodes(
@@ -259,7 +259,7 @@ def _warn_of_even_size(members: MemberList) -> None:
         warn(warning)
 
 
-def _addresses(members: MemberList) -> "list[Member]":
+def _parse_members(members: MemberList) -> "list[Member]":
     from pyesdb.cluster.membership.changes import to_member
 
     return [to_member(node) for node in members.nodes]

@@ -147,11 +147,11 @@ def _leader(store: ClusterStore) -> str:
 
 def _cells(store: ClusterStore, names: Iterable[str]) -> list[str]:
     """Return the replica's state on each node, or "" for a node that does not host the store."""
-    states = {copy.node: _replica_state(copy) for copy in store.copies}
+    states = {copy.node: _format_replica(copy) for copy in store.copies}
     return [states.get(name, "unknown" if name in store.hosts else "") for name in names]
 
 
-def _replica_state(copy: ClusterCopy) -> str:
+def _format_replica(copy: ClusterCopy) -> str:
     if copy.equal is False:
         return "differs"
     if copy.problem:
@@ -189,11 +189,11 @@ def _problem_lines(report: ClusterStatus, limit: int) -> Iterable[str]:
         for copy in store.copies:
             if copy.problem:
                 yield f"store {store.store} on node {copy.node}: {copy.problem}"
-                if remedy := _remedy(store.store, copy):
+                if remedy := _get_remedy(store.store, copy):
                     yield f"  what to do: {remedy}"
 
 
-def _remedy(store_id: str, copy: ClusterCopy) -> str:
+def _get_remedy(store_id: str, copy: ClusterCopy) -> str:
     """Return the remedy for a replica. Nodes of earlier releases do not report one."""
     return copy.remedy or (replacement_advice(store_id, copy.node) if copy.equal is False else "")
 

@@ -49,11 +49,11 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
             mode = "" if write else ", read-only (--write allows changes),"
             show.print_result(f"the console of {db}{mode} is at {link}", Serving(url=link))
 
-        serve_console(db, port, on_ready, title=title_of(target), read_only=not write)
+        serve_console(db, port, on_ready, title=make_title(target), read_only=not write)
     return exits.OK
 
 
-def title_of(directory: str | None) -> str:
+def make_title(directory: str | None) -> str:
     """Return the console's title for a directory. None means the directory in the environment."""
     return Path(resolve_target(directory) or "").resolve().name
 

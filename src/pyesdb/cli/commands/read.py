@@ -10,7 +10,7 @@ from pyesdb.cli.failures import warn_of_near_misses
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.selection import (
     build_selector,
-    filter_values,
+    read_filter_options,
     selection_options,
 )
 from pyesdb.cli.options.settings import common_options, current, database
@@ -70,7 +70,7 @@ def read(
     """
     selector = build_selector()
     stream_options: Options = {"--from": first, "--to": last}
-    all_options: Options = {**filter_values(), "--after": after, "--before": before}
+    all_options: Options = {**read_filter_options(), "--after": after, "--before": before}
     all_options["--no-hidden"] = no_hidden or None
     _check(name, everything, stream_options, all_options)
     common: Options = {"limit": limit, "backwards": backwards, "as_of": as_of}

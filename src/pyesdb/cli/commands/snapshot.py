@@ -6,7 +6,7 @@ import click
 
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import json_fields, json_text
+from pyesdb.cli.options.values import json_text, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Snapshot, SnapshotDeleted
 
@@ -31,12 +31,12 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
     DATA is JSON; - reads it from stdin. SOURCE names the program that computed it.
     """
     data = json_text(sys.stdin.buffer.read() if payload == "-" else payload, "DATA")
-    metadata_fields = json_fields(metadata, "--metadata")
+    metadata_fields = split_object(metadata, "--metadata")
     with database() as db:
         store = db.store(current().store)
         stored = store.record_snapshot(source, stream, version, data, metadata_fields)
     text = f"{source} of {stream} at version {version}"
-    show.print_result(text, show.snapshot_document(stored))
+    show.print_result(text, show.to_snapshot_document(stored))
 
 
 @snapshot.command("show", cls=show.JsonCommand, prints=Snapshot)
@@ -53,7 +53,7 @@ def show_one(source: str, stream: str, version: int | None) -> None:
     """Print the snapshot of a SOURCE and STREAM."""
     with database(read_only=True) as db:
         stored = db.store(current().store).read_snapshot(source, stream, version)
-    document = show.snapshot_document(stored)
+    document = show.to_snapshot_document(stored)
     if current().json:
         show.line(document)
     else:
@@ -70,7 +70,7 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
         snapshots = db.store(current().store).list_snapshots(source, stream)
     if current().json:
         for stored in snapshots:
-            show.line(show.snapshot_document(stored))
+            show.line(show.to_snapshot_document(stored))
         return
     show.print_table(
         ("source", "stream", "version", "created", "bytes"),

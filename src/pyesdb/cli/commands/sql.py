@@ -13,7 +13,7 @@ from pyesdb.cli.options.values import to_utf8
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import SqlRows
 from pyesdb.model.limits import SQL_TEXT_BYTES_MAX
-from pyesdb.model.sql import VIEWS, csv_lines, json_rows
+from pyesdb.model.sql import VIEWS, to_csv_lines, to_json_rows
 
 _COLUMNS = "\n\n".join(f"{view}: {', '.join(columns)}" for view, columns in VIEWS.items())
 _STDIN_BYTES = 2 * SQL_TEXT_BYTES_MAX + 4
@@ -47,7 +47,7 @@ def sql(statement: str, pairs: tuple[str, ...], as_csv: bool) -> None:
     with database(read_only=True) as db:
         result = db.store(settings.store).sql(statement, parameters or ())
     if settings.json:
-        show.line(SqlRows.of(result, rows=json_rows(result)))
+        show.line(SqlRows.of(result, rows=to_json_rows(result)))
         return
     if as_csv:
         _print_csv(result)
@@ -80,5 +80,5 @@ def _format_cell(value: object) -> object:
 
 def _print_csv(result: pyesdb.SqlResult) -> None:
     """Print CSV. A file or a pipe gets the text unchanged, and a terminal gets it escaped."""
-    for line in csv_lines(result.columns, result.rows):
+    for line in to_csv_lines(result.columns, result.rows):
         click.echo(text.printable(line) if sys.stdout.isatty() else line.encode())

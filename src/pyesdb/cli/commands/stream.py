@@ -8,13 +8,13 @@ import pyesdb
 from pyesdb.cli.commands.append import EXPECTED, Expected
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import json_fields, json_value
+from pyesdb.cli.options.values import parse_json, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import RecoveredStream, StreamInfo
 from pyesdb.config import text
 from pyesdb.model.results import stored_metadata
-from pyesdb.model.wording import describe_recovery, recovery_losses
+from pyesdb.model.wording import describe_losses, describe_recovery
 
 _stream_argument = click.argument("name", metavar="STREAM", shell_complete=complete_stream_names)
 
@@ -96,7 +96,7 @@ def recover(name: str) -> None:
     """
     with database() as db:
         result = db.store(current().store).recover_stream(name)
-    lines = [describe_recovery(result), *recovery_losses(result)]
+    lines = [describe_recovery(result), *describe_losses(result)]
     show.print_result(" ".join(lines), RecoveredStream.of(result))
 
 
@@ -123,9 +123,9 @@ def metadata(
             None if max_age == "none" else text.parse_duration(max_age, "--max-age")
         )
     if max_count is not None:
-        changes["max_count"] = None if max_count == "none" else json_value(max_count, "--max-count")
+        changes["max_count"] = None if max_count == "none" else parse_json(max_count, "--max-count")
     if custom is not None:
-        changes["custom"] = None if custom == "none" else json_fields(custom, "--custom")
+        changes["custom"] = None if custom == "none" else split_object(custom, "--custom")
     if not changes:
         raise click.UsageError("Specify --max-age, --max-count or --custom.")
     with database() as db:

@@ -14,7 +14,7 @@ from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import DURATION, Start, json_fields
+from pyesdb.cli.options.values import DURATION, Start, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Parked, Subscription, SubscriptionRemoved, Unparked
@@ -86,7 +86,7 @@ def _subscription_options(*, preset: bool) -> Callable[[F], F]:
 def _specified_settings(settings: dict[str, Any]) -> Any:
     changes = {name: value for name, value in settings.items() if value is not None}
     if (custom := changes.get("custom")) is not None:
-        changes["custom"] = None if custom == "none" else json_fields(custom, "--custom")
+        changes["custom"] = None if custom == "none" else split_object(custom, "--custom")
     return changes
 
 

@@ -134,7 +134,7 @@ def work(
     worker.name = worker.name or name
     target = settings.url or settings.data
     is_task = rebuild is not None or remove_consumer is not None
-    click.get_current_context().with_resource(_logging(form, log_level, is_task=is_task))
+    click.get_current_context().with_resource(_log_to_stderr(form, log_level, is_task=is_task))
     if status:
         return _print_status(worker, target)
     if rebuild is not None:
@@ -143,7 +143,7 @@ def work(
         _remove_consumer(worker, target, remove_consumer, discard_pending=discard_pending, yes=yes)
     else:
         preload("projections", "worker")
-        probes = nullcontext() if listen is None else _serving_probes(worker, listen)
+        probes = nullcontext() if listen is None else _serve_probes(worker, listen)
         with probes, stop_on_signal(signal.SIGINT, worker.stop):
             run_in_loop(worker.run(target))
     return exits.OK
@@ -170,7 +170,7 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
         count = total
         bar.at(done, total)
 
-    with _reporting_outages(), progress("checking") as bar:
+    with _report_outages(), progress("checking") as bar:
         calls = (worker.behind(name, target, on_progress=on_progress) for name in worker.plans)
         entries = [entry for call in calls for entry in run_in_loop(call)]
         frozen = run_in_loop(worker.frozen_stores(target))
@@ -234,8 +234,8 @@ def _rebuild(
         "Correct that, then rebuild them with --store ID, or with --outdated for a new version."
     )
     with (
-        _reporting_stores(advice),
-        _reporting_outages(),
+        _report_failed_stores(advice),
+        _report_outages(),
         progress(f"rebuilding {name}") as bar,
     ):
         call = worker.rebuild(
@@ -276,7 +276,7 @@ def _remove_consumer(
         yes=yes,
     )
     advice = "Correct that, then repeat the command."
-    with _reporting_stores(advice), progress(f"removing {name}") as bar:
+    with _report_failed_stores(advice), progress(f"removing {name}") as bar:
         call = worker.remove_consumer(
             name, target, on_progress=bar.at, discard_pending=discard_pending
         )
@@ -285,12 +285,12 @@ def _remove_consumer(
 
 
 @contextmanager
-def _logging(form: "Form | None", level: str | None, *, is_task: bool) -> Generator[None]:
+def _log_to_stderr(form: "Form | None", level: str | None, *, is_task: bool) -> Generator[None]:
     """Log to stderr, unless the application has configured logging and no option overrides that.
 
     A task prints its warnings once in any case, because an operator is waiting for it.
     """
-    from pyesdb.runtime.telemetry.log_output import logging_at, logging_to_stderr
+    from pyesdb.runtime.telemetry.log_output import log_to_stderr, use_log_level
 
     logger = logging.getLogger("pyesdb")
     # dictConfig disables the loggers that exist, and this command has created its own by then.
@@ -302,15 +302,15 @@ def _logging(form: "Form | None", level: str | None, *, is_task: bool) -> Genera
     with ExitStack() as stack:
         stack.callback(setattr, logger, "propagate", logger.propagate)
         if level or ((form or not is_configured) and not logger.level):
-            stack.enter_context(logging_at(level or "info"))
+            stack.enter_context(use_log_level(level or "info"))
         if not is_configured:
-            stack.enter_context(logging_to_stderr(form or "text", ""))
+            stack.enter_context(log_to_stderr(form or "text", ""))
         elif form or (is_task and level):
             logger.propagate = False
             for handler in own:
                 logger.removeHandler(handler)
                 stack.callback(logger.addHandler, handler)
-            stack.enter_context(logging_to_stderr(form or "text", "pyesdb"))
+            stack.enter_context(log_to_stderr(form or "text", "pyesdb"))
         elif is_task:
             logger.propagate = False
             stack.enter_context(failures.print_log_warnings())
@@ -322,7 +322,7 @@ def _count_stores(count: int) -> str:
 
 
 @contextmanager
-def _reporting_stores(advice: str) -> Generator[None]:
+def _report_failed_stores(advice: str) -> Generator[None]:
     """Print each failed store's error, and exit with the code of the first."""
     from pyesdb.worker import SomeStoresFailed
 
@@ -346,7 +346,7 @@ def _reporting_stores(advice: str) -> Generator[None]:
 
 
 @contextmanager
-def _reporting_outages() -> Generator[None]:
+def _report_outages() -> Generator[None]:
     """Report an unavailable PostgreSQL in one line, because a traceback suggests a bug."""
     try:
         yield
@@ -362,7 +362,7 @@ def _reporting_outages() -> Generator[None]:
 
 
 @contextmanager
-def _serving_probes(worker: "Worker | AsyncWorker", address: str) -> Generator[None]:
+def _serve_probes(worker: "Worker | AsyncWorker", address: str) -> Generator[None]:
     from pyesdb.worker.probes import serving
 
     parts = re.fullmatch(r"(?:([\w.-]+|\[[\w:.%]+\]):)?(\d{1,5})", address, re.ASCII)

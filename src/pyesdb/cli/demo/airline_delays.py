@@ -126,7 +126,7 @@ def delays_per_airline(run: DemoRun) -> Step:
         "Delays per airline, a read model in SQLite",
         f"{arrivals:,} arrivals in {len(delays)} rows{during_load}; caught up in {seconds:.2f} s",
         '@projection.on("FlightArrived") ... projection.run(store, "delays.db")',
-        _most_delayed(run, delays),
+        _list_most_delayed(run, delays),
         {
             "arrivals": arrivals,
             "rows": len(delays),
@@ -137,7 +137,7 @@ def delays_per_airline(run: DemoRun) -> Step:
     )
 
 
-def _most_delayed(run: DemoRun, delays: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
+def _list_most_delayed(run: DemoRun, delays: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
     """The airlines with the highest mean delay."""
     means: list[tuple[float, str, int]] = []
     for carrier in run.airline_codes:

@@ -92,7 +92,7 @@ def read(path: Path) -> dict[str, list[Flight]]:
     return flights
 
 
-def day_number(minute: int) -> int:
+def to_day_number(minute: int) -> int:
     """Convert minutes since 1970 (UTC) to the demo's day number."""
     return (minute - DAY_STARTS) // 1440
 
@@ -146,7 +146,7 @@ def _parse_flight(row: dict[str, str], hours: dict[str, int]) -> Flight:
     departed = None if row["dep_time"] in MISSING else scheduled + int(row["dep_delay"])
     arrived = None
     if departed is not None and air_time is not None:
-        taxi = (_clock(row["arr_time"]) - _clock(row["dep_time"]) - air_time) % 60
+        taxi = (_parse_hhmm(row["arr_time"]) - _parse_hhmm(row["dep_time"]) - air_time) % 60
         arrived = departed + air_time + taxi
     return Flight(
         stream=UNASSIGNED if row["tailnum"] in MISSING else f"aircraft-{row['tailnum']}",
@@ -163,7 +163,7 @@ def _parse_flight(row: dict[str, str], hours: dict[str, int]) -> Flight:
     )
 
 
-def _clock(hhmm: str) -> int:
+def _parse_hhmm(hhmm: str) -> int:
     return int(hhmm) // 100 * 60 + int(hhmm) % 100
 
 

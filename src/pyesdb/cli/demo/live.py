@@ -16,12 +16,12 @@ from pyesdb.cli.commands.console import serve_console
 from pyesdb.cli.demo import flights, source
 from pyesdb.cli.demo.replay import Replay
 from pyesdb.cli.demo.report import Reporter
-from pyesdb.cli.demo.routes import counting_routes
+from pyesdb.cli.demo.routes import run_route_projection
 from pyesdb.cli.demo.shared import claim_directory, demo_directory
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
-from pyesdb.runtime.concurrency.background import in_background, run_periodic
+from pyesdb.runtime.concurrency.background import run_in_background, run_periodic
 
 TICK_S, TICK_MINUTES = 0.5, 3
 """An hour of flights takes ten seconds."""
@@ -75,7 +75,7 @@ class ReportConsumers:
                         store = self._db.store(store_id)
                         store.save_subscription(report.name, selector, exist_ok=True)
                     work = partial(self._run, store_id, report)
-                    stack.enter_context(in_background(work, "demo-consumer", self._stop, 30.0))
+                    stack.enter_context(run_in_background(work, "demo-consumer", self._stop, 30.0))
             yield
 
     def _run(self, store_id: str, report: Report) -> None:
@@ -147,7 +147,7 @@ def run(path: Path | None, *, year: bool, keep: bool, port: int) -> int:
         with (
             consumers.running(store_ids),
             demo_directory(None, keep=False) as read_models,
-            counting_routes(db, read_models / "routes.db"),
+            run_route_projection(db, read_models / "routes.db"),
             run_periodic(
                 partial(replay.advance, TICK_MINUTES), "demo-flights", TICK_S, level=WARNING
             ),

@@ -40,7 +40,7 @@ def iter_batches(planned: list[flights.Flight], after: int, days: int = 1) -> It
     batch: dict[str, list[pyesdb.NewEvent]] = {}
     period, size, last = 0, 0, after
     for occurrence in flights.sorted_occurrences(planned)[after:]:
-        now = flights.day_number(occurrence.minute) // days
+        now = flights.to_day_number(occurrence.minute) // days
         if batch and (now != period or size >= EVENTS_MAX):
             yield FlightBatch(batch, size, last)
             batch, size = {}, 0
@@ -51,7 +51,7 @@ def iter_batches(planned: list[flights.Flight], after: int, days: int = 1) -> It
         yield FlightBatch(batch, size, last)
 
 
-def airlines_for(planned: dict[str, list[flights.Flight]], part: int, parts: int) -> list[str]:
+def assign_airlines(planned: dict[str, list[flights.Flight]], part: int, parts: int) -> list[str]:
     """Return one loader's airlines. Each loader gets a similar number of flights."""
     return sorted(planned, key=lambda code: (-len(planned[code]), code))[part::parts]
 
@@ -86,7 +86,7 @@ def main() -> None:
     options = parser.parse_args()
     source = from_file(options.source)
     planned = flights.read(source.path)
-    codes = airlines_for(planned, options.part, options.parts)
+    codes = assign_airlines(planned, options.part, options.parts)
     with pyesdb.open(options.data, create=False) as db:
         work = _pending_batches(db, source.name, planned, codes, options.days)
         _run(work, source.name, hold_last=options.hold_last)

@@ -32,7 +32,7 @@ def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int
 
     Returns how many were killed. A loader without work ends by itself.
     """
-    with _running_loaders(data, source, "--hold-last") as processes:
+    with _run_loaders(data, source, "--hold-last") as processes:
         for stored, idle in _iter_progress(processes):
             report(stored)
             if stored >= half or idle == len(processes):
@@ -48,7 +48,7 @@ def load_until_killed(data: Path, source: Path, half: int, report: Callable[[int
 def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *flags: str) -> int:
     """Run the loaders on a directory or server until done. Return how many events they stored."""
     stored = 0
-    with _running_loaders(data, source, *flags) as processes:
+    with _run_loaders(data, source, *flags) as processes:
         for stored, _ in _iter_progress(processes):
             report(stored)
         codes = [process.wait() for process in processes]
@@ -58,7 +58,7 @@ def to_the_end(data: Path | str, source: Path, report: Callable[[int], None], *f
 
 
 @contextmanager
-def _running_loaders(data: Path | str, source: Path, *flags: str) -> Generator[list[Process]]:
+def _run_loaders(data: Path | str, source: Path, *flags: str) -> Generator[list[Process]]:
     with ExitStack() as stack:
         processes: list[Process] = []
         for part in range(PARTS):

@@ -29,7 +29,7 @@ class Replay:
             Airline(db, carrier, planned[carrier], ordered[carrier], period, source)
             for carrier in planned
         ]
-        resumed = max(airline.minute_of(airline.done - 1) for airline in self._airlines)
+        resumed = max(airline.to_minute(airline.done - 1) for airline in self._airlines)
         self._minute = max(resumed, first + min(FIRST_MINUTES, length // 2))
 
     def catch_up(self) -> None:
@@ -39,7 +39,7 @@ class Replay:
 
     def advance(self, minutes: int) -> None:
         """Append the events of the next minutes. Time in which nothing happens is skipped."""
-        next_minute = min(airline.minute_of(airline.done) for airline in self._airlines)
+        next_minute = min(airline.to_minute(airline.done) for airline in self._airlines)
         self._minute = max(self._minute + minutes, next_minute)
         self.catch_up()
 
@@ -63,16 +63,16 @@ class Airline:
         self._latest: dict[int, pyesdb.RecordedEvent] = {}
         """The last event of each flight that has not ended, by the flight's row."""
 
-    def minute_of(self, number: int) -> int:
+    def to_minute(self, number: int) -> int:
         """Return when an event of the replay happens."""
         rounds, index = divmod(number, len(self._ordered))
         return self._ordered[index].minute + rounds * self._period
 
     def fly_until(self, minute: int) -> None:
         """Append the events up to a minute. An append never holds an event and its cause."""
-        while self.minute_of(self.done) <= minute:
+        while self.to_minute(self.done) <= minute:
             batch: dict[int, tuple[str, pyesdb.NewEvent]] = {}
-            while self.minute_of(self.done) <= minute and len(batch) < BATCH_MAX:
+            while self.to_minute(self.done) <= minute and len(batch) < BATCH_MAX:
                 occurrence = self._ordered[self.done % len(self._ordered)]
                 if occurrence.row in batch:
                     break
@@ -83,7 +83,7 @@ class Airline:
                 self._append(batch)
 
     def _build_event(self, occurrence: Occurrence) -> pyesdb.NewEvent:
-        flight, shift = self._planned[occurrence.row], self.minute_of(self.done) - occurrence.minute
+        flight, shift = self._planned[occurrence.row], self.to_minute(self.done) - occurrence.minute
         event = flights.to_event(
             flight._replace(scheduled=flight.scheduled + shift),
             occurrence._replace(minute=occurrence.minute + shift),

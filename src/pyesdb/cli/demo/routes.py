@@ -9,7 +9,7 @@ from pathlib import Path
 import pyesdb
 from pyesdb.cli.demo import flights, source
 from pyesdb.projections import Projection
-from pyesdb.runtime.concurrency.background import in_background
+from pyesdb.runtime.concurrency.background import run_in_background
 from pyesdb.worker import Worker
 
 routes = Projection("routes")
@@ -36,11 +36,11 @@ def count_departure(tx: sqlite3.Connection, event: pyesdb.RecordedEvent) -> None
 
 
 @contextmanager
-def counting_routes(db: pyesdb.Database, path: Path) -> Generator[None]:
+def run_route_projection(db: pyesdb.Database, path: Path) -> Generator[None]:
     """Run the projection into the SQLite file `path` for the duration of a block."""
     worker = Worker(db, prefix=source.store_id(""), concurrency=1, name="flight-reports")
     worker.projection(routes, into=path)
-    with in_background(worker.run, "demo-worker", threading.Event(), 30.0):
+    with run_in_background(worker.run, "demo-worker", threading.Event(), 30.0):
         try:
             yield
         finally:

@@ -38,10 +38,10 @@ def from_file(path: Path) -> Source:
 
 def choose_source(path: Path | None, *, year: bool) -> Source:
     """The file that the user names, else the year or the month."""
-    return from_file(path) if path else whole_year() if year else january()
+    return from_file(path) if path else find_full_year() if year else january()
 
 
-def whole_year() -> Source:
+def find_full_year() -> Source:
     """The whole year from the installed package, found by path: importing it needs pandas."""
     try:
         files = metadata.files(PACKAGE) or []

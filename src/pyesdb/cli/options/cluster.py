@@ -81,7 +81,7 @@ _OPTIONS = (
 
 
 def cluster_options(command: F) -> F:
-    """Add --cluster and the options that go with it, for `cluster_from_options`."""
+    """Add --cluster and the options that go with it, for `read_cluster_options`."""
     for option in reversed(_OPTIONS):
         command = option(command)
     return command
@@ -96,7 +96,7 @@ def refuse_nodes_on_windows() -> None:
         )
 
 
-def cluster_from_options(tls_cert: str | None, tls_key: str | None) -> "Cluster | None":
+def read_cluster_options(tls_cert: str | None, tls_key: str | None) -> "Cluster | None":
     """The cluster that this node joins; None without --cluster. Raises RequestError, UsageError.
 
     With a certificate, the nodes use TLS between each other.

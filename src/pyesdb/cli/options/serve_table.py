@@ -11,7 +11,7 @@ from pyesdb.cli.options.settings import current, flag
 from pyesdb.config.load import load
 
 
-def with_serve_table(command: Callable[..., int]) -> Callable[..., int]:
+def apply_serve_table(command: Callable[..., int]) -> Callable[..., int]:
     """Use the table's value for each option that neither the command line nor a variable sets.
 
     This is not click's `default_map`, because the file is known only after all options are parsed.

@@ -216,7 +216,7 @@ _METAVAR: dict[text.Kind, str] = {
 
 
 def setting_options(command: F) -> F:
-    """Add --set and an option per store setting. `settings_from_options` returns their values."""
+    """Add --set and an option per store setting. `read_setting_options` returns their values."""
     command = click.option(
         "--set",
         "pairs",
@@ -231,7 +231,7 @@ def setting_options(command: F) -> F:
     return command
 
 
-def settings_from_options(*, clearing: bool = False) -> dict[str, Any]:
+def read_setting_options(*, clearing: bool = False) -> dict[str, Any]:
     """Return the settings on this command line, as keyword arguments for `create_store` etc.
 
     `clearing`: include settings that are None, which resets them to their inherited values. A new

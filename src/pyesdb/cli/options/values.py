@@ -146,7 +146,7 @@ def to_utf8(word: str | bytes) -> bytes:
     return data.removeprefix(codecs.BOM_UTF8)
 
 
-def json_value(word: str | bytes, what: str) -> Any:
+def parse_json(word: str | bytes, what: str) -> Any:
     """Decode a JSON text. `what` names the argument in the usage error."""
     data = to_utf8(word)
     try:
@@ -163,21 +163,21 @@ def _reject_constant(word: str) -> None:
 
 def json_text(word: str | bytes, what: str) -> msgspec.Raw:
     """Validate JSON and return it verbatim, so that numbers lose no precision."""
-    json_value(word, what)
+    parse_json(word, what)
     return msgspec.json.decode(to_utf8(word), type=msgspec.Raw)
 
 
-def json_object(word: str | bytes, what: str) -> dict[str, Any]:
+def parse_object(word: str | bytes, what: str) -> dict[str, Any]:
     """Decode a JSON object."""
-    value = json_value(word, what)
+    value = parse_json(word, what)
     if not isinstance(value, dict):
         raise click.UsageError(f'{what} must be a JSON object, like {{"key": 1}}')
     return cast("dict[str, Any]", value)
 
 
-def json_fields(word: str | bytes, what: str) -> dict[str, msgspec.Raw]:
+def split_object(word: str | bytes, what: str) -> dict[str, msgspec.Raw]:
     """Split a JSON object into its verbatim field values. Returns an empty dict for `null`."""
     if to_utf8(word).strip() == b"null":
         return {}
-    json_object(word, what)
+    parse_object(word, what)
     return msgspec.json.decode(to_utf8(word), type=dict[str, msgspec.Raw])

@@ -53,10 +53,10 @@ def to_json(document: object) -> str:
             if stored:
                 parts += [f'"{name}": {text.to_one_line(bytes(value))}' for name, value in pairs]
             else:
-                parts.append(_dumps(dict(pairs))[1:-1])
+                parts.append(_to_json(dict(pairs))[1:-1])
         json_text = f"{{{', '.join(parts)}}}"
     else:
-        json_text = _dumps(document)
+        json_text = _to_json(document)
     if (sys.stdout.encoding or "").lower() not in ("utf-8", "utf8"):
         json_text = _NOT_ASCII.sub(lambda match: json.dumps(match[0])[1:-1], json_text)
     return text.printable(json_text)  # \u009b means the same in JSON, and a terminal ignores it
@@ -66,7 +66,7 @@ def _is_raw_json(field: tuple[str, object]) -> bool:
     return isinstance(field[1], msgspec.Raw)
 
 
-def _dumps(value: object) -> str:
+def _to_json(value: object) -> str:
     return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_json_default)
 
 
@@ -163,14 +163,14 @@ def _print_stacked(console: "Console", headers: Sequence[str], rows: list[list[s
         console.print(_apply_style(first), soft_wrap=True)
         for header, word in zip(headers[1:], others, strict=True):
             parts = "  ", (f"{header:<{width}}", "bold"), "  ", (word, text.cell_colour(word))
-            console.print(_literal_text(*parts), soft_wrap=True)
+            console.print(_to_rich_text(*parts), soft_wrap=True)
 
 
 def _apply_style(word: str) -> "Text":
-    return _literal_text((word, text.cell_colour(word)))
+    return _to_rich_text((word, text.cell_colour(word)))
 
 
-def _literal_text(*parts: str | tuple[str, str]) -> "Text":
+def _to_rich_text(*parts: str | tuple[str, str]) -> "Text":
     """Join optionally styled strings into a `Text`, in which rich parses no markup or emoji."""
     from rich.text import Text
 
@@ -208,7 +208,7 @@ def print_event(recorded: pyesdb.RecordedEvent) -> None:
     line(document)
 
 
-def snapshot_document(stored: pyesdb.Snapshot) -> Snapshot:
+def to_snapshot_document(stored: pyesdb.Snapshot) -> Snapshot:
     """Return the document of a snapshot: `data` when it is JSON, else `data_base64`."""
     metadata = format_metadata(stored_metadata(stored))
     if _is_valid_json(stored):
@@ -244,7 +244,7 @@ def print_event_line(recorded: pyesdb.RecordedEvent, console: "Console | None") 
         click.echo(f"{place}  {kind}  {data}{tags}")
         return
     parts = (place, "dim"), "  ", (kind, "bold cyan"), "  ", data, (tags, "magenta")
-    console.print(_literal_text(*parts), soft_wrap=True)
+    console.print(_to_rich_text(*parts), soft_wrap=True)
 
 
 def _print_columns(headers: Sequence[str], rows: list[list[str]], right: Sequence[bool]) -> None:

@@ -31,7 +31,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.node.replicas import stuck
 from pyesdb.engine.node.scavenging import clean_replica, clean_replicas
 from pyesdb.engine.node.trash import clean_catalog_replica
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.calls.administration import DescribeServer, EraseTraces
@@ -92,7 +92,7 @@ class Erasure:
     def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
         """See `node.cluster.replication.Erasure`."""
         records, incarnation = self._periods.records, runtime.incarnation
-        if is_scheduled and records.traced_streams(incarnation):
+        if is_scheduled and records.streams_with_data(incarnation):
             period = records.of(incarnation).current
             if period is not None and not is_shared(period.stream):
                 log_of(runtime).end_period()
@@ -100,7 +100,7 @@ class Erasure:
 
         def finish() -> None:
             last = self._periods.end(runtime, time.monotonic() + WAIT_S)
-            self._drain_streams(records.traced_streams(incarnation, last))
+            self._drain_streams(records.streams_with_data(incarnation, last))
             self._erase_everywhere(EraseTraces(runtime.store_id, incarnation, last))
 
         return self._try_finish(runtime.store_id, finish)
@@ -113,7 +113,7 @@ class Erasure:
             self._node.system.catch_up(WAIT_S)  # the purge may have come through another node
             purged = self._delete_purged(store_id)
             self._drain_streams(
-                set[str]().union(*map(self._periods.records.traced_streams, purged))
+                set[str]().union(*map(self._periods.records.streams_with_data, purged))
             )
             if any(purged.values()):
                 _wait(self._catalog.drop_erased_texts, "The catalog's log has its description")
@@ -215,11 +215,11 @@ class Erasure:
         return ""
 
     def _delete_purged(self, store_id: str) -> dict[int, bool]:
-        """Delete the files of the purged stores with this id; see `Catalog.erased_under`."""
+        """Delete the files of the purged stores with this id; see `Catalog.find_erased`."""
         node = self._node
         reconcile.reconcile(node, store_id, time.monotonic() + WAIT_S)
         reconcile.sweep_trash(node)
-        return node.catalog.erased_under(store_id)
+        return node.catalog.find_erased(store_id)
 
     def _wait_for_logs(self, last: dict[int, int]) -> None:
         """Wait until the log server has deleted each store's entries up to `last[incarnation]`."""
@@ -229,7 +229,7 @@ class Erasure:
             for incarnation, entry in last.items()
             for period in self._periods.records.of(incarnation).periods
             if period.after < entry
-        }.union(*map(self._periods.records.traced_streams, last, last.values()))
+        }.union(*map(self._periods.records.streams_with_data, last, last.values()))
 
         def delete_unrecorded() -> bool:
             """Delete the unrecorded streams that a recovery left, which may contain any store."""
@@ -266,7 +266,7 @@ class Erasure:
     def _wait_for_drafts(self) -> None:
         """Wait until all current staging folders are gone, since any of them may hold the data."""
         staging.delete_orphans(self._node)
-        with typed_errors(self._node.layout.drafts):
+        with map_errors(self._node.layout.drafts):
             folders = [path for path in self._node.layout.drafts.iterdir() if path.is_dir()]
         _wait(lambda: not any(map(os.path.exists, folders)), "A backup or a copy is in progress")
 
@@ -299,7 +299,7 @@ class Erasure:
         A replica that was set aside may have events that no other node has, so an operator decides.
         """
         reconcile.sweep_trash(self._node)
-        with typed_errors(self._node.layout.trash):
+        with map_errors(self._node.layout.trash):
             folders = list(self._node.layout.trash.iterdir())
         prefixes = tuple(f"{name}." for name in names.values())
         for folder in folders:

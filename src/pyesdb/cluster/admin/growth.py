@@ -51,7 +51,7 @@ class Growth:
         self.obstacle = ""
         """Why the cluster cannot grow yet, although the joining nodes run; or ""."""
 
-    def note_request(self, sender: str) -> None:
+    def record_request(self, sender: str) -> None:
         """Record that a node has asked for the list, which proves its secret and its network."""
         members = self._membership.saved.members
         if members and members.find(sender):
@@ -68,7 +68,7 @@ class Growth:
         joining = members.names("joining") if members else frozenset[str]()
         is_due = joining and joining <= self.running_nodes() and not self._server.cluster.others
         if members and is_due and self._is_ready(members):
-            grown = changes.with_active(members, joining, "joining")
+            grown = changes.mark_active(members, joining, "joining")
             generation = self._server.data.generation + 1
             self._server.begin_generation(generation, lambda: self._commit(grown, generation))
         if self._membership.saved.new_generation:
@@ -76,7 +76,7 @@ class Growth:
             if self._recovery.plan().all_anew:  # only an operator may give up the new logs
                 raise Unavailable("The new log servers have no majority at the moment.")
             self._recovery.recover()
-            with self._membership.locked_view() as view:
+            with self._membership.lock_view() as view:
                 view.saved = replace(view.saved, new_generation=0)
             logger.info("The cluster has grown to %d nodes.", len(self._server.cluster.members))
 

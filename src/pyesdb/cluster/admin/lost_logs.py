@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from pyesdb.api.sync.database import Database
 from pyesdb.cluster.logs.catalog_log import DATABASE
 from pyesdb.cluster.logs.comparison import choose_history
-from pyesdb.cluster.logs.presence import others_with_stores
+from pyesdb.cluster.logs.presence import find_store_holders
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
@@ -124,14 +124,14 @@ class LostLogRecovery:
     def handlers(self) -> tuple[Handler[Any], ...]:
         """Return the handlers for recovery requests from operators and other nodes."""
         return (
-            Handler(DescribeLogs, lambda _, request: self.generation_for(request.database)),
+            Handler(DescribeLogs, lambda _, request: self.get_generation(request.database)),
             Handler(ListLogServers, lambda _, __: self._server.group.remote_servers()),
             Handler(PlanRecovery, lambda _, __: self.plan()),
             Handler(RecoverLogs, lambda _, __: self.recover()),
             Handler(SetCopyAside, lambda _, request: self._set_replica_aside(request)),
         )
 
-    def generation_for(self, database: str) -> int:
+    def get_generation(self, database: str) -> int:
         """Return this node's log generation, or 0 if `database` names another database."""
         own = node_of(self._database).database
         return self._server.data.generation if database in ("", own) else 0
@@ -176,7 +176,7 @@ class LostLogRecovery:
             logs = [log for log in plan.logs if log.node]
             if self._has_periods:
                 return self._recover_periods(logs, lost, plan)
-            for log in sorted(logs, key=_catalog_last):
+            for log in sorted(logs, key=_sort_catalog_last):
                 self._create_log(log)
             return plan
 
@@ -360,7 +360,7 @@ class LostLogRecovery:
     def _sync_replicas(self) -> dict[str, list[CopyState]]:
         """Return each node's store replicas, after the node has synced them to disk."""
         request = ListCopies(durable=True, marks=True, removed=True)
-        nodes_with_stores = others_with_stores(self._connection, self._cluster, _ANSWER_S)
+        nodes_with_stores = find_store_holders(self._connection, self._cluster, _ANSWER_S)
         self._peers.stop_skipping()
         answers = ask_each(
             [member for member in self._cluster.others if member.name in nodes_with_stores],
@@ -424,6 +424,6 @@ def is_replaced(lost: LogRecord, now: LogRecord, entry: int) -> bool:
     return now.version > lost.version and now.first >= entry and not has_lost_period
 
 
-def _catalog_last(log: NewLog) -> tuple[bool, str]:
+def _sort_catalog_last(log: NewLog) -> tuple[bool, str]:
     """Sort the catalog last: once its log exists, new nodes expect all other logs to exist."""
     return log.store_id == SYSTEM, log.store_id

@@ -20,7 +20,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.logs.comparison import choose_history, ended_record
+from pyesdb.cluster.logs.comparison import build_sleep_record, choose_history
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Others
@@ -57,7 +57,7 @@ def without_stream(
     """
     index = max(index for index, period in enumerate(record.periods) if period.stream == key)
     if record.periods[index] == record.current:
-        return ended_record(record, copies)
+        return build_sleep_record(record, copies)
     rest, best = replace(record, periods=record.periods[index + 1 :]), choose_history("", 0, copies)
     return rest if best.node and best.entry >= rest.first else None
 

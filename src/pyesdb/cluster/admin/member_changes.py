@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.admin.drain import check_enough_nodes
 from pyesdb.cluster.admin.growth import Growth
-from pyesdb.cluster.admin.member_status import Observations, with_members
+from pyesdb.cluster.admin.member_status import Observations, add_member_status
 from pyesdb.cluster.admin.status import ClusterAdmin
 from pyesdb.cluster.logs.confirmation import is_majority
 from pyesdb.cluster.members import Member, check_node_name, parse_nodes
@@ -91,7 +91,7 @@ class MemberAdmin:
 
     def _answer(self, request: DescribeMembers) -> MemberList:
         self._membership.on_request(request.members)
-        self._growth.note_request(request.node)
+        self._growth.record_request(request.node)
         return self.describe()
 
     def describe(self) -> MemberList:
@@ -111,8 +111,8 @@ class MemberAdmin:
             self._growth.obstacle,
             to_datetime(now_us()),
         )
-        with self._membership.locked_view() as view:
-            return with_members(state, view, seen)
+        with self._membership.lock_view() as view:
+            return add_member_status(state, view, seen)
 
     def add(self, nodes: Sequence[Member]) -> MemberList:
         """Record nodes as joining. Raises RequestError, ConflictError and Unavailable."""
@@ -132,7 +132,7 @@ class MemberAdmin:
             while self.describe().names("active", "joining").intersection(names):
                 drains = self._node.catalog.nodes()
                 self._check_removal(names)
-                self._change(lambda members: changes.with_leaving(members, names), drains)
+                self._change(lambda members: changes.mark_leaving(members, names), drains)
         for name in unlisted:  # the server of a drained node is removed
             set_drained(self._node, name, drained=True)
         return self.describe()
@@ -147,7 +147,7 @@ class MemberAdmin:
                 f"Node {name} is not a member, but it is running. Nothing was changed. Stop the "
                 "node and its nats-server, and try again."
             )
-        with self._membership.locked_view() as view:
+        with self._membership.lock_view() as view:
             has_run = name in view.seen
         group = self._server.group
         nodes = group.nodes()  # "" stands for servers that were down since this one started
@@ -157,7 +157,7 @@ class MemberAdmin:
 
     def _check_removal(self, names: Collection[str]) -> None:
         members = self.describe()
-        changes.with_leaving(members, names)
+        changes.mark_leaving(members, names)
         connected = {self._cluster.node, *self._connected_nodes()}
         if connected & members.names("joining").intersection(names):
             self._check_group(members.names().difference(names))
@@ -221,7 +221,7 @@ class MemberAdmin:
         if recorded is None or recorded.number < members.number:  # new logs began at an older list
             self._change(lambda members: members)
         self._bind()
-        with self._membership.locked_view() as view:
+        with self._membership.lock_view() as view:
             own, may_become_active, request = (
                 view.own,
                 view.may_become_active(),
@@ -233,14 +233,14 @@ class MemberAdmin:
             if view.is_removed:
                 return
         if may_become_active:
-            self._change(lambda members: changes.with_active(members, [own.name], "joining"))
+            self._change(lambda members: changes.mark_active(members, [own.name], "joining"))
         elif not self._has_recorded_address and own.name in members.names("active"):
             self._record_address(members, own)
         if members.names("leaving"):
             if is_first:
                 self._advance_removal(members)
         elif not members.names("joining"):
-            self._follow_request(wanted[: changes.joining_max(members)], request.remove)
+            self._follow_request(wanted[: changes.max_joining(members)], request.remove)
 
     def _bind(self) -> None:
         members, added = self._membership.saved.members, self._membership.saved.added
@@ -248,21 +248,21 @@ class MemberAdmin:
             return
         self._node.system.catch_up(_TIMEOUT_S)
         self._membership.learn(self._node.catalog.members().members)
-        with self._membership.locked_view() as view:
+        with self._membership.lock_view() as view:
             view.bind()
 
     def _record_address(self, members: MemberList, own: Member) -> None:
         """Record this node's address, once per start, or a node and its clone would alternate."""
         try:
-            if changes.with_address(members, own) != members:
-                self._change(lambda members: changes.with_address(members, own))
+            if changes.change_address(members, own) != members:
+                self._change(lambda members: changes.change_address(members, own))
         except RequestError as error:
             logger.warning("The other nodes keep the former address of this node: %s", error)
         self._has_recorded_address = True
 
     def record_first_list(self) -> None:
         """Record the members in a catalog that has no list yet, if all nodes agree on them."""
-        with self._membership.locked_view() as view:
+        with self._membership.lock_view() as view:
             view.bind_to_first_list()
             members = view.first_list(self._cluster.name)
         if members is None or self._node.machine() < MEMBERS_SINCE:
@@ -286,7 +286,7 @@ class MemberAdmin:
         drains = self._node.catalog.nodes()
         leaving = members.names("leaving")
         if undone := [name for name in leaving if not (name in drains and drains[name].drained)]:
-            self._change(lambda members: changes.with_active(members, undone, "leaving"), drains)
+            self._change(lambda members: changes.mark_active(members, undone, "leaving"), drains)
         elif node_of(self._server.group.leader()) in leaving:  # avoids an election when it stops
             self._server.group.step_down(self._server.server_name)
         elif (began := time.monotonic()) >= self._check_at:
@@ -296,7 +296,7 @@ class MemberAdmin:
                 name = min(leaving, key=lambda name: (name in self._connected_nodes(), name))
                 with suppress(ConflictError):  # the previous node's server has yet to be removed
                     self._check_group(members.names() - {name})
-                    self._change(lambda members: changes.without_leaving(members, [name]), drains)
+                    self._change(lambda members: changes.drop_leaving(members, [name]), drains)
 
     def _change(
         self,
@@ -322,7 +322,7 @@ class MemberAdmin:
                         self._node,
                         record,
                         after,
-                        _drains_for(record.members or before, after),
+                        _plan_drains(record.members or before, after),
                         current,
                     )
                     self._membership.learn(after)
@@ -342,7 +342,7 @@ class MemberAdmin:
         self._settled = names, time.monotonic()
 
     def _log_guest(self) -> None:
-        with self._membership.locked_view() as view:
+        with self._membership.lock_view() as view:
             members = view.saved.members
             is_listed = members is not None and members.find(view.node) is not None
             is_unknown = view.is_guest and not (is_listed or view.is_removed)
@@ -397,7 +397,7 @@ def may_leave(
     )
 
 
-def _drains_for(before: MemberList, after: MemberList) -> dict[str, bool]:
+def _plan_drains(before: MemberList, after: MemberList) -> dict[str, bool]:
     """Return whether each node that a change affects is drained afterwards."""
     drained = dict.fromkeys(before.names() - after.names(), True)
     for node in after.nodes:

@@ -30,7 +30,7 @@ class Observations(NamedTuple):
     now: datetime
 
 
-def with_members(state: ClusterState, view: MemberView, seen: Observations) -> ClusterState:
+def add_member_status(state: ClusterState, view: MemberView, seen: Observations) -> ClusterState:
     """Return the status with joining and leaving nodes, and with warnings about the members."""
     members, request = view.saved.members, view.saved.request
     nodes = {node.name: node for node in state.nodes}

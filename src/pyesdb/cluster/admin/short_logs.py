@@ -29,7 +29,7 @@ from pyesdb.runtime.telemetry.log import cluster_logger as logger
 _CATALOG_S = 5.0
 
 
-def newest_node(nodes: Collection[str], replicas: Mapping[str, Progress]) -> str:
+def pick_newest_node(nodes: Collection[str], replicas: Mapping[str, Progress]) -> str:
     """Return the node that replaces a short stream. Raises Unavailable if no node may do that."""
     if silent := [node for node in nodes if replicas.get(node, UNKNOWN) == UNKNOWN]:
         raise Unavailable(f"It waits for node {min(silent)}, which must run this release.")
@@ -68,7 +68,7 @@ class ShortLogRepair:
     def _is_mine(self, check: StreamCheck) -> bool:
         placement = self._replication.placement
         try:
-            is_newest = newest_node(placement.nodes, check.replicas) == placement.own
+            is_newest = pick_newest_node(placement.nodes, check.replicas) == placement.own
         except Unavailable as error:
             self._log_obstacle(check, error)
             return False
@@ -103,7 +103,7 @@ class ShortLogRepair:
                 raise Unavailable("This node cannot write its copy.")
             replica.sync()
             facts = logs.streams.metadata(store.incarnation, period)
-            is_replaced = logs.streams.begins_after(store.incarnation, period) >= last
+            is_replaced = logs.streams.fetch_start_offset(store.incarnation, period) >= last
             if is_replaced or not self._is_mine(check):  # the stream may be confirmed by now
                 return
             self._deleted[check] = facts

@@ -218,17 +218,17 @@ class ClusterAdmin:
         copies = self._list_replicas(running)
         logs |= self._describe_sleeping_logs(periods, logs)
         stores = self._describe_stores(pattern, copies, logs, missing)
-        trash = self._missing_in_trash(in_trash := self._list_trash(running))
+        trash = self._find_missing_trash(in_trash := self._list_trash(running))
         if any(trash.values()) or any(copy.problem for store in stores for copy in store.copies):
             time.sleep(RETRY_S)  # give lagging replicas time to catch up
             copies = self._list_replicas(running)
             logs |= self._describe_sleeping_logs(periods, logs)
             stores = self._describe_stores(pattern, copies, logs, missing)
-            trash = self._missing_in_trash(in_trash := self._list_trash(running))
+            trash = self._find_missing_trash(in_trash := self._list_trash(running))
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
             changed = (before ^ self._ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
-        stores = tuple([_with_stream(store, periods.get(store.incarnation)) for store in stores])
+        stores = tuple([_set_stream(store, periods.get(store.incarnation)) for store in stores])
         nodes = [self._node(member, reports.get(member.name)) for member in members]
         placement = self._replication.placement
         own = node_of(self._database)
@@ -339,7 +339,7 @@ class ClusterAdmin:
             if isinstance(answer, list)
         }
 
-    def _missing_in_trash(self, copies: Mapping[str, list[CopyState]]) -> dict[str, set[int]]:
+    def _find_missing_trash(self, copies: Mapping[str, list[CopyState]]) -> dict[str, set[int]]:
         """Return the removed stores that each node has yet to copy from another node."""
         removed = {copy.incarnation for replicas in copies.values() for copy in replicas}
         ends = {store: self._replication.streams.record_of(store).closed for store in removed}
@@ -443,7 +443,7 @@ class ClusterAdmin:
         )
 
 
-def _with_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStore:
+def _set_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStore:
     """Return `store` with `shared_stream` set, if its open period is in a shared stream."""
     if store.asleep or period is None or not is_shared(period.stream):
         return store

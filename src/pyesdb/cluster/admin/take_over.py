@@ -24,7 +24,7 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.cluster.logs.catalog_log import DATABASE, delete_logs, find_catalog, find_leftover_logs
-from pyesdb.cluster.logs.presence import others_with_stores
+from pyesdb.cluster.logs.presence import find_store_holders
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import NatsConnection
@@ -43,7 +43,7 @@ from pyesdb.engine.node.cluster.log_records import record_command
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, Owner, read_check, write_owner
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.calls.administration import UpdateStore
@@ -151,13 +151,13 @@ class TakeOver:
             stores.append(PlannedLog(record.store_id, record.incarnation, file))
         if keyless:
             raise InvalidTarget(
-                f"{self._base} has encrypted stores whose keys this node lacks: {_names(keyless)}. "
+                f"{self._base} has encrypted stores whose keys this node lacks: {_join(keyless)}. "
                 "Give all nodes these keys, or remove the stores with --purge, then start this "
                 "node again."
             )
         if broken:
             raise InvalidTarget(
-                f"{self._base} has stores that are damaged or missing: {_names(broken)}. Restore "
+                f"{self._base} has stores that are damaged or missing: {_join(broken)}. Restore "
                 "them from a backup, or remove them (with --purge if they are in the trash), then "
                 "start this node again."
             )
@@ -177,7 +177,7 @@ class TakeOver:
             path = self._path(record)
             if (check := read_check(path)) is None:
                 continue
-            with typed_errors(path):
+            with map_errors(path):
                 write_owner(path, Owner(node.database, record.incarnation))
                 files.sync(path.parent)
             newest = node.catalog.get(record.store_id)  # it has the version of the id's stream
@@ -196,7 +196,7 @@ class TakeOver:
         if ids:
             logger.warning(
                 'durability="os" was changed to "fsync", which a cluster always has: %s',
-                _names(ids),
+                _join(ids),
             )
 
 
@@ -255,7 +255,7 @@ def _record_as_asleep(base: Path, stores: list[PlannedLog], keys: Keyring) -> bo
     The records of a take-over that was undone are outdated, so they are always replaced.
     """
     path = directory.Layout(base).file(SYSTEM)
-    with closing(Reader(path, read_only=False, keys=None)) as reader, typed_errors(path):
+    with closing(Reader(path, read_only=False, keys=None)) as reader, map_errors(path):
         meta = dict(reader.all("meta"))
         rows = reader.all("log_records_after", 0) if LOG_RECORDS in meta else []
     if not rows and (len(stores) <= STREAMS_MAX or meta["machine"] < PERIODS_SINCE):
@@ -295,7 +295,7 @@ def _undo_take_over(base: Path, database: str) -> None:
 
 
 def _read_plan(base: Path) -> list[PlannedLog]:
-    with typed_errors(base / PLAN):
+    with map_errors(base / PLAN):
         return msgspec.json.decode((base / PLAN).read_bytes(), type=list[PlannedLog])
 
 
@@ -305,7 +305,7 @@ def check_no_stores(
     """Raise InvalidConfig if the cluster, or another node, has stores."""
     if find_catalog(replication) is not None:
         raise _has_stores_error(base)
-    if others := others_with_stores(connection, cluster, _ANSWER_S):
+    if others := find_store_holders(connection, cluster, _ANSWER_S):
         raise InvalidConfig(
             f"There are stores on {' and '.join(others)}, too, and a cluster can take over the "
             "stores of only one directory: start the other nodes with empty directories."
@@ -339,6 +339,6 @@ def _sync_and_read_state(path: Path, keys: Keys | None = None) -> State:
     return commit.last_state(path, keys)
 
 
-def _names(ids: list[str]) -> str:
+def _join(ids: list[str]) -> str:
     more = f" and {len(ids) - _NAMED_MAX:,} more" if len(ids) > _NAMED_MAX else ""
     return ", ".join(ids[:_NAMED_MAX]) + more

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager
 
 from pyesdb.cluster.admin.lost_shared_streams import SharedStreamRecovery
 from pyesdb.cluster.admin.short_logs import ShortLogRepair
-from pyesdb.cluster.logs.comparison import ended_record
+from pyesdb.cluster.logs.comparison import build_sleep_record
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
@@ -121,7 +121,7 @@ class VanishedStreamWatch:
         answers[self._replication.placement.own] = abandon_stream(self._node, request)
         if silent := [peer.name for peer in self._others() if peer.name not in answers]:
             raise Unavailable(f"It resumes when {' and '.join(silent)} can report on its copy.")
-        ended = ended_record(record, {name: copy for name, copy in answers.items() if copy})
+        ended = build_sleep_record(record, {name: copy for name, copy in answers.items() if copy})
         if ended is None:
             raise Unavailable("Its copies differ. If that lasts, run `pyesdb cluster status`.")
 

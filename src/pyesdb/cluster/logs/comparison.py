@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.remedies import Remedy, replacement_advice, without_advice
+from pyesdb.cluster.remedies import Remedy, replacement_advice, strip_advice
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.model.errors import Corrupt, NewerFormat, StoreFailed
 from pyesdb.model.names import SYSTEM
@@ -41,7 +41,7 @@ def compare_replicas(
     is_set_back = is_complete and log is not None and _all_end_before_log(copies.values(), log)
     for index, status in enumerate(statuses):
         if status.problem and status.node in copies:
-            remedy = _remedy_for(status, statuses, copies, hosts)
+            remedy = _choose_remedy(status, statuses, copies, hosts)
             if is_set_back and remedy in ("", Remedy.RESTART_NODE.format(node=status.node)):
                 remedy = Remedy.ACCEPT_LOSS.value
             statuses[index] = replace(status, remedy=remedy)
@@ -52,7 +52,7 @@ def compare_replicas(
         last,
         log.bytes if log else 0,
         tuple(statuses),
-        problem if log is None else _problem_of(log),
+        problem if log is None else _find_problem(log),
         hosts,
         asleep=log is not None and log.is_asleep,
     )
@@ -65,7 +65,7 @@ def _all_end_before_log(copies: Iterable[CopyState], log: LogSize) -> bool:
     )
 
 
-def _problem_of(log: LogSize) -> str:
+def _find_problem(log: LogSize) -> str:
     if log.is_asleep:
         return ""
     if log.full:
@@ -108,7 +108,7 @@ def _replica_status(node: str, copies: Mapping[str, CopyState], last: int) -> No
     differing = [other for other, is_same in comparisons.items() if is_same is False]
     agreeing = [other for other, is_same in comparisons.items() if is_same]
     equal = len(agreeing) + 1 > len(differing) if differing else True if agreeing else None
-    problem = without_advice(replica.problem)
+    problem = strip_advice(replica.problem)
     if not problem and equal is False:
         problem = f"its history differs from that of {' and '.join(differing)}"
     if not problem and lag:
@@ -116,7 +116,7 @@ def _replica_status(node: str, copies: Mapping[str, CopyState], last: int) -> No
     return NodeCopy(node, replica.entry, lag, equal, problem)
 
 
-def _remedy_for(
+def _choose_remedy(
     status: NodeCopy,
     statuses: Collection[NodeCopy],
     copies: Mapping[str, CopyState],
@@ -140,11 +140,11 @@ def _remedy_for(
         is_lost = all(other.cause == Corrupt.code for other in copies.values())
         remedy = Remedy.RESTORE_BACKUP if is_lost else Remedy.AWAIT_COPY
     else:
-        return _remedy_for_history(status.node, copies, silent)
+        return _choose_history_remedy(status.node, copies, silent)
     return remedy.format(node=status.node, store=copies[status.node].store_id)
 
 
-def _remedy_for_history(node: str, copies: Mapping[str, CopyState], silent: int) -> str:
+def _choose_history_remedy(node: str, copies: Mapping[str, CopyState], silent: int) -> str:
     """Choose the remedy for a replica that differs from its log or from other replicas.
 
     The remedy keeps the history that a recovery would choose. `silent` is the number of the store's
@@ -194,7 +194,7 @@ def choose_history(store_id: str, incarnation: int, copies: Mapping[str, CopySta
     return NewLog(store_id, incarnation, best, newest.entry, late, tuple(differing))
 
 
-def ended_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
+def build_sleep_record(record: LogRecord, copies: Mapping[str, CopyState]) -> LogRecord | None:
     """Return a record that puts a store to sleep at the last entry of its newest replica.
 
     Returns None if a replica may have an entry that the chosen replica lacks.

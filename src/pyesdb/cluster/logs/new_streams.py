@@ -19,7 +19,7 @@ from typing import NamedTuple, NotRequired, TypedDict
 
 from pyesdb.cluster.logs.stream_info import has_majority
 from pyesdb.cluster.logs.streams import StreamManager
-from pyesdb.cluster.nats.configuration import placement_on
+from pyesdb.cluster.nats.configuration import build_placement
 from pyesdb.cluster.nats.connection import API_S, NO_SERVERS, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamConfig, StreamInfo, to_reply
 from pyesdb.cluster.placement import Placement
@@ -49,7 +49,7 @@ _SERIES_S = 10.0
 _KEY = re.compile(r"[sm]([0-9a-f]+)x[0-9a-f]{16}(r\d+)?")
 
 
-def recordable_until(key: str) -> int | None:
+def parse_deadline(key: str) -> int | None:
     """Return the deadline (us) for recording a stream in the catalog, if its key encodes one."""
     match = _KEY.fullmatch(key)
     return match and int(match[1], 16) * 1_000_000
@@ -159,7 +159,7 @@ class StreamCreator:
         }
         if self._placement.has_zones:
             hosts = self._placement.log_hosts(placed_as, replicas)
-            config["placement"] = placement_on(hosts, self._placement.nodes)
+            config["placement"] = build_placement(hosts, self._placement.nodes)
         return config
 
     async def ensure(self, name: str, config: NewStreamConfig) -> dict[str, str]:

@@ -62,7 +62,7 @@ def serve_presence(
     connection.call(connection.subscribe(_SUBJECT, answer), API_S)
 
 
-def others_with_stores(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
+def find_store_holders(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
     """Return the other nodes that have stores. Raises Unavailable unless all answer in time."""
     return [peer.node for peer in other_nodes(connection, cluster, timeout_s) if peer.has_stores]
 

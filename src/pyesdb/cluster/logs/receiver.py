@@ -91,7 +91,7 @@ class EntryReceiver:
 
     def _report_message(self, name: str, message: int) -> None:
         """Notify the listeners if this message is an entry of an open period."""
-        incarnation, period = self._streams.owner_of(name) or (0, None)
+        incarnation, period = self._streams.parse_owner(name) or (0, None)
         if period is None:
             if len(self._unrecorded) >= _UNRECORDED_MAX:
                 self._unrecorded.clear()
@@ -162,7 +162,7 @@ class EntryReceiver:
             for stream in await self._streams.request_infos():
                 name = stream.config.name
                 is_followed = name in unchecked and is_shared(name.rpartition("-")[2])
-                if has_majority(stream) or not (is_followed or self._streams.owner_of(name)):
+                if has_majority(stream) or not (is_followed or self._streams.parse_owner(name)):
                     without_majority.discard(name)
                 else:
                     without_majority.add(name)
@@ -185,7 +185,7 @@ class EntryReceiver:
     def _compare_last_entry(self, stream: StreamInfo) -> None:
         """Report a stream's last entry if its republished message was lost."""
         name, last = stream.config.name, stream.state.last_seq
-        owner = self._streams.owner_of(name)
+        owner = self._streams.parse_owner(name)
         if owner and owner[1].after + last > self._last_entry(owner[0]):
             self._report_message(name, last)
 

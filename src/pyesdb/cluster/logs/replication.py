@@ -148,7 +148,7 @@ class Replication:
             if period != record.current and self.shared.is_unusable(period.stream):
                 continue
             try:
-                return self.streams.begins_after(incarnation, period) + 1
+                return self.streams.fetch_start_offset(incarnation, period) + 1
             except StreamError as error:
                 if error.number != NO_STREAM or period == record.current:
                     raise

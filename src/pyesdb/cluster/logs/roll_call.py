@@ -156,7 +156,7 @@ class RollCall:
         answers, unanswered = dict[str, Any](), set(questions)
 
         async def ask_node(node: str) -> None:
-            subject, body = self._subject(topic, node), msgspec.json.encode(questions[node])
+            subject, body = self._build_subject(topic, node), msgspec.json.encode(questions[node])
             try:
                 answer = await self._connection.request(subject, body, _ANSWER_S)
                 answers[node] = msgspec.json.decode(answer, type=kind)
@@ -207,7 +207,7 @@ class RollCall:
             self._answering.add(task)
             task.add_done_callback(self._answering.discard)
 
-        await self._connection.subscribe(self._subject(topic, self.own_name), on_question)
+        await self._connection.subscribe(self._build_subject(topic, self.own_name), on_question)
 
-    def _subject(self, topic: str, node: str) -> str:
+    def _build_subject(self, topic: str, node: str) -> str:
         return f"{self._prefix}.{topic}.{node.encode().hex()}"

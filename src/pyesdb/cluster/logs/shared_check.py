@@ -114,7 +114,7 @@ class SharedStreamCheck:
         for doubt in self._doubts.values():
             doubt.answers = {}
 
-    def hold_logs_that_missed(self, node: str) -> None:
+    def hold_for_roll_call(self, node: str) -> None:
         """Hold the logs whose roll calls must be repeated, because a node has returned."""
         del self._roll.timeouts[node]
         last_entry = self._logs.index.last_entry
@@ -158,7 +158,7 @@ class SharedStreamCheck:
         self._doubts = {key: doubt for key, doubt in self._doubts.items() if key in periods}
         if has_first_leader(info):  # a first leader cannot have lost committed entries
             for log in [log for log in held if log.period not in self._doubts]:
-                if not await find_missing(self._extent(log.period), {own: held[log]}):
+                if not await find_missing(self._get_extent(log.period), {own: held[log]}):
                     log.decide(held.pop(log), State.OPEN)
         if not held:
             return
@@ -172,7 +172,7 @@ class SharedStreamCheck:
         if is_outdated:
             info = await catch_up()
         for log, progress in held.items():
-            verdict = await self._doubts[log.period].check.judge(self._extent(log.period), info)
+            verdict = await self._doubts[log.period].check.judge(self._get_extent(log.period), info)
             self._apply_verdict(log, progress, verdict, info)
 
     async def _collect_progress(self, logs: list[PartLog]) -> list[PartLog]:
@@ -203,7 +203,7 @@ class SharedStreamCheck:
                 self._doubts[period].answers[node] = progress
         return [log for log in logs if log.period not in outstanding]
 
-    def _extent(self, period: PeriodKey) -> Extent:
+    def _get_extent(self, period: PeriodKey) -> Extent:
         index = self._logs.index
 
         async def time_of(entry: int) -> int:

@@ -20,7 +20,7 @@ import msgspec
 
 from pyesdb.cluster.logs.roll_call import RollCall
 from pyesdb.cluster.logs.shared_check import SharedStreamCheck
-from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
+from pyesdb.cluster.logs.stream_info import get_leader_term, has_majority
 from pyesdb.cluster.logs.stream_log import StreamLink, is_lasting, start_task
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError, StreamMessage
 from pyesdb.cluster.nats.replies import StreamInfo
@@ -89,7 +89,7 @@ class SharedStream(StreamLink[Flight]):
 
     def is_indexed_under(self, info: StreamInfo) -> bool:
         """Whether the index has caught up with the leader that `info` is from."""
-        return self._leadership == leadership_of(info) and self.indexed_since is not None
+        return self._leadership == get_leader_term(info) and self.indexed_since is not None
 
     def _is_stuck(self) -> bool:
         return self._is_malformed or self._gap == self._next
@@ -150,7 +150,7 @@ class SharedStream(StreamLink[Flight]):
             return []
         prefix = decode_prefix(messages[-1].body)
         indexed = [message for message in messages if message.number <= prefix.messages]
-        if self.logs.index.leads_to(prefix, [message.time for message in indexed]):
+        if self.logs.index.matches_prefix(prefix, [message.time for message in indexed]):
             with suppress(Unavailable):
                 if await self._read_from_leader(prefix.messages) == indexed[-1]:
                     return indexed + await super()._reread_from_leader(messages[len(indexed) :])
@@ -208,7 +208,7 @@ class SharedStream(StreamLink[Flight]):
         self._early, self._last = {}, 0  # the stream may have lost these messages
         try:
             info = await self._fetch_info()
-            if leadership_of(info) is None:
+            if get_leader_term(info) is None:
                 raise LeaderUnavailable("The log has no leader at the moment.")
             is_short = info.state.last_seq < self.logs.index.messages
             is_same = not is_short and await self._leader_matches_index()
@@ -224,11 +224,11 @@ class SharedStream(StreamLink[Flight]):
             logger.warning("The log %s has lost messages, so it is read again.", self.stream)
             self.logs.reset()
             self._next, self._times, self._is_malformed = 1, {}, False
-        if not is_same or leadership_of(info) != self._leadership:
+        if not is_same or get_leader_term(info) != self._leadership:
             self._gap, self._unreadable = 0, {}
             self.check.reset_verdicts()
         self._resume(info)
-        self._judging = start_task(self._judge_held_logs(info))
+        self._judging = start_task(self._check_held_logs(info))
         return True
 
     async def _leader_matches_index(self) -> bool:
@@ -247,7 +247,7 @@ class SharedStream(StreamLink[Flight]):
                 raise
             return None
 
-    async def _judge_held_logs(self, info: StreamInfo) -> None:
+    async def _check_held_logs(self, info: StreamInfo) -> None:
         """Keep checking whether held logs may resume, until the leader changes."""
         await self._wait_for_index(info)
         self.indexed_since = time.monotonic()
@@ -273,7 +273,7 @@ class SharedStream(StreamLink[Flight]):
 
     async def _catch_up(self) -> StreamInfo:
         info = await self._fetch_info()
-        if leadership_of(info) != self._leadership:
+        if get_leader_term(info) != self._leadership:
             raise LeaderUnavailable("The leader of the log has changed.")
         await self._wait_for_index(info)
         return info
@@ -292,11 +292,11 @@ class SharedStream(StreamLink[Flight]):
         entries = range(period[1] + 1, index.last_entry(period) + 1)
         locations = [index.locate(period, entry) for entry in entries]
         for position, location in enumerate(locations):
-            if index.batch_at(location) is None:
+            if index.get_batch(location) is None:
                 following = locations[position : position + _SPAN_MAX]
                 near = [n for n, _ in following if n < location.message + _SPAN_MAX]
                 await self._refill_cache(index, location, near[-1])
-            if (batch := index.batch_at(location)) is None:
+            if (batch := index.get_batch(location)) is None:
                 raise Unavailable("A message of the shared stream cannot be read.")
             self._unreadable.pop(location.message, None)
             batches.append((index.time_of(location.message), batch))
@@ -314,11 +314,11 @@ class SharedStream(StreamLink[Flight]):
         batches, size = dict["Location", bytes](), 0
         async with self._fetch_slots:
             for location in locations:
-                if index.batch_at(location) is None and not log.is_held:
+                if index.get_batch(location) is None and not log.is_held:
                     near = [n for n, _ in locations if n < location.message + _SPAN_MAX]
                     with suppress(Unavailable):
                         await self._refill_cache(index, location, near[-1])
-                if (batch := index.batch_at(location)) is None:
+                if (batch := index.get_batch(location)) is None:
                     break
                 self._unreadable.pop(location.message, None)
                 batches[location], size = batch, size + len(batch)
@@ -338,9 +338,9 @@ class SharedStream(StreamLink[Flight]):
         with suppress(msgspec.DecodeError):
             for message in reversed(await reading):  # the cache always keeps the message added last
                 index.restore(*message)
-            if index.batch_at(location) is None and (copy := await self._read_from_leader(first)):
+            if index.get_batch(location) is None and (copy := await self._read_from_leader(first)):
                 index.restore(*copy)
-        if index.batch_at(location) is None and index is self.logs.index:
+        if index.get_batch(location) is None and index is self.logs.index:
             self._unreadable.setdefault(first, time.monotonic())
 
 

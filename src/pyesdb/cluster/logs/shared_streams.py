@@ -61,22 +61,22 @@ class SharedStreams:
         self, store_id: str, incarnation: int, period: Period, codec: BatchCodec = PLAIN
     ) -> PartLog:
         """Return a new, unstarted log for a period. Raises Unavailable."""
-        return PartLog(self._stream_of(period).logs, store_id, (incarnation, period.after), codec)
+        return PartLog(self._get_stream(period).logs, store_id, (incarnation, period.after), codec)
 
     def read_period(self, incarnation: int, period: Period) -> list[tuple[int, bytes]]:
         """See `SharedStream.read_period`. Unlike the other methods, this waits for the servers."""
-        reading = self._stream_of(period).read_period((incarnation, period.after))
+        reading = self._get_stream(period).read_period((incarnation, period.after))
         return self._node.connection.call(reading, _READING_S)
 
     def close_period(self, incarnation: int, period: Period) -> None:
         """Send a `Close` for a store whose replicas cannot. Raises Unavailable."""
-        logs = self._stream_of(period).logs
+        logs = self._get_stream(period).logs
         sender = PartLog(logs, "", (incarnation, period.after))  # never started: it applies nothing
         sender.is_held = False
         close = catalog_command(Close, ("", 0), period.after, "")
         logs.sender.propose(sender, Batch([close], now_us() + _CLOSING_US))
 
-    def _stream_of(self, period: Period) -> SharedStream:
+    def _get_stream(self, period: Period) -> SharedStream:
         if period.stream not in self._streams:  # another listener may be called first
             self._reconcile()
         if (stream := self._streams.get(period.stream)) is None:
@@ -136,7 +136,7 @@ class SharedStreams:
     def repeat_roll_calls(self, node: str) -> None:
         """Repeat the roll calls that have missed a node."""
         for stream in list(self._streams.values()):
-            stream.check.hold_logs_that_missed(node)
+            stream.check.hold_for_roll_call(node)
             stream.confirm()
 
     def _open(self, stream: SharedStream) -> None:

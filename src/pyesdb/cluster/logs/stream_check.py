@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
-from pyesdb.cluster.logs.stream_info import ask_leader, has_first_leader, leadership_of
+from pyesdb.cluster.logs.stream_info import ask_leader, get_leader_term, has_first_leader
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
@@ -133,19 +133,19 @@ class StreamCheck(PeriodCheck):
 
     async def run(self, info: StreamInfo, own: Progress) -> Verdict:
         """Judge the stream, given the info from its leader. Raises Unavailable."""
-        extent = self._extent(info)
+        extent = self._to_extent(info)
         is_trusted = has_first_leader(info) and not self.missing  # the stream lost no entries
         if is_trusted and not await find_missing(extent, {self._roll_call.own_name: own}):
             return Verdict.CONFIRMED
         answers = await self._roll_call.ask(replace(self.question, missing=self.warning()))
         if self.record_answers(answers, own) > extent.last:
             newer = await ask_leader(self._connection, self.question.stream)
-            if leadership_of(newer) != leadership_of(info):
+            if get_leader_term(newer) != get_leader_term(info):
                 raise LeaderUnavailable("The leader of the log has changed.")
-            extent = self._extent(newer)
+            extent = self._to_extent(newer)
         return await self.judge(extent, info)
 
-    def _extent(self, info: StreamInfo) -> Extent:
+    def _to_extent(self, info: StreamInfo) -> Extent:
         state = info.state
         first, last = self.after + max(1, state.first_seq), self.after + state.last_seq
         return Extent(first, last, self._read_entry_time)

@@ -31,7 +31,7 @@ def incarnation_of(stream: StreamInfo) -> int:
 def wanted_replicas(stream: StreamInfo, placement: Placement) -> int:
     """Return how many replicas a stream should have."""
     if is_shared(key := key_of(stream)):
-        return placement.shared_replicas(replicas_of(key))
+        return placement.count_shared_replicas(replicas_of(key))
     return placement.log_replicas(incarnation_of(stream))
 
 
@@ -71,7 +71,7 @@ def has_majority(stream: StreamInfo) -> bool:
     return bool(group.leader) and 2 * (1 + responsive) > 1 + len(group.replicas)
 
 
-def leadership_of(stream: StreamInfo) -> tuple[str, str] | None:
+def get_leader_term(stream: StreamInfo) -> tuple[str, str] | None:
     """Return a value that changes with each election; None unless the info is from the leader."""
     group = stream.cluster
     if group is None:  # a single-node cluster
@@ -90,10 +90,10 @@ async def ask_leader(connection: NatsConnection, name: str) -> StreamInfo:
 
     def is_from_leader(answer: bytes) -> bool:
         info = msgspec.json.decode(answer or b"{}")
-        return "state" in info and leadership_of(to_reply(info, StreamInfo)) is not None
+        return "state" in info and get_leader_term(to_reply(info, StreamInfo)) is not None
 
     first = to_reply(await connection.ask(f"STREAM.INFO.{name}"), StreamInfo)
-    if leadership_of(first) is not None:
+    if get_leader_term(first) is not None:
         return first
     answers = await connection.ask_all(f"$JS.API.STREAM.INFO.{name}", 1, LEADER_S, is_from_leader)
     return to_reply(msgspec.json.decode(answers[0]), StreamInfo) if answers else first

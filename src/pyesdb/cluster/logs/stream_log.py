@@ -28,10 +28,10 @@ from pyesdb.cluster.logs.roll_call import Question
 from pyesdb.cluster.logs.stream_check import StreamCheck
 from pyesdb.cluster.logs.stream_info import (
     ask_leader,
+    get_leader_term,
     has_first_leader,
     has_majority,
     is_moving,
-    leadership_of,
 )
 from pyesdb.cluster.nats import connection as c
 from pyesdb.cluster.nats.replies import ApiError, StreamInfo, to_ack
@@ -174,7 +174,7 @@ class StreamLink(ABC, Generic[_Sent]):
 
     def _resume(self, info: StreamInfo) -> None:
         self._confirmed.set()
-        self._leadership, self._has_first_leader = leadership_of(info), has_first_leader(info)
+        self._leadership, self._has_first_leader = get_leader_term(info), has_first_leader(info)
         self._oldest_time = c.to_epoch_us(info.created) - _SKEW_US if info.created else 0
         self._last = max(self._last, self.after + info.state.last_seq)
         if self.status.state in (State.NO_LEADER, State.FULL) and not self.status.error:
@@ -187,7 +187,7 @@ class StreamLink(ABC, Generic[_Sent]):
         """Check the polled stream info for a missed election or missed entries."""
         if not self._confirmed.is_set():
             return
-        leadership, last = leadership_of(info), self.after + info.state.last_seq
+        leadership, last = get_leader_term(info), self.after + info.state.last_seq
         if leadership == self._leadership:
             self.on_last_entry(last)
         elif leadership is not None or last >= self._next:
@@ -522,7 +522,7 @@ class StreamLog(StreamLink[Batch]):
             if self.after + info.state.first_seq > self._next:
                 self._set_state(State.BEHIND)
                 return True
-            if leadership_of(info) is None:
+            if get_leader_term(info) is None:
                 raise LeaderUnavailable("The log has no leader at the moment.")
             verdict = await self.check.run(info, Progress(self._next - 1, self._newest_time))
         except Unavailable as error:

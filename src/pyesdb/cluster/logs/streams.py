@@ -14,11 +14,11 @@ from nats.aio.msg import Msg
 
 from pyesdb.cluster.logs.stream_info import (
     ask_leader,
+    get_leader_term,
     incarnation_of,
     is_moving,
     key_of,
     lagging_nodes,
-    leadership_of,
     nodes_of,
     wanted_replicas,
 )
@@ -112,7 +112,7 @@ class StreamManager:
         """Return the name of a period's stream."""
         return f"{self.prefix}-{period.stream or incarnation}"
 
-    def owner_of(self, name: str) -> tuple[int, Period] | None:
+    def parse_owner(self, name: str) -> tuple[int, Period] | None:
         """Return the incarnation and period that own a stream, or None."""
         prefix, _, key = name.rpartition("-")
         if prefix != self.prefix:
@@ -131,14 +131,14 @@ class StreamManager:
         )
         return to_reply(info["config"], StreamConfig).metadata
 
-    def begins_after(self, incarnation: int, period: Period) -> int:
+    def fetch_start_offset(self, incarnation: int, period: Period) -> int:
         """Return the number of a period's first retained entry, minus 1. Raises Unavailable."""
         request = ask_leader(self._connection, self.stream_of(incarnation, period))
         info = self._connection.call(request, 2 * API_S)
         if is_shared(period.stream):  # it is never truncated
             return period.after
         first = info.state.first_seq
-        if not first and leadership_of(info) is None:  # this replica may not have caught up
+        if not first and get_leader_term(info) is None:  # this replica may not have caught up
             raise LeaderUnavailable("The log has no leader at the moment.")
         return period.after + max(1, first) - 1
 
@@ -181,7 +181,7 @@ class StreamManager:
         for stream in existing:
             if key_of(stream) in shared:
                 streams.append(stream)
-            elif owner := self.owner_of(stream.config.name):
+            elif owner := self.parse_owner(stream.config.name):
                 streams.append(replace(stream, incarnation=owner[0]))
         return streams
 

@@ -30,7 +30,7 @@ def first_list(cluster: str, database: str, members: Iterable[Member]) -> Member
     return MemberList(cluster, database, 1, tuple([ListedNode(*member) for member in members]))
 
 
-def joining_max(members: MemberList) -> int:
+def max_joining(members: MemberList) -> int:
     """Return how many nodes may join together. A single node needs two to form a group."""
     return max(2, (len(members.names("active", "leaving")) + 1) // 2)
 
@@ -50,7 +50,7 @@ def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
     if leaving := members.names("leaving"):
         raise ConflictError(
             f"The cluster is still removing {_name_nodes(leaving)}, so nothing was changed. Wait "
-            f"until that is done, or cancel it: `pyesdb cluster drain --undo {_words(leaving)}`"
+            f"until that is done, or cancel it: `pyesdb cluster drain --undo {_to_args(leaving)}`"
         )
     number = members.number + 1
     new = [
@@ -65,11 +65,11 @@ def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
         raise ConflictError(
             f"The cluster is still adding {_name_nodes(joining)}, so nothing was changed. Wait "
             "until that is done, name all nodes that should join in one command, or cancel it: "
-            f"`pyesdb cluster remove {_words(joining)}`"
+            f"`pyesdb cluster remove {_to_args(joining)}`"
         )
-    if len(joining) + len(new) > joining_max(members):
+    if len(joining) + len(new) > max_joining(members):
         raise RequestError(
-            f"This cluster can add at most {joining_max(members)} nodes at a time, or the new "
+            f"This cluster can add at most {max_joining(members)} nodes at a time, or the new "
             "nodes could outvote the others. Nothing was changed. Add them in several steps."
         )
     result = _next_list(members, [*members.nodes, *new])
@@ -77,7 +77,7 @@ def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
     return result
 
 
-def with_leaving(members: MemberList, names: Collection[str]) -> MemberList:
+def mark_leaving(members: MemberList, names: Collection[str]) -> MemberList:
     """Begin to remove nodes. A joining node is dropped at once, because it holds no stores.
 
     Raises ConflictError during a change of other nodes.
@@ -88,7 +88,7 @@ def with_leaving(members: MemberList, names: Collection[str]) -> MemberList:
         if members.names("active").intersection(names):
             raise ConflictError(
                 f"The cluster is still adding {_name_nodes(joining)}, so nothing was changed. Wait "
-                f"until that is done, or cancel it: `pyesdb cluster remove {_words(joining)}`"
+                f"until that is done, or cancel it: `pyesdb cluster remove {_to_args(joining)}`"
             )
         if len(members.names("active")) == 1:
             raise RequestError(
@@ -108,7 +108,7 @@ def with_leaving(members: MemberList, names: Collection[str]) -> MemberList:
     return _next_list(members, nodes)
 
 
-def with_active(members: MemberList, names: Collection[str], state: MemberState) -> MemberList:
+def mark_active(members: MemberList, names: Collection[str], state: MemberState) -> MemberList:
     """Make the named nodes active if they are in `state`."""
     chosen = members.names(state).intersection(names)
     nodes = [
@@ -117,13 +117,13 @@ def with_active(members: MemberList, names: Collection[str], state: MemberState)
     return _next_list(members, nodes)
 
 
-def without_leaving(members: MemberList, names: Collection[str]) -> MemberList:
+def drop_leaving(members: MemberList, names: Collection[str]) -> MemberList:
     """Drop the named nodes if they are leaving."""
     chosen = members.names("leaving").intersection(names)
     return _next_list(members, [node for node in members.nodes if node.name not in chosen])
 
 
-def with_address(members: MemberList, member: Member) -> MemberList:
+def change_address(members: MemberList, member: Member) -> MemberList:
     """Give a listed node another address. Raises RequestError if another node has it."""
     listed = members.find(member.name)
     if listed is None or to_member(listed) == member:
@@ -156,5 +156,5 @@ def _name_nodes(names: Collection[str]) -> str:
     return f"node{'s' * (len(names) > 1)} {' and '.join(sorted(names))}"
 
 
-def _words(names: Collection[str]) -> str:
+def _to_args(names: Collection[str]) -> str:
     return " ".join(sorted(names))

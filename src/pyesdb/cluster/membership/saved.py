@@ -10,7 +10,7 @@ import msgspec
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.private_files import write_private
 from pyesdb.engine.node.directory import MEMBERS_FILE
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import Corrupt
 from pyesdb.model.members import MemberList
 
@@ -51,7 +51,7 @@ class SavedMembers(msgspec.Struct, frozen=True):
 def read_saved(base: Path) -> SavedMembers | None:
     """Read members.json from a node's directory; None if there is none. Raises Corrupt."""
     path = base / MEMBERS_FILE
-    with typed_errors(path):
+    with map_errors(path):
         try:
             return msgspec.json.decode(path.read_bytes(), type=SavedMembers)
         except FileNotFoundError:
@@ -65,5 +65,5 @@ def read_saved(base: Path) -> SavedMembers | None:
 
 def write_saved(base: Path, saved: SavedMembers) -> None:
     """Replace members.json atomically."""
-    with typed_errors(base / MEMBERS_FILE):
+    with map_errors(base / MEMBERS_FILE):
         write_private(base / MEMBERS_FILE, msgspec.json.encode(saved).decode())

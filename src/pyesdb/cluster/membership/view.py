@@ -52,8 +52,8 @@ def at_start(
         return SavedMembers(
             option, request=RequestedChange(is_passive=is_new), is_admitted=not is_new
         )
-    now, request = _names(option), saved.request
-    changed = _names(saved.option) ^ now
+    now, request = _to_names(option), saved.request
+    changed = _to_names(saved.option) ^ now
     # The other names only follow a command, which a later command may have reverted.
     if asked := changed - saved.outdated:
         earlier = RequestedChange() if request.is_passive else request
@@ -65,7 +65,7 @@ def at_start(
         saved,
         option=option,
         edited_at={**saved.edited_at, **edited},
-        request=_unmet(request, saved.members),
+        request=_drop_fulfilled(request, saved.members),
         outdated=saved.outdated - changed,
     )
 
@@ -104,7 +104,7 @@ class MemberView:
             return
         if self.database not in ("", members.database):
             return
-        request, option = saved.request, _names(saved.option)
+        request, option = saved.request, _to_names(saved.option)
         if saved.members is not None:
             before, now = _additions(saved.members), _additions(members)
             left = {name for name, _ in before - now}
@@ -114,7 +114,7 @@ class MemberView:
                 self._heard.pop(name, None)  # a removed node stops
         elif request.is_passive:
             request = replace(request, add=option, remove=members.names() - option)
-        self.saved = replace(saved, members=members, request=_unmet(request, members))
+        self.saved = replace(saved, members=members, request=_drop_fulfilled(request, members))
 
     def bind_to_first_list(self) -> None:
         """Note that this node's catalog has no list yet, so a member belongs to the first one."""
@@ -165,7 +165,7 @@ class MemberView:
         }
 
     def _try_admit(self) -> None:
-        listed = _names(self.saved.option)
+        listed = _to_names(self.saved.option)
         agreeing = listed & {self.node, *self._heard, *self._agreeing}
         if 2 * len(agreeing) > len(listed) and listed.isdisjoint(self.saved.omitted_by):
             self.saved = replace(self.saved, is_admitted=True)
@@ -181,7 +181,7 @@ class MemberView:
     def listed(self) -> frozenset[str]:
         """The names of the members. Joining nodes are not members yet."""
         members = self.saved.members
-        return members.names("active", "leaving") if members else _names(self.saved.option)
+        return members.names("active", "leaving") if members else _to_names(self.saved.option)
 
     @property
     def is_guest(self) -> bool:
@@ -204,7 +204,7 @@ class MemberView:
         own = members.find(self.node)
         return own is None or own.added != added
 
-    def in_effect(self) -> tuple[Member, ...]:
+    def resolve_members(self) -> tuple[Member, ...]:
         """Return the members and this node, with the addresses that this node uses.
 
         `--nodes` wins over an older recorded address, so that an operator can readdress a cluster
@@ -220,7 +220,7 @@ class MemberView:
         return tuple([by_name[name] for name in sorted(self.listed | {self.node})])
 
     def guests(self) -> frozenset[str]:
-        """Return the nodes of `in_effect` that count as drained, because they are guests."""
+        """Return the nodes of `resolve_members` that count as drained, because they are guests."""
         guests = {self.node} if self.is_guest else set[str]()
         if self.saved.members is None:
             omitted = {name for other in self.heard() for name in self.listed - other.listed}
@@ -312,7 +312,7 @@ class MemberView:
         return RequestedChange(add, request.remove if is_shared else frozenset())
 
 
-def _unmet(request: RequestedChange, members: MemberList | None) -> RequestedChange:
+def _drop_fulfilled(request: RequestedChange, members: MemberList | None) -> RequestedChange:
     """Drop the parts of a request that the recorded list fulfils."""
     if members is None:
         return request
@@ -324,7 +324,7 @@ def _additions(members: MemberList) -> set[tuple[str, int]]:
     return {(node.name, node.added) for node in members.nodes}
 
 
-def _names(members: Sequence[Member]) -> frozenset[str]:
+def _to_names(members: Sequence[Member]) -> frozenset[str]:
     return frozenset([member.name for member in members])
 
 

@@ -69,17 +69,17 @@ class Membership:
         self._placed: tuple[tuple[str, ...], frozenset[str]] | None = None
         self._reconciler: Reconciler | None = None
         self._is_stopping = False
-        with self.locked_view():
+        with self.lock_view():
             pass
         placement.on_members = self.learn
 
     @contextmanager
-    def locked_view(self) -> Generator[MemberView]:
+    def lock_view(self) -> Generator[MemberView]:
         """Lock the view for a block that must not wait for anything, and apply its changes."""
         with self._lock:
             view, cluster = self._view, self._cluster
             yield view
-            cluster.members = view.in_effect()
+            cluster.members = view.resolve_members()
             names = [member.name for member in cluster.members]
             self._placement.set_nodes(names, cluster.replicas, view.guests())
 
@@ -92,23 +92,23 @@ class Membership:
         """Adopt a recorded list, if it is newer."""
         known = self.saved.members
         if members is not None and (known is None or members.number > known.number):
-            with self.locked_view() as view:
+            with self.lock_view() as view:
                 view.learn(members)
 
     def is_decided(self) -> bool:
         """Whether this node knows if it is a guest, and has configured its log server for that."""
-        with self.locked_view() as view:
-            return view.is_decided and self._routed == (view.in_effect(), view.is_guest)
+        with self.lock_view() as view:
+            return view.is_decided and self._routed == (view.resolve_members(), view.is_guest)
 
     def is_cluster_formed(self) -> bool:
         """Whether a running node has a catalog, so that this node joins an existing cluster."""
-        with self.locked_view() as view:
+        with self.lock_view() as view:
             return any(other.has_catalog for other in view.heard())
 
     def differences(self) -> list[str]:
         """See `MemberView.differences`."""
         connected = set(map(node_of, self._server.group.connected_names()))
-        with self.locked_view() as view:
+        with self.lock_view() as view:
             return view.differences(connected)
 
     def check_agreement(self) -> None:
@@ -129,7 +129,7 @@ class Membership:
             self.save()
             stop_orphaned_server(self._server.folder)
             self._check_may_run()
-        with self.locked_view() as view:
+        with self.lock_view() as view:
             saved, is_alone = view.saved, len(view.listed) == 1 and not view.is_guest
             if saved.members and is_alone and not self._server.folder.exists():
                 self._adopt_request(view, saved.members)
@@ -139,21 +139,21 @@ class Membership:
         self._server.knowledge.current_servers = self._current_servers
 
     def _current_servers(self) -> frozenset[str] | None:
-        with self.locked_view() as view:
+        with self.lock_view() as view:
             return view.current_servers()
 
     def _adopt_request(self, view: MemberView, members: MemberList) -> None:
         """Let a single node whose logs were deleted grow, although its catalog cannot change."""
         wanted = [node for node in view.saved.option if node.name in view.saved.request.add]
         members = changes.with_joining(members, wanted) if wanted else members
-        view.learn(changes.with_active(members, members.names("joining"), "joining"))
+        view.learn(changes.mark_active(members, members.names("joining"), "joining"))
 
     def ask_members(self) -> None:
         """Exchange lists with the members whose announcements do not arrive.
 
         A single node has no routes, so this is how it finds joining nodes, or its former cluster.
         """
-        with self.locked_view() as view:
+        with self.lock_view() as view:
             request, running = DescribeMembers(view.node, view.saved.members), view.running()
         silent = [member for member in self._cluster.others if member.name not in running]
         for members in gather_answers(self._peers, silent, request, _ASK_S).values():
@@ -162,7 +162,7 @@ class Membership:
     def on_request(self, members: MemberList | None) -> None:
         """Take the list that another node has sent with its request."""
         self.learn(members)
-        with self.locked_view() as view:
+        with self.lock_view() as view:
             is_member = members is not None and view.node in members.names("active", "leaving")
             is_foreign = members is not None and members.database != view.database
             if is_member and is_foreign and not self._cluster.others:
@@ -172,7 +172,7 @@ class Membership:
 
     def follow_catalog(self, node: Node) -> None:
         """From now on, take lists from the node's catalog, and move its replicas after a change."""
-        with self.locked_view() as view:
+        with self.lock_view() as view:
             view.set_database(node.database)
         self.learn(node.catalog.members().members)
         self._reconciler, self._placed = node.reconciler, None
@@ -185,7 +185,7 @@ class Membership:
         """
 
         async def announce() -> None:
-            with self.locked_view() as view:
+            with self.lock_view() as view:
                 if view.is_removed:
                     return
                 body = msgspec.json.encode(view.announcement(self._server.server_name))
@@ -194,7 +194,7 @@ class Membership:
 
         async def on_announcement(message: Msg) -> None:
             announcement = msgspec.json.decode(message.data, type=Announcement)
-            with self.locked_view() as view:
+            with self.lock_view() as view:
                 is_new = view.on_announcement(announcement)
             if is_new:
                 await announce()
@@ -205,7 +205,7 @@ class Membership:
                 if not (self.saved.members or self.saved.is_admitted):
                     await self._find_older_releases(connection)
                 await asyncio.sleep(BEAT_S)
-                with self.locked_view() as view:
+                with self.lock_view() as view:
                     view.beat()
 
         connection.call(connection.subscribe(_SUBJECT, on_announcement), API_S)
@@ -222,13 +222,13 @@ class Membership:
         with suppress(Unavailable, msgspec.DecodeError):
             for presence in await ask_presence(connection, len(self._cluster.members), EVERY_S):
                 if not presence.announces_members:
-                    with self.locked_view() as view:
+                    with self.lock_view() as view:
                         view.on_older_release(presence.node)
 
     def apply(self) -> None:
         """Bring the log server, the connections, the replicas and the saved list up to date."""
-        with self.locked_view() as view:
-            routed = view.in_effect(), view.is_guest
+        with self.lock_view() as view:
+            routed = view.resolve_members(), view.is_guest
             placed = self._placement.nodes, view.guests()
         must_stop = self._must_stop()
         if routed != self._routed and not must_stop:
@@ -251,7 +251,7 @@ class Membership:
             saved = msgspec.structs.replace(self.saved, members=members, new_generation=generation)
             write_saved(self._base, saved)
             self._written = saved
-            with self.locked_view() as view:
+            with self.lock_view() as view:
                 view.learn(members)
                 view.saved = msgspec.structs.replace(view.saved, new_generation=generation)
 

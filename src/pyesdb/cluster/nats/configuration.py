@@ -72,21 +72,21 @@ def node_of(server_name: str) -> str:
     return server_name.rpartition("-")[0]
 
 
-def placement_on(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
+def build_placement(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, list[str]]:
     """Return the stream `placement` that restricts a stream to `hosts`, a subset of `nodes`.
 
     A server must match all tags of a stream, so the tags cannot list alternatives. The tags exclude
     the other nodes instead.
     """
-    return {"tags": [f"!{_tag_of(node)}" for node in sorted(set(nodes).difference(hosts))]}
+    return {"tags": [f"!{_node_tag(node)}" for node in sorted(set(nodes).difference(hosts))]}
 
 
-def _tag_of(node: str) -> str:
+def _node_tag(node: str) -> str:
     return f"node:{node}"
 
 
 @lru_cache(maxsize=8)
-def route_password(name: str, secret: str) -> str:
+def derive_password(name: str, secret: str) -> str:
     """Derive the password for routes between servers from the cluster's name and secret."""
     salt = f"pyesdb cluster {name}: routes of logs".encode()
     return pbkdf2_hmac("sha256", secret.encode("utf-8"), salt, _ROUNDS).hex()
@@ -126,7 +126,7 @@ jetstream {{
   max_file: {settings.max_file}
 }}
 """
-    tags = [_tag_of(cluster.node), *([NO_STREAMS] if settings.takes_no_logs else [])]
+    tags = [_node_tag(cluster.node), *([NO_STREAMS] if settings.takes_no_logs else [])]
     text += f"\nserver_tags: {json.dumps(tags)}\n"
     return text if len(cluster.members) == 1 else text + _routes_block(cluster, settings.generation)
 
@@ -134,7 +134,7 @@ jetstream {{
 def _routes_block(cluster: Cluster, generation: int) -> str:
     # servers of different generations must never connect, or abandoned logs would come back
     name = cluster.name if generation == 1 else f"{cluster.name}.{generation}"
-    own, password = cluster.own, route_password(name, cluster.secret)
+    own, password = cluster.own, derive_password(name, cluster.secret)
     routes = "\n".join(
         f'    "nats-route://{USER}:{password}@{url_host(member.host)}:{member.log_port}"'
         for member in cluster.members

@@ -134,7 +134,7 @@ class ServerGroup:
     def refusing_members(self) -> list[Member]:
         """Return the other members whose servers use a different cluster name or secret."""
         addresses = set(_REFUSED.findall(self._data.log_tail(self._data.began)))
-        return [member for member in self.missing_members() if addresses & _addresses(member)]
+        return [member for member in self.missing_members() if addresses & _resolve(member)]
 
     def explain_timeout(self, state: JetStreamState | None, timeout_s: float) -> str:
         """Explain why the group has not formed in time."""
@@ -164,7 +164,7 @@ def describe_missing(missing: tuple[Member, ...]) -> str:
     )
 
 
-def _addresses(member: Member) -> set[str]:
+def _resolve(member: Member) -> set[str]:
     """Resolve the addresses of a member's server, in the format that nats-server logs."""
     with suppress(OSError):
         results = socket.getaddrinfo(member.host, member.log_port, type=socket.SOCK_STREAM)

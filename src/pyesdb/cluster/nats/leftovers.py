@@ -15,7 +15,7 @@ from pathlib import Path
 
 from pyesdb.cluster.nats.replies import JetStreamState, StreamDetail
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import Unavailable
 
 
@@ -26,7 +26,7 @@ def find_files(server: LogServer, existing: Collection[str]) -> dict[int, Path] 
     folder vanished during the search, which may then have missed files.
     """
     folder, in_use = server.data.streams / "jetstream", _names_in_use(server, existing)
-    with typed_errors(folder):
+    with map_errors(folder):
         try:
             return {file.inode(): Path(file) for file in _walk_files(folder, in_use)}
         except FileNotFoundError:

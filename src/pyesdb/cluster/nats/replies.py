@@ -23,16 +23,16 @@ def to_reply(answer: object, kind: type[R]) -> R:
     with suppress(msgspec.ValidationError):  # nulls are rare, and a list of streams is long
         return msgspec.convert(answer, kind)
     try:
-        return msgspec.convert(_without_nulls(answer), kind)
+        return msgspec.convert(_drop_nulls(answer), kind)
     except msgspec.ValidationError as error:
         logger.warning("The log server's reply is not understood as %s: %s", kind.__name__, error)
         raise Unavailable(f"The log server's reply is not understood: {error}.") from None
 
 
-def _without_nulls(value: object) -> object:
+def _drop_nulls(value: object) -> object:
     if is_object(value):
-        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
-    return [_without_nulls(item) for item in value] if is_array(value) else value
+        return {key: _drop_nulls(item) for key, item in value.items() if item is not None}
+    return [_drop_nulls(item) for item in value] if is_array(value) else value
 
 
 # -- the JetStream API

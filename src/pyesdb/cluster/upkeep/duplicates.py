@@ -33,7 +33,7 @@ def check_no_duplicate(cluster: Cluster, peers: Peers) -> None:
     deadline, is_logged = time.monotonic() + GONE_S, False
     while True:
         lists = _list_log_servers(cluster.others, peers)
-        hosts = {host for servers in lists for host in _hosts_running(cluster.node, servers)}
+        hosts = {host for servers in lists for host in _find_node_hosts(cluster.node, servers)}
         if not hosts:
             return
         if time.monotonic() >= deadline:
@@ -66,7 +66,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
         member.name: f"it runs twice{_origin(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
         for servers in _list_log_servers(running, peers)
         for member in cluster.members
-        if len(hosts := _hosts_running(member.name, servers)) > 1
+        if len(hosts := _find_node_hosts(member.name, servers)) > 1
     }
 
 
@@ -75,7 +75,7 @@ def _list_log_servers(members: Sequence[Member], peers: Peers) -> list[list[Remo
     return list(gather_answers(peers, members, ListLogServers(), _ASK_S).values())
 
 
-def _hosts_running(node: str, servers: Iterable[RemoteLogServer]) -> list[str]:
+def _find_node_hosts(node: str, servers: Iterable[RemoteLogServer]) -> list[str]:
     return [server.host for server in servers if node_of(server.name) == node]
 
 

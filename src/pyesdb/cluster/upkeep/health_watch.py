@@ -69,7 +69,7 @@ class HealthWatch:
 
     def report_to(self, notify: Callable[[NodeHealth], None]) -> None:
         """Call `notify` with the node's health, now and at each heartbeat."""
-        notify(self._health())
+        notify(self._check_health())
         self._notify = notify
 
     def _check(self, missing: MissingReplicas, barrier: Callable[[float], object]) -> None:
@@ -83,7 +83,7 @@ class HealthWatch:
             self._majority_at = self.heartbeats.beats
         if self._has_returned() and self._comparison is not None:
             self._comparison.restart()
-        self._notify(health := self._health())
+        self._notify(health := self._check_health())
         return health
 
     def _has_returned(self) -> bool:
@@ -91,10 +91,10 @@ class HealthWatch:
         last, self._assessed_at = self._assessed_at, time.monotonic()
         was_paused = self._assessed_at - last > MISSED_MAX * BEAT_S
         unheard = "" if self.heartbeats.reaches_majority() else "no heartbeats of a majority"
-        previous, self._absences = self._absences, {unheard, self._health().outage} - {""}
+        previous, self._absences = self._absences, {unheard, self._check_health().outage} - {""}
         return was_paused or bool(previous - self._absences)
 
-    def _health(self) -> NodeHealth:
+    def _check_health(self) -> NodeHealth:
         heartbeats = self.heartbeats
         return NodeHealth(
             unreachable=heartbeats.count_unreachable(),

@@ -54,7 +54,7 @@ class LeadershipTransfer:
                 "Check the network between the nodes.",
                 " and ".join(sorted(self._better_nodes)),
             )
-        state = self._state()
+        state = self._fetch_state()
         pending = self._step_down(
             {
                 stream.name: {"placement": {"preferred": successor}}
@@ -68,14 +68,14 @@ class LeadershipTransfer:
 
     def hand_over_logs(self) -> None:
         """Step down as the leader of all logs, without choosing a successor."""
-        led = [info for info in self._state().streams if self._followers(info.cluster)]
+        led = [info for info in self._fetch_state().streams if self._list_followers(info.cluster)]
         wait([self._step_down({stream.name: {} for stream in led})], API_S)
 
-    def _state(self) -> JetStreamState:
+    def _fetch_state(self) -> JetStreamState:
         """Fetch local stream state. A cluster-wide listing would wait for the unreachable node."""
         return self._server.monitor.read("/jsz?streams=true", JetStreamState) or JetStreamState()
 
-    def _followers(self, group: RaftGroup) -> list[str]:
+    def _list_followers(self, group: RaftGroup) -> list[str]:
         """The other servers of a Raft group, if this node's server leads the group."""
         if group.leader != self._server.server_name:
             return []
@@ -83,7 +83,7 @@ class LeadershipTransfer:
 
     def _pick_successor(self, group: RaftGroup) -> str | None:
         """The server that should lead a group instead of this node's, if there is one."""
-        followers = self._followers(group)
+        followers = self._list_followers(group)
         if all(self._heartbeats.is_reachable(node_of(name)) for name in followers):
             return None
         return next((name for name in followers if node_of(name) in self._better_nodes), None)

@@ -77,7 +77,7 @@ class LogScrubber:
 
     def _scrub_shared(self, stream: StreamInfo) -> None:
         key = key_of(stream)
-        if gap := self._last_gap(key, self._replication.streams.size_of(stream)._replace(first=1)):
+        if gap := self._read_gap(key, self._replication.streams.size_of(stream)._replace(first=1)):
             logger.error(
                 "A replica of the shared stream %s has lost message %d, so its stores move to "
                 "another stream. Check the disks of the nodes.",
@@ -90,7 +90,7 @@ class LogScrubber:
     def _scrub_own(self, stream: StreamInfo) -> None:
         messages = self._replication.streams.size_of(stream)
         for log in self._replication.streams.sizes([stream]):  # none if the period has ended
-            gap = self._last_gap(key_of(stream), messages)
+            gap = self._read_gap(key_of(stream), messages)
             entry = log.last - messages.last + gap
             # a log that was truncated during the read only appears to have a gap
             if gap and entry >= self._replication.first_entry(log.incarnation):
@@ -102,7 +102,7 @@ class LogScrubber:
                     entry,
                 )
 
-    def _last_gap(self, key: str, log: LogSize) -> int:
+    def _read_gap(self, key: str, log: LogSize) -> int:
         """Return the highest message number that a replica skips when read, or 0."""
         gap, first, read_s = 0, max(1, log.first), 0.0
         replicas = max(1, len(log.nodes))  # a single-node cluster's log lists no nodes
@@ -114,7 +114,7 @@ class LogScrubber:
                 began = time.monotonic()
                 numbers = self._replication.streams.read_numbers(key, first)
                 read_s = time.monotonic() - began
-                gap = max(gap, last_gap(first, numbers))
+                gap = max(gap, find_last_gap(first, numbers))
                 reached = max([reached, *numbers])
             if reached < first:  # the log was deleted, or no replica answers
                 break
@@ -131,7 +131,7 @@ class LogScrubber:
         self._gaps = {log.incarnation: gaps[log] for log in remaining}
 
 
-def last_gap(first: int, numbers: list[int]) -> int:
+def find_last_gap(first: int, numbers: list[int]) -> int:
     """Return the last number missing from a list that should count up from `first`, or 0."""
     expected = [first, *[number + 1 for number in numbers]]
     pairs = zip(numbers, expected, strict=False)

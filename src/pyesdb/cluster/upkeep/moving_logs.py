@@ -30,7 +30,7 @@ from pyesdb.cluster.logs.stream_info import (
     nodes_of,
     wanted_replicas,
 )
-from pyesdb.cluster.nats.configuration import node_of, placement_on
+from pyesdb.cluster.nats.configuration import build_placement, node_of
 from pyesdb.cluster.nats.connection import API_S, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer
@@ -126,7 +126,7 @@ class LogMover:
             return self._replication.streams.infos(), False
 
     def _has_right_replica_count(self, stream: StreamInfo, running: Collection[str]) -> bool:
-        count = possible_replicas(stream, self._replication.placement, running)
+        count = target_replica_count(stream, self._replication.placement, running)
         return stream.config.num_replicas == count
 
     def _is_settled(self, stream: StreamInfo, running: Collection[str]) -> bool:
@@ -136,11 +136,11 @@ class LogMover:
     def _adjust_replicas(self, stream: StreamInfo, running: Collection[str]) -> None:
         config, placement = stream.config, self._replication.placement
         try:
-            if change := next_change(stream, placement, running):
+            if change := plan_next_change(stream, placement, running):
                 self._call_api(f"STREAM.UPDATE.{config.name}", stream.whole_config | change)
                 logger.debug("The log %s changes: %s", config.name, change)
             elif not placement.has_zones and (
-                leaving := leaving_server(stream, placement.rules.drained)
+                leaving := pick_drained_server(stream, placement.rules.drained)
             ):
                 self._call_api(f"STREAM.PEER.REMOVE.{config.name}", {"peer": leaving})
                 logger.debug("The log %s leaves the server %s.", config.name, leaving)
@@ -163,14 +163,14 @@ def is_misplaced(stream: StreamInfo, placement: Placement) -> bool:
     )
 
 
-def possible_replicas(stream: StreamInfo, placement: Placement, running: Collection[str]) -> int:
+def target_replica_count(stream: StreamInfo, placement: Placement, running: Collection[str]) -> int:
     """Return how many replicas a log should have now. Only running nodes can add a replica."""
     nodes = nodes_of(stream).union(set(running).intersection(placement.active_nodes))
     limit = max(stream.config.num_replicas, len(nodes))
     return min(wanted_replicas(stream, placement), limit)
 
 
-def next_change(
+def plan_next_change(
     stream: StreamInfo, placement: Placement, running: Collection[str]
 ) -> dict[str, object] | None:
     """Return the stream settings that must change next, or None if no change is due.
@@ -179,7 +179,7 @@ def next_change(
     """
     config, key, nodes = stream.config, key_of(stream), nodes_of(stream)
     tags = config.placement.tags or None
-    replicas = possible_replicas(stream, placement, running)
+    replicas = target_replica_count(stream, placement, running)
     if config.num_replicas != replicas:
         return {"num_replicas": replicas, "placement": None}
     if not placement.has_zones:
@@ -192,11 +192,11 @@ def next_change(
     )
     if len(hosts) < replicas or not set(hosts).issubset(running):
         return None
-    target = placement_on(hosts, [*placement.nodes, *placement.rules.zones])
+    target = build_placement(hosts, [*placement.nodes, *placement.rules.zones])
     return {"placement": None if target["tags"] == tags else target}  # a move needs new tags
 
 
-def leaving_server(stream: StreamInfo, drained: Collection[str]) -> str | None:
+def pick_drained_server(stream: StreamInfo, drained: Collection[str]) -> str | None:
     """Return the next drained server to remove from a log, if all other replicas are current.
 
     Servers are removed one at a time, because each new replica must catch up first. A log with

@@ -14,11 +14,11 @@ import time
 from collections.abc import Mapping
 
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import has_majority, leadership_of
+from pyesdb.cluster.logs.stream_info import get_leader_term, has_majority
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.node import Node
-from pyesdb.engine.node.replicas.files import idle_state
+from pyesdb.engine.node.replicas.files import read_idle_state
 from pyesdb.model.errors import PyesdbError, Unavailable
 
 LEADER_S = 15.0
@@ -75,7 +75,7 @@ class ReplicaComparison:
         led = {
             info.config.name: info
             for info in infos
-            if has_majority(info) and leadership_of(info) is not None
+            if has_majority(info) and get_leader_term(info) is not None
         }
         comparison.entries = {
             incarnation: entry
@@ -113,7 +113,7 @@ class ReplicaComparison:
             return 0
         if runtime is not None and runtime.applier.newest:
             return runtime.applier.newest
-        state = idle_state(node, record)
+        state = read_idle_state(node, record)
         return state.entry if state is not None else 0
 
     def _is_compared(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-from pyesdb.cluster.logs.new_streams import LIFE_US, recordable_until
+from pyesdb.cluster.logs.new_streams import LIFE_US, parse_deadline
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.node.context import Context
@@ -62,7 +62,7 @@ class StreamRotation:
 
     def _is_old(self, key: str) -> bool:
         """Whether a stream is older than AGE_S, or dated that far ahead by a wrong clock."""
-        created = (recordable_until(key) or 0) - LIFE_US
+        created = (parse_deadline(key) or 0) - LIFE_US
         return abs(self._records.now() - created) >= AGE_S * 1e6
 
     def _is_emptying(self, retired: frozenset[str]) -> bool:

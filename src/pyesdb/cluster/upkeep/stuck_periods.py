@@ -127,7 +127,7 @@ class StuckPeriods:
     ) -> bool:
         """Drop the ended periods, or else end the open one. Returns whether the record changes."""
         ends = record.ended_periods()
-        secured = list(takewhile(lambda old: self._secure(store, old, ends[old], replicas), ends))
+        secured = list(takewhile(lambda old: self._preserve(store, old, ends[old], replicas), ends))
         if secured:
             own = [period for period in secured if not is_shared(period.stream)]
             if not self._replication.streams.delete_periods({store: own}):
@@ -162,7 +162,7 @@ class StuckPeriods:
         self._write_record(store, replace(record, last=last, chain=b""))
         return True
 
-    def _secure(self, store: int, period: Period, last: int, replicas: Replicas) -> bool:
+    def _preserve(self, store: int, period: Period, last: int, replicas: Replicas) -> bool:
         """Make an ended period's entries independent of its stream. Returns whether they are."""
         hosts = self._replication.placement.hosts(store)
         if is_durable(last, hosts, replicas, needs_all=False):

@@ -26,7 +26,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import stuck
 from pyesdb.engine.node.replicas.files import STEP_S
 from pyesdb.engine.sqlite import cipher, files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.offline import commit, unpacking
 from pyesdb.model.errors import Corrupt, DatabaseClosed, PyesdbError, Unavailable
 from pyesdb.model.results import CopyState
@@ -178,7 +178,7 @@ class TrashScrubber:
         )
         if not self._is_in_trash(record):
             return
-        with typed_errors(path):
+        with map_errors(path):
             if path.exists() and commit.has_other_history(path, draft.file, keys):
                 raise Unavailable(f"{path} has events that the other nodes do not have.")
             if path.parent.exists():  # it is deleted with the draft

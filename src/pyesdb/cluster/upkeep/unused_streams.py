@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from pyesdb.cluster.logs.new_streams import recordable_until
+from pyesdb.cluster.logs.new_streams import parse_deadline
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.engine.log.periods import FIRST
 from pyesdb.engine.node.context import Context
@@ -30,7 +30,7 @@ def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bo
             return stream != "0" and (not is_needed or node.catalog.is_erased(int(stream)))
         if stream in records.shared_streams() or records.owner(stream) is not None:
             return False
-        until = recordable_until(stream)
+        until = parse_deadline(stream)
         return until is not None and (were_recorded or until < now)
 
     if not any(is_unused(stream, records.now()) for stream in streams):

@@ -278,7 +278,7 @@ class PartLog:
         locations = [index.locate(self.period, entry) for entry in due]
         batches, clock = list[tuple[int, bytes]](), self.offered.clock
         for location in locations:
-            batch = fetched.get(location, index.batch_at(location))
+            batch = fetched.get(location, index.get_batch(location))
             if batch is None:
                 break
             batches.append((time_us := index.time_of(location.message), batch))

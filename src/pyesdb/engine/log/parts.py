@@ -136,7 +136,7 @@ class PartIndex:
         has_last = 0 < last <= self.messages and self.time_of(last) == prefix.time
         return has_last and self._checksums[last] != prefix.checksum
 
-    def leads_to(self, prefix: Prefix, times: Sequence[int]) -> bool:
+    def matches_prefix(self, prefix: Prefix, times: Sequence[int]) -> bool:
         """Whether a prefix consists of indexed messages, and then of messages with these times."""
         indexed_count = prefix.messages - len(times)
         if not times or not 0 <= indexed_count <= self.messages:
@@ -161,7 +161,7 @@ class PartIndex:
         """Return the timestamp of an indexed message (us)."""
         return self._times[message - 1]
 
-    def batch_at(self, location: Location) -> bytes | None:
+    def get_batch(self, location: Location) -> bytes | None:
         """Return an encoded batch; None if its message must be read again."""
         message, place = location
         batches = self._newest.batches.get(message) or self._reread.batches.get(message)

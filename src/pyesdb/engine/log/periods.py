@@ -108,7 +108,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         chains = {period.after: period.chain for period in self.periods} | {self.last: self.chain}
         return bool(chain) and chains.get(entry, b"") not in (b"", chain)
 
-    def period_after(self, applied: int, closed: int) -> Period | None:
+    def find_next_period(self, applied: int, closed: int) -> Period | None:
         """The period with the entry that follows `applied`, for a file with a `Close` at `closed`.
 
         After a power cut, this record may be older than the file. The record's open period has then
@@ -310,7 +310,7 @@ class PeriodLog:
             if self._deliver is None or self._deliverer:  # each delivery calls `advance` at its end
                 return
             record, before = self._source.record(), (self._stream, self._status)
-            period = record.period_after(self._applied, self.end.entry)
+            period = record.find_next_period(self._applied, self.end.entry)
             is_new = (period, self._starts) != self._following
             if is_new or period is None:
                 self._update_status(record)

@@ -38,17 +38,17 @@ from pyesdb.model.commands import (
     StreamAppend,
     stream_append,
 )
-from pyesdb.model.context_metadata import ends_with_own_keys, with_context
+from pyesdb.model.context_metadata import apply_context, ends_with_own_keys
 from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record, record_bytes
 from pyesdb.model.formats.encoding import (
     decode_json,
-    deeper_than,
     encode_tags,
+    is_deeper_than,
     is_json,
     payload_value,
 )
-from pyesdb.model.formats.traceparents import traceparent_in, tracestate_in, with_traceparent
+from pyesdb.model.formats.traceparents import add_traceparent, get_traceparent, get_tracestate
 from pyesdb.model.redaction import is_original, redacted_paths
 from pyesdb.model.versions import ANY, EXISTS, NO_STREAM
 
@@ -138,7 +138,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     """Check and write an append to one or more streams, all or nothing."""
     parts, begins = command.appends, set(command.begins or ())
     has_context = bool(command.context)
-    command = with_context(command)  # `parts` stay without it, to recognise duplicates
+    command = apply_context(command)  # `parts` stay without it, to recognise duplicates
     refusal = _check_limits(tx, command)
     if refusal:
         return refusal
@@ -191,7 +191,7 @@ def _add_trace(tx: Tx, command: AppendEvents, trace: str) -> AppendEvents:
 
 def _traced(event: Record, trace: str) -> Record:
     kind, id_, time, content_type, data, metadata, tags = event
-    return kind, id_, time, content_type, data, with_traceparent(metadata, trace), tags
+    return kind, id_, time, content_type, data, add_traceparent(metadata, trace), tags
 
 
 def _check_limits(tx: Tx, command: AppendEvents) -> Refused | None:
@@ -315,14 +315,14 @@ def _find_duplicate(
     contents = tx.all("stored_content", stream.id, start, start + count - 1)
     pairs = list(zip(part.events, [_Content(*columns) for _, *columns in contents], strict=True))
     if has_context:
-        pairs = [(_with_stored_context(tx, event, row), row) for event, row in pairs]
+        pairs = [(_use_stored_context(tx, event, row), row) for event, row in pairs]
     if not all(_is_stored_as(tx, event, row) for event, row in pairs):
         return None
     last_version, _, last_position = rows[-1]
     return [(stream.id, count, last_version, last_position)]
 
 
-def _with_stored_context(tx: Tx, event: Record, stored: _Content) -> Record:
+def _use_stored_context(tx: Tx, event: Record, stored: _Content) -> Record:
     """Give an event the stored metadata, if that may differ only by the context of another call."""
     kind, id_, time, content_type, data, metadata, tags = event
     is_redacted = REDACTED_AT in tx.meta and redacted_paths(stored.metadata)
@@ -335,9 +335,9 @@ def _is_stored_as(tx: Tx, event: Record, stored: _Content) -> bool:
     """True if the stored content is the event's, with or without an added traceparent."""
     if _has_content(tx, event, stored):
         return True
-    trace = traceparent_in(stored.metadata)  # "" matches a redacted traceparent
+    trace = get_traceparent(stored.metadata)  # "" matches a redacted traceparent
     if tx.meta["machine"] >= TRACESTATE_SINCE and b'"tracestate"' in stored.metadata:
-        with_state = _traced(event, f"{trace} {tracestate_in(stored.metadata)}")
+        with_state = _traced(event, f"{trace} {get_tracestate(stored.metadata)}")
         if _has_content(tx, with_state, stored):
             return True
     return tx.meta["machine"] >= TRACES_SINCE and _has_content(tx, _traced(event, trace), stored)
@@ -468,7 +468,7 @@ def _update_visibility(tx: Tx, name: str, stream: Stream, max_count: int | None)
 
 def payload_rows(paths: tuple[str, ...], data: bytes, position: int) -> list[tuple[str, str, int]]:
     """The index rows of an event's JSON data. Deeply nested data is never indexed."""
-    if data.count(b"[") + data.count(b"{") > _NESTED_MAX and deeper_than(data, _NESTED_MAX):
+    if data.count(b"[") + data.count(b"{") > _NESTED_MAX and is_deeper_than(data, _NESTED_MAX):
         return []
     try:
         document = decode_json(data, "data")

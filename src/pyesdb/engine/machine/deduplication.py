@@ -31,7 +31,7 @@ def load_outcomes(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> Recor
     return records
 
 
-def recall_outcome(records: RecordMap, command: Command) -> Outcome | None:
+def find_outcome(records: RecordMap, command: Command) -> Outcome | None:
     """The recorded outcome of a command, or None if the command is new."""
     rows = records.get(command.id)
     if not rows:

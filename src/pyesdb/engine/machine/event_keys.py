@@ -52,7 +52,7 @@ class _Event(msgspec.Struct, gc=False):
 
 def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Refused:
     """Append the events that are not stored yet, all or nothing."""
-    parts = _events_of(command, keys)
+    parts = _group_events(command, keys)
     if outcome := _detect_duplicates(tx, command, keys, parts):
         return outcome
     if any(event.place for events in parts for event in events):
@@ -60,17 +60,17 @@ def append_once(tx: Tx, command: AppendEvents, keys: EventKeys) -> Appended | Re
     return _append_new(tx, command, parts)
 
 
-def duplicate_outcome(tx: Tx, command: Command) -> Appended | None:
+def check_duplicates(tx: Tx, command: Command) -> Appended | None:
     """Return the outcome of a keyed append if all its events are already stored, else None."""
     if not isinstance(command, AppendEvents) or not command.keys:
         return None
-    outcome = _detect_duplicates(tx, command, command.keys, _events_of(command, command.keys))
+    outcome = _detect_duplicates(tx, command, command.keys, _group_events(command, command.keys))
     return outcome if isinstance(outcome, Appended) else None
 
 
 def recall_events(tx: Tx, known: deduplication.RecordMap, command: Command) -> Appended | None:
     """Return the command id's recorded success if the events match, even with other metadata."""
-    repetition = duplicate_outcome(tx, command)
+    repetition = check_duplicates(tx, command)
     if repetition and sum(result[1] for result in repetition.results) == weight(command)[0]:
         for _, encoded in known[command.id]:
             outcome = decode_outcome(encoded)
@@ -79,7 +79,7 @@ def recall_events(tx: Tx, known: deduplication.RecordMap, command: Command) -> A
     return None
 
 
-def _events_of(command: AppendEvents, keys: EventKeys) -> list[list[_Event]]:
+def _group_events(command: AppendEvents, keys: EventKeys) -> list[list[_Event]]:
     digests = iter(keys.digests)
     return [[_Event(record, *next(digests)) for record in part.events] for part in command.appends]
 

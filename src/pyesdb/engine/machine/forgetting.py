@@ -102,7 +102,7 @@ def _erase_record(tx: Tx, id_: bytes, digest: bytes) -> bool:
             tx.index_recent()
         tx.run("drop_record", id_, digest)
         return True
-    redacted = encode_outcome(_without_texts(decode_outcome(encoded)))
+    redacted = encode_outcome(_strip_texts(decode_outcome(encoded)))
     if redacted == encoded:
         return False
     tx.run("set_record", redacted, id_, digest)
@@ -111,10 +111,10 @@ def _erase_record(tx: Tx, id_: bytes, digest: bytes) -> bool:
 
 def quotes_text(encoded: bytes) -> bool:
     """Whether a recorded outcome quotes a text."""
-    return encode_outcome(_without_texts(decode_outcome(encoded))) != encoded
+    return encode_outcome(_strip_texts(decode_outcome(encoded))) != encoded
 
 
-def names_deleted_stream(encoded: bytes) -> bool:
+def mentions_deleted_stream(encoded: bytes) -> bool:
     """Whether a recorded outcome names a stream that was deleted or tombstoned."""
     outcome = decode_outcome(encoded)
     if not isinstance(outcome, Refused) or outcome.code not in _GONE:
@@ -122,7 +122,7 @@ def names_deleted_stream(encoded: bytes) -> bool:
     return bool(outcome.fields.get("stream")) or encode_outcome(outcome) != encoded  # has a text
 
 
-def _without_texts(outcome: Outcome) -> Outcome:
+def _strip_texts(outcome: Outcome) -> Outcome:
     match outcome:
         case Refused():
             blanks = {name: "" for name in NAMES if name in outcome.fields}

@@ -33,7 +33,7 @@ def _is_recorded(tx: Tx) -> bool:
     return tx.meta["machine"] >= RECOVERS_SINCE
 
 
-def last_hiding(tx: Tx, stream: Stream) -> Hiding | None:
+def find_last_hiding(tx: Tx, stream: Stream) -> Hiding | None:
     """The last deletion or truncation of a stream, unless it is unknown or was undone."""
     rows = tx.all("hiding", stream.id) if _is_recorded(tx) else None
     return Hiding(*rows[0]) if rows else None

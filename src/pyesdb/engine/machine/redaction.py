@@ -17,8 +17,8 @@ from pyesdb.engine.machine.state import REDACTED_AT
 from pyesdb.engine.machine.stored_appends import (
     Row,
     append_around,
-    digest_of_rows,
     drop_payloads,
+    hash_rows,
     is_intact,
     record_of,
 )
@@ -106,7 +106,7 @@ def _redact_row(row: Row, command: RedactEvents) -> Row:
 def _write_redacted(tx: Tx, change: _RedactedAppend) -> int:
     """Store the changed events of an append, and return their number."""
     if is_intact(tx, change.stream, change.old):
-        digest, end = digest_of_rows(change.stream, change.new), change.new[-1][1]
+        digest, end = hash_rows(change.stream, change.new), change.new[-1][1]
         tx.run("cut_digest", digest, end)
         tx.run("renew_pruned", digest, end)
     events = change.events

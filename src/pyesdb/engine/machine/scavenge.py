@@ -20,8 +20,8 @@ from pyesdb.engine.machine.stored_appends import (
     append_around,
     append_from,
     array_header_bytes,
-    digest_of_rows,
     drop_payloads,
+    hash_rows,
     record_of,
 )
 from pyesdb.engine.machine.subscriptions import decode_clauses
@@ -61,7 +61,7 @@ class NeededEvents:
         """No subscription needs an event before this position."""
         self._subscriptions: list[tuple[int, str, Selector, int]] | None = None
 
-    def subscriptions_needing(self, stream: str, position: int, record: Record) -> list[str]:
+    def find_subscribers(self, stream: str, position: int, record: Record) -> list[str]:
         """The names of the subscriptions that need an event."""
         if position < self.first:
             return []
@@ -164,7 +164,7 @@ def _count_unneeded(
     while count < len(rows):
         limit = min(_ROWS, len(rows) - count)
         for row in tx.all("events_to_sweep", stream.id, rows[count][0], limit):
-            if needed.subscriptions_needing(name, row[1], record_of(row)):
+            if needed.find_subscribers(name, row[1], record_of(row)):
                 return count
             count += 1
     return count
@@ -203,7 +203,7 @@ def _split_append(tx: Tx, stream: Stream, version: int) -> None:
     before, end = rows[: version - rows[0][0]], rows[-1]
     if not before:
         return
-    first, digest = before[0][0], digest_of_rows(stream.id, before)
+    first, digest = before[0][0], hash_rows(stream.id, before)
     tx.run("cut_digest", digest, before[-1][1])
     if pruned := tx.all("pruned_at", end[1]):
         first = pruned[0][0]
@@ -221,7 +221,7 @@ def _keep_digests(tx: Tx, stream: Stream, rows: list[Row]) -> None:
             start = index + 1
     if start < len(rows):  # the last append keeps its later events
         remaining = append_from(tx, stream.id, rows[-1][0] + 1)
-        remaining_digest = digest_of_rows(stream.id, remaining)
+        remaining_digest = hash_rows(stream.id, remaining)
         _record_pruned(tx, stream, rows[start][0], remaining[-1], kept=remaining_digest)
 
 

@@ -96,7 +96,7 @@ def decode_state(data: Any) -> State:
     return _state_decoder.decode(data)
 
 
-def newest_state(
+def load_last_state(
     ask: Callable[[str], Iterable[Row]], decode: Callable[[bytes], State] = decode_state
 ) -> State:
     """The state after the last entry of a store; `ask` returns the rows of a named statement.

@@ -29,7 +29,7 @@ def append_from(tx: Tx, stream: int, version: int) -> list[Row]:
     return tx.all("events_to_sweep", stream, version, count)
 
 
-def digest_of_rows(stream: int, rows: list[Row]) -> bytes:
+def hash_rows(stream: int, rows: list[Row]) -> bytes:
     """The stored digest of an append that consists of these events."""
     content = events_digest([record_of(row) for row in rows])
     return stored_digest(content, stream, rows[0][0], rows[0][1], rows[0][10], len(rows))
@@ -38,7 +38,7 @@ def digest_of_rows(stream: int, rows: list[Row]) -> bytes:
 def is_intact(tx: Tx, stream: int, rows: list[Row]) -> bool:
     """Whether an append matches its digest. A new digest must not hide damage from `verify`."""
     pruned = tx.all("pruned_at", rows[-1][1])
-    return digest_of_rows(stream, rows) == (pruned[0][1] if pruned else rows[-1][2])
+    return hash_rows(stream, rows) == (pruned[0][1] if pruned else rows[-1][2])
 
 
 def record_of(row: Row) -> Record:

@@ -6,7 +6,7 @@ Invariants: the visible events of a stream have no gap. Nothing returns that a s
 not even a name, or that retention or an earlier deletion or truncation has hidden.
 """
 
-from pyesdb.engine.machine.hiding import Hiding, last_hiding
+from pyesdb.engine.machine.hiding import Hiding, find_last_hiding
 from pyesdb.engine.machine.refusals import not_found, refuse, stream_tombstoned
 from pyesdb.engine.machine.state import ACTIVE, RECOVERED_AT, TOMBSTONED, Stream
 from pyesdb.engine.machine.streams import first_created_since, increment_revision
@@ -22,14 +22,14 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
         return not_found(name)
     if stream.state == TOMBSTONED:
         return stream_tombstoned(name)
-    hiding = last_hiding(tx, stream)
+    hiding = find_last_hiding(tx, stream)
     if hiding is None:
-        return _unrecoverable("unrecorded")
+        return _refuse_recovery("unrecorded")
     tx.flush()
-    intact = _first_intact(tx, stream, hiding.first)
-    first = _first_retained(tx, stream, intact, min(command.now, tx.now))
+    intact = _find_first_intact(tx, stream, hiding.first)
+    first = _find_first_retained(tx, stream, intact, min(command.now, tx.now))
     if reason := _find_obstacle(stream, hiding, intact, first):
-        return _unrecoverable(reason)
+        return _refuse_recovery(reason)
     stream.state, stream.first = ACTIVE, first
     tx.touch(name, stream)
     tx.run("drop_hiding", stream.id)
@@ -51,12 +51,12 @@ def _find_obstacle(stream: Stream, hiding: Hiding, intact: int, retained: int) -
     return ""
 
 
-def _unrecoverable(reason: str) -> Refused:
+def _refuse_recovery(reason: str) -> Refused:
     """The refusal omits the stream's name, because a scavenge may have erased that name."""
     return refuse("stream_not_recoverable", reason=reason)
 
 
-def _first_intact(tx: Tx, stream: Stream, start: int) -> int:
+def _find_first_intact(tx: Tx, stream: Stream, start: int) -> int:
     """The lowest version, at least `start`, from which all events are still in the file.
 
     A scavenge skips deferred events, so `swept` may precede a gap. But every gap is a prefix of an
@@ -67,7 +67,7 @@ def _first_intact(tx: Tx, stream: Stream, start: int) -> int:
     return rows[0][1] if rows else stream.last + 1
 
 
-def _first_retained(tx: Tx, stream: Stream, start: int, now: int) -> int:
+def _find_first_retained(tx: Tx, stream: Stream, start: int, now: int) -> int:
     """The lowest version, at least `start`, that max_count and max_age leave visible."""
     count = tx.settings.max_count if stream.max_count is None else stream.max_count
     age = tx.settings.max_age if stream.max_age is None else stream.max_age

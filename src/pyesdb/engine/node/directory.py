@@ -24,7 +24,7 @@ from uuid import uuid4
 import msgspec
 
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.errors import NODE_FILE, translate, typed_errors
+from pyesdb.engine.sqlite.errors import NODE_FILE, map_errors, translate
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.error_text import UPGRADE, advice
 from pyesdb.model.errors import (
@@ -99,7 +99,7 @@ class Holder(msgspec.Struct):
     """True if the process needs the exclusive lock only for an upgrade, then a shared lock."""
 
 
-def this_process(*, upgrading: bool = False) -> Holder:
+def describe_process(*, upgrading: bool = False) -> Holder:
     """Describe this process for other processes that find the database locked."""
     pid = os.getpid()
     return Holder(pid, host_name(), command_of(pid), upgrading)
@@ -276,7 +276,7 @@ def _create_database(base: Path, marker: Marker) -> Marker:
 
 def make_folders(layout: Layout) -> None:
     """Create the subdirectories of a database."""
-    with typed_errors(layout.base):
+    with map_errors(layout.base):
         for folder in (layout.locks, layout.stores, layout.trash, layout.drafts):
             if not folder.exists():
                 folder.mkdir(mode=0o700, exist_ok=True)
@@ -288,7 +288,7 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
     path = layout.lock("$database")
     if not writable and not path.exists():
         return None
-    with typed_errors(path):
+    with map_errors(path):
         lock = LockFile(path, writable=writable)
 
         def try_lock() -> bool:
@@ -296,7 +296,7 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
 
         if _wait_for_release(try_lock) or (wait_for_upgrade(lock) and try_lock()):
             if exclusive:
-                lock.write(msgspec.json.encode(this_process()))
+                lock.write(msgspec.json.encode(describe_process()))
             return lock
         error = locked_error(layout.base, lock)
         lock.close()
@@ -374,17 +374,17 @@ class StrictPath(_SystemPath):
 
     def exists(self, *, follow_symlinks: bool = True) -> bool:
         """Whether the path exists. Raises OSError if that is unknown."""
-        return self._mode(follow_symlinks=follow_symlinks) != 0
+        return self._get_mode(follow_symlinks=follow_symlinks) != 0
 
     def is_dir(self, *, follow_symlinks: bool = True) -> bool:
         """Whether the path is a directory. Raises OSError if that is unknown."""
-        return stat.S_ISDIR(self._mode(follow_symlinks=follow_symlinks))
+        return stat.S_ISDIR(self._get_mode(follow_symlinks=follow_symlinks))
 
     def is_file(self, *, follow_symlinks: bool = True) -> bool:
         """Whether the path is a regular file. Raises OSError if that is unknown."""
-        return stat.S_ISREG(self._mode(follow_symlinks=follow_symlinks))
+        return stat.S_ISREG(self._get_mode(follow_symlinks=follow_symlinks))
 
-    def _mode(self, *, follow_symlinks: bool) -> int:
+    def _get_mode(self, *, follow_symlinks: bool) -> int:
         try:
             return self.stat(follow_symlinks=follow_symlinks).st_mode
         except OSError as error:

@@ -72,7 +72,7 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
 
 
 @contextmanager
-def using_reserve(layout: Layout) -> Generator[None]:
+def use_reserve(layout: Layout) -> Generator[None]:
     """Release the reserve on a full disk for a call that frees space, then refill the reserve.
 
     Refilling at once keeps the room for the next call, even if another program fills the disk.
@@ -90,7 +90,7 @@ def using_reserve(layout: Layout) -> Generator[None]:
 def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T]) -> T:
     """Run an action that frees space, making room on a full disk. Raises DiskFull if that fails.
 
-    The caller is inside `using_reserve`. DiskFull says that nothing was stored, so `action` is
+    The caller is inside `use_reserve`. DiskFull says that nothing was stored, so `action` is
     called again.
     """
     try:

@@ -17,7 +17,7 @@ from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import cipher, rekeying, replace_directory
 from pyesdb.engine.sqlite.cipher import KeyCheck
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reading.answers import last_applied
 from pyesdb.engine.store.runtime import StoreRuntime
@@ -42,7 +42,7 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
     if store_id == SYSTEM:
         raise RequestError(f"The catalog, {SYSTEM}, keeps the key that it was created with.")
     runtime = node.runtime(check_store_id(store_id))
-    offered = node.keys.keys_for(store_id)
+    offered = node.keys.find_keys(store_id)
     if not offered:
         raise InvalidConfig(
             f"No key is configured for store {store_id!r}: configure the new key first, followed "
@@ -68,7 +68,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         return False
     runtime.ask(last_applied)  # checks the WAL too, or commits after damage would be left out
     folder = runtime.path.parent
-    with typed_errors(folder):
+    with map_errors(folder):
         new_path = replace_directory.begin(folder) / runtime.path.name
         keys = node.keys.of(runtime.store_id)
         try_repair(runtime.path)

@@ -57,7 +57,7 @@ class Keyring:
                 del self._handle_counts[index]
                 self._matched_checks.clear()
 
-    def keys_for(self, *store_ids: str) -> tuple[Key, ...]:
+    def find_keys(self, *store_ids: str) -> tuple[Key, ...]:
         """The keys of a store, the current one first. A store may have had several ids."""
         ids = dict.fromkeys(filter(None, store_ids))
         return tuple(key for id_ in ids for source in self._sources for key in source.keys(id_))
@@ -77,7 +77,7 @@ class Keyring:
 
     def of(self, *store_ids: str) -> cipher.Keys:
         """A function that returns the keys of a store, for a file that is opened later."""
-        return lambda: self.keys_for(*store_ids)
+        return lambda: self.find_keys(*store_ids)
 
     def for_new(self, store_id: str) -> Key | None:
         """The key that a store is created with; raises AccessDenied if a key is required."""
@@ -87,7 +87,7 @@ class Keyring:
                 return key
         return None
 
-    def required_key(self, store_id: str) -> Key:
+    def require_key(self, store_id: str) -> Key:
         """Return the key for a new store whose StoreCreated event requires encryption."""
         key = self.for_new(store_id)
         if key is None:

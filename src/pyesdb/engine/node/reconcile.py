@@ -36,14 +36,14 @@ from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.sqlite import cipher, files, replace_directory
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import FAILURES, MovedError, advice_for, translate, typed_errors
+from pyesdb.engine.sqlite.errors import FAILURES, MovedError, format_remedy, map_errors, translate
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import adopt, begin_after
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing.applier import CommitInDoubtError, Control
 from pyesdb.model.commands import Seal, catalog_command
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import (
     Corrupt,
     PyesdbError,
@@ -54,12 +54,12 @@ from pyesdb.model.errors import (
 )
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.keys import Key
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.platform.files import remove_tree, rename
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
-ASIDE = compile_later(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
+ASIDE = compile_lazily(r"(.+)\.(unknown|[0-9]+)\.[0-9a-f]{32}")
 """The names of set-aside directories in the trash. Each begins with the store id."""
 _OTHER_NODE_GRACE_US = 600_000_000
 """How long another node may take to move a draft into place."""
@@ -85,7 +85,7 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
         event = run_locked(node, store_id, deadline, lambda: _reconcile_step(node, store_id))
         if event is not None:
             try:
-                with first_event.outside_request():
+                with first_event.suspend_request():
                     append_event(node, event[0], event[1], _event_data(node, *event))
                 hook(f"noted {event[1]}")
             except WrongExpectedVersion:
@@ -133,7 +133,7 @@ def _reconcile_step(node: Context, store_id: str) -> tuple[c.Record, str] | None
     if record is None:
         return None
     layout = node.layout
-    with typed_errors(layout.folder(store_id)):
+    with map_errors(layout.folder(store_id)):
         replace_directory.finish(layout.folder(store_id))
         match record.last:
             case c.CREATED:
@@ -157,7 +157,7 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
     layout, store_id = node.layout, record.store_id
     folder = layout.folder(store_id)
     needs_key = record.encrypted and not node.replication  # a node looks it up for its replica
-    key = node.keys.required_key(store_id) if needs_key else None
+    key = node.keys.require_key(store_id) if needs_key else None
     if folder.exists():
         incarnation = commit.incarnation_of(layout.file(store_id), node.keys.of(store_id))
         if incarnation == record.incarnation:
@@ -310,7 +310,7 @@ def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
             reported = translate(error, folder)
         if isinstance(reported, PyesdbError):
             reported.args = (
-                message_of(reported).map(lambda part: part.replace(str(draft), str(folder))),
+                to_message(reported).map(lambda part: part.replace(str(draft), str(folder))),
             )
         if reported is not error:
             raise reported from error
@@ -391,7 +391,7 @@ def erase(node: Context, record: c.Record, deadline: float) -> None:
 def _delete_erased(node: Context, erased: c.Record) -> None:
     """Under the lock: delete an erased store, even if its move to the trash was interrupted."""
     latest = node.catalog.get(erased.store_id)
-    with typed_errors(node.layout.trash):
+    with map_errors(node.layout.trash):
         if latest is not None and latest.incarnation == erased.incarnation:
             move_to_trash(node, erased)
         # The log goes first, because the erasure is retried only while the directory exists.
@@ -408,7 +408,7 @@ def _delete_erased(node: Context, erased: c.Record) -> None:
 
 def sweep_trash(node: Context) -> None:
     """Delete directories in the trash that the catalog records as erased, and their logs."""
-    with typed_errors(node.layout.trash):
+    with map_errors(node.layout.trash):
         for name in os.listdir(node.layout.trash):
             number = name.rpartition(".")[2]
             incarnation = int(number) if number.isdecimal() else _set_aside_incarnation(node, name)
@@ -487,10 +487,10 @@ def set_aside(layout: Layout, store_id: str) -> None:
 def check_present(node: Context, record: c.Record) -> None:
     """Raise StoreFailed if the file of a ready store is missing. It is never recreated."""
     path = node.layout.file(record.store_id)
-    with typed_errors(path):
+    with map_errors(path):
         exists = path.exists() or replace_directory.wait(path)
     if not exists:
         advice = "restore it from a backup (the file of an existing store is never recreated)"
         raise StoreFailed(
-            f"Store {record.store_id!r}: {path} is missing" + advice_for(path, advice)
+            f"Store {record.store_id!r}: {path} is missing" + format_remedy(path, advice)
         )

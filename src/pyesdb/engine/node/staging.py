@@ -29,12 +29,12 @@ from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.encrypted import encryption_data
 from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.sqlite import cipher, files, rekeying
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.platform.files import remove_tree
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import store_logger as logger
@@ -42,7 +42,7 @@ from pyesdb.runtime.telemetry.log import store_logger as logger
 _TRIES = 10
 _LOCK = ".lock"
 _NAME = re.compile("[0-9a-f]{32}")
-_EMPTY = compile_later(r"\.(.+)\.([0-9]+)\.new")
+_EMPTY = compile_lazily(r"\.(.+)\.([0-9]+)\.new")
 
 _own_locks: set[Path] = set()
 """Lock files of this process's drafts: a record lock does not exclude its own process."""
@@ -60,7 +60,7 @@ class Draft:
 
     def sync(self) -> None:
         """Make the draft durable."""
-        with typed_errors(self.folder):
+        with map_errors(self.folder):
             files.sync(self.file)
             files.sync(self.folder)
             files.sync(self.folder.parent)
@@ -76,7 +76,7 @@ def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict
         return {}
     if new_key is None:
         raise missing_key_error(store_id)
-    if key not in node.keys.keys_for(store_id):
+    if key not in node.keys.find_keys(store_id):
         rekeying.rekey_staging(draft.file, lambda: [key] if key else [], new_key)
     check = cipher.read_check(draft.file)
     assert check is not None
@@ -109,7 +109,7 @@ def _create_draft(layout: Layout) -> Draft:
             _own_locks.add(path)
         lock: LockFile | None = None
         try:
-            with typed_errors(path):
+            with map_errors(path):
                 lock = LockFile(path)
                 draft = Draft(layout, lock)
                 if lock.try_acquire(lock) and lock.in_place():
@@ -159,7 +159,7 @@ def _referenced_drafts(node: Context) -> set[str]:
 
 def delete_orphans(node: Context) -> None:
     """Delete drafts left behind by processes that have exited."""
-    with typed_errors(node.layout.drafts):
+    with map_errors(node.layout.drafts):
         names = {name.removesuffix(_LOCK) for name in os.listdir(node.layout.drafts)}
         for name in filter(_NAME.fullmatch, sorted(names)):
             path = node.layout.drafts / f"{name}{_LOCK}"
@@ -179,12 +179,12 @@ def _delete_if_orphaned(node: Context, path: Path, name: str) -> None:
         lock.close()
 
 
-def sweep_empty(node: Context) -> None:
+def delete_empty_stores(node: Context) -> None:
     """Delete empty stores whose creation a crash has interrupted, unless creation will resume."""
-    with typed_errors(node.layout.stores):
+    with map_errors(node.layout.stores):
         names = os.listdir(node.layout.stores)
     for match in filter(None, map(_EMPTY.fullmatch, names)):
-        sweep_one = partial(_sweep_empty, node, node.layout.stores / match[0], *match.groups())
+        sweep_one = partial(_delete_empty, node, node.layout.stores / match[0], *match.groups())
         try:
             run_locked(node, match[1], time.monotonic(), sweep_one)
         except PyesdbError as error:
@@ -192,7 +192,7 @@ def sweep_empty(node: Context) -> None:
             logger.info("Leftover files in %s could not be removed: %s", match[0], error)
 
 
-def _sweep_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
+def _delete_empty(node: Context, folder: Path, store_id: str, incarnation: str) -> None:
     """Delete an unfinished store unless the catalog needs it. The caller holds the lock."""
     record = node.catalog.get(store_id)
     if record is None or (record.last, record.incarnation) != (CREATED, int(incarnation)):

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.lifecycle.listing import Visible, all_visible, status_of
+from pyesdb.engine.node.lifecycle.listing import Visible, allow_all, status_of
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.files import open_file
 from pyesdb.engine.sqlite.files import content_stamp, identity_of
@@ -71,7 +71,7 @@ class StoreSampler:
         return self.all(context.node, first_reads_s=request.first_reads_s)
 
     def all(
-        self, node: Node, visible: Visible = all_visible, first_reads_s: float | None = None
+        self, node: Node, visible: Visible = allow_all, first_reads_s: float | None = None
     ) -> list[StoreSample]:
         """Sample all visible stores on this node, in order of their ids.
 

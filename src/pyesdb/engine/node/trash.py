@@ -18,11 +18,11 @@ from msgspec.structs import replace
 from pyesdb.engine.node import full_disk, reconcile, staging
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import first_event
-from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, settings_with_texts
+from pyesdb.engine.node.catalog.catalog import TEXT_SETTINGS, find_text_settings
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.sqlite.compacting import Compactor
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.commands import Redact, with_digest
 from pyesdb.model.errors import PyesdbError, WrongExpectedVersion
 from pyesdb.model.events import RecordedEvent
@@ -83,16 +83,16 @@ def _find_copies(node: Context, store_id: str) -> list[c.Record]:
     if live := catalog.get(store_id):
         ids.update(catalog.previous_ids(live))
 
-    def original_of(incarnation: int) -> int:
+    def find_original(incarnation: int) -> int:
         while incarnation in sources:
             incarnation = sources[incarnation]
         return incarnation
 
-    originals = set(map(original_of, namesakes))
+    originals = set(map(find_original, namesakes))
     return [
         record
         for record in trashed
-        if record.store_id in ids or original_of(record.incarnation) in originals
+        if record.store_id in ids or find_original(record.incarnation) in originals
     ]
 
 
@@ -134,13 +134,13 @@ def erase_from_trash(
 
 def _delete_set_aside(node: Context, store_id: str) -> None:
     """Delete directories of this id that were set aside because the catalog did not know them."""
-    with typed_errors(node.layout.trash):
+    with map_errors(node.layout.trash):
         for name in _list_set_aside(node, store_id):
             reconcile.delete_folder(node.layout, node.layout.trash / name)
 
 
 def _list_set_aside(node: Context, store_id: str) -> list[str]:
-    with typed_errors(node.layout.trash):
+    with map_errors(node.layout.trash):
         matches = map(reconcile.ASIDE.fullmatch, sorted(os.listdir(node.layout.trash)))
     return [match[0] for match in matches if match is not None and match[1] == store_id]
 
@@ -149,7 +149,7 @@ def erase_expired(node: Context) -> None:
     """Erase the expired stores in the trash, unless they are recovered first."""
     now = now_us()
     summary = Summary(logger, "Erased the expired files of %s from the trash")
-    with summary, full_disk.using_reserve(node.layout), first_event.outside_request():
+    with summary, full_disk.use_reserve(node.layout), first_event.suspend_request():
         for record in node.catalog.trash():
             try:
                 if _erase(node, record, now, _PERIODIC_TIMEOUT_S):
@@ -179,11 +179,11 @@ def erase_texts(node: Context) -> None:
     stays. Each open for writing erases what a crash or an older version has left. Events of stores
     that exist or can be recovered are never changed.
     """
-    events = node.catalog.texts_of_erased()
+    events = node.catalog.find_erased_texts()
     if not events:
         return
     try:
-        changes = tuple(change for event in events if (change := _without_texts(event)))
+        changes = tuple(change for event in events if (change := _strip_texts(event)))
         for start in range(0, len(changes), _BATCH_SIZE):  # so that no entry is too large
             batch = changes[start : start + _BATCH_SIZE]
             node.system.submit(with_digest(Redact, uuid7_bytes(), batch), _TIMEOUT_S)
@@ -201,20 +201,20 @@ def clean_catalog_replica(node: Context) -> bool:
     replica was rewritten.
     """
     position, mark = node.catalog.last_text_erasure(), node.system.path.with_name("redacted")
-    with typed_errors(mark):
+    with map_errors(mark):
         if not position or (mark.exists() and mark.read_bytes() == b"%d" % position):
             return True
         erase_texts(node)
-        if node.catalog.texts_of_erased() or not _erase_old_bytes(node, rewrite=True):
+        if node.catalog.find_erased_texts() or not _erase_old_bytes(node, rewrite=True):
             return False
         mark.write_bytes(b"%d" % position)
     return True
 
 
-def _without_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
+def _strip_texts(event: RecordedEvent) -> tuple[int, bytes] | None:
     """An event's position and its data without the tenant's texts, padded to the same length."""
     data = event.json()
-    for settings in settings_with_texts(data):
+    for settings in find_text_settings(data):
         for name in TEXT_SETTINGS:
             settings.pop(name, None)
     encoded = encode(data, "data").ljust(len(event.data))  # JSON ignores trailing white space

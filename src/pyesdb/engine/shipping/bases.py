@@ -15,7 +15,7 @@ from pyesdb.engine.shipping.bucket import CHUNK_BYTES, Bucket
 from pyesdb.engine.shipping.history import Base, Change, History, Point, Span
 from pyesdb.engine.shipping.local_stores import LocalStore
 from pyesdb.engine.sqlite import backup_format, files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.reading import progress
 from pyesdb.model.errors import DiskFull, StoreRemoved
 from pyesdb.platform.files import remove_file
@@ -71,7 +71,7 @@ def write_base(
 ) -> WrittenBase:
     """Upload a base backup. It takes effect once a pack records the returned change."""
     began, record, key = monotonic(), order.store.record, order.store.read_key()
-    with staging.new_draft(node) as draft, typed_errors(draft.folder):
+    with staging.new_draft(node) as draft, map_errors(draft.folder):
         now, store_time = _back_up(node, order, draft.file, check_running)
         time = max(now, store_time, order.after + 1)
         size = draft.file.stat().st_size

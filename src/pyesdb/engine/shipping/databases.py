@@ -52,7 +52,7 @@ def choose_database(url: str, wanted: str | None) -> str:
     if len(ids) == 1 and wanted is None:
         return ids[0]
     problem = "several databases" if wanted is None else f"no database {wanted!r:.60}"
-    raise choice_error(url, problem, read_folders(url))
+    raise ambiguous_url_error(url, problem, read_folders(url))
 
 
 def no_backup_error(url: str) -> DatabaseNotFound:
@@ -127,7 +127,7 @@ def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder
         if wanted in (None, folder.summary.database) or wanted == folder.lineage.chosen
     ] or [folder for folder in folders if wanted in folder.lineage.ancestors]
     if wanted is not None and not line:
-        raise choice_error(url, f"no database {wanted!r:.60}", folders)
+        raise ambiguous_url_error(url, f"no database {wanted!r:.60}", folders)
     usable = [
         folder
         for folder in line
@@ -146,11 +146,11 @@ def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder
                 "`pyesdb backup databases URL` lists them."
             )
     if len(with_data) > 1:
-        raise choice_error(url, "several databases with data of their own", folders)
+        raise ambiguous_url_error(url, "several databases with data of their own", folders)
     if not with_data:  # an empty database may have templates and tokens
         return next((folder for folder in reversed(ends) if folder.has_base), None)
     if not (with_data[0].summary.finished or with_data[0].summary.database == wanted):
-        raise choice_error(url, "only an unfinished backup, which lacks stores", folders)
+        raise ambiguous_url_error(url, "only an unfinished backup, which lacks stores", folders)
     return with_data[0]
 
 
@@ -177,7 +177,7 @@ def neighbour_notice(own: BackupFolder, *, is_node: bool) -> str:
     return ""
 
 
-def choice_error(url: str, problem: str, folders: list[Folder]) -> RequestError:
+def ambiguous_url_error(url: str, problem: str, folders: list[Folder]) -> RequestError:
     """The error that lists the databases at a URL, and asks for one."""
     choices = "; ".join(map(describe, folders)) or "there is none"
     return RequestError(

@@ -40,9 +40,9 @@ _ERASER = "_eraser"
 
 def request_erasure(node: Node, store_id: str) -> None:
     """Request the erasure of the existing backups for every incarnation of `store_id`."""
-    control.required_url(node)
+    control.require_url(node)
     is_copy = control.may_be_copy(node)  # the original may have stores that this catalog lacks
-    if known := node.catalog.incarnations_of(store_id):
+    if known := node.catalog.list_incarnations(store_id):
         _record_erasure(node, store_id, known)
         with suppress(PyesdbError):  # `finish_erasure` reports a failing bucket
             if not is_copy:
@@ -52,7 +52,7 @@ def request_erasure(node: Node, store_id: str) -> None:
     elif not (
         _erase_unknown(node, store_id)
         or requested_erasures(node, store_id)
-        or _other_copies(node, store_id)
+        or _describe_copies(node, store_id)
     ):
         raise StoreNotFound(f"Neither the database nor its bucket has a store {store_id!r}.")
 
@@ -89,7 +89,7 @@ def finish_erasure(context: RequestContext, store_id: str) -> bool:
 
 def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> bool:
     node, deadline = context.node, time.monotonic() + ERASURE_WAIT_S
-    folder = control.own_folder(node)
+    folder = control.current_folder(node)
     view = BucketView(open_bucket(folder.url, folder.database))
     if journals.has_shipper(node):
         journals.flush(node, max(erasures))
@@ -109,28 +109,28 @@ def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> boo
 def list_obstacles(node: Node, store_id: str) -> list[str]:
     """Why buckets keep the erased data of an id until an operator acts, and what to do."""
     url, erasures = control.bucket_url(node), requested_erasures(node, store_id)
-    if node.catalog.incarnations_of(store_id) and not erasures:
+    if node.catalog.list_incarnations(store_id) and not erasures:
         return []
     obstacles: list[str] = []
     if url and erasures:
         is_copy = control.may_be_copy(node)
-        obstacles += [_copy_obstacle(node)] if is_copy else _probe(control.own_folder(node))
+        obstacles += [_copy_obstacle(node)] if is_copy else _probe(control.current_folder(node))
     try:
-        return obstacles + _other_copies(node, store_id)
+        return obstacles + _describe_copies(node, store_id)
     except PyesdbError as error:
         return [*obstacles, f"The other backups at the URL cannot be checked. {error}"]
 
 
-def _other_copies(node: Node, store_id: str) -> list[str]:
+def _describe_copies(node: Node, store_id: str) -> list[str]:
     """Describe each other folder that may have a store of an id. Raises if the listing fails."""
-    formers = _former_copies(node, store_id)
+    formers = _find_former_copies(node, store_id)
     texts = [
-        f"The earlier backup {_path_of(folder)} may still have store {id_}. "
+        f"The earlier backup {_to_path(folder)} may still have store {id_}. "
         f"{_erasure_remedy(folder, id_)} If you have deleted that folder, run `pyesdb backup "
-        f"forget {folder.as_options()}`."
+        f"forget {folder.to_options()}`."
         for folder, id_ in formers
     ]
-    own = control.own_folder(node)
+    own = control.current_folder(node)
     if not own.url or control.may_be_copy(node):
         return texts
     ids = {store_id}.union(*node.catalog.ids_by_incarnation(store_id).values())
@@ -138,25 +138,25 @@ def _other_copies(node: Node, store_id: str) -> list[str]:
     for folder, id_or_error in relatives.find_copies(own, read_state(node).lineage, ids):
         if isinstance(id_or_error, PyesdbError):
             texts.append(
-                f"The backup {_path_of(folder)} cannot be read, and may have store {store_id}. "
+                f"The backup {_to_path(folder)} cannot be read, and may have store {store_id}. "
                 f"{id_or_error} If you no longer need that folder, delete it."
             )
         elif (folder.key, id_or_error) not in named:
             texts.append(
-                f"The backup {_path_of(folder)} is linked to this database by a restore, and may "
+                f"The backup {_to_path(folder)} is linked to this database by a restore, and may "
                 f"still have store {id_or_error}. {_erasure_remedy(folder, id_or_error)}"
             )
     return texts
 
 
-def _path_of(folder: BackupFolder) -> str:
+def _to_path(folder: BackupFolder) -> str:
     return f"{folder.url.partition('?')[0].rstrip('/')}/{folder.database}"
 
 
 def _erasure_remedy(folder: BackupFolder, store_id: str) -> str:
     return (
         "Unless another database still backs up there, run "
-        f"`pyesdb backup erase {store_id} --from {folder.as_options()}`."
+        f"`pyesdb backup erase {store_id} --from {folder.to_options()}`."
     )
 
 
@@ -179,12 +179,12 @@ def _copy_obstacle(node: Node) -> str:
     )
 
 
-def _former_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
-    """Like `lineage.former_copies`, but check the folders at the database's own URL.
+def _find_former_copies(node: Node, store_id: str) -> list[tuple[BackupFolder, str]]:
+    """Like `lineage.find_previous_copies`, but check the folders at the database's own URL.
 
     For other URLs, this process may lack the credentials, or see another machine's disk.
     """
-    url, copies = control.bucket_url(node), lineage.former_copies(node, store_id)
+    url, copies = control.bucket_url(node), lineage.find_previous_copies(node, store_id)
     if not (url and copies) or control.may_be_copy(node):
         return copies
     return [
@@ -198,8 +198,8 @@ def _is_gone(node: Node, folder: BackupFolder, store_id: str) -> bool:
     with suppress(PyesdbError):
         view = BucketView(open_bucket(folder.url, folder.database)).refresh()
         is_reachable = control.folder_name(node) in open_bucket(folder.url).folders()
-        is_kept = relatives.kept_ids(view, {store_id}) or _needs_fold(view)
-        return is_reachable and not (is_kept or _probe(control.own_folder(node)))
+        is_kept = relatives.find_ids(view, {store_id}) or _needs_fold(view)
+        return is_reachable and not (is_kept or _probe(control.current_folder(node)))
     return False
 
 
@@ -216,7 +216,7 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
     began, bucket = time.monotonic(), open_bucket(folder.url, folder.database)
     view = BucketView(bucket).refresh()
     keys = [window.incarnation for window in view.windows(store_id)]
-    erasures = {key: min(PURGED, view.erasure_of(key) + 1) for key in keys}
+    erasures = {key: min(PURGED, view.get_erasure(key) + 1) for key in keys}
     if erasures:
         index, session = view.index, os.urandom(6).hex()
         changes = [Change(key, erasure=erasure) for key, erasure in erasures.items()]
@@ -227,36 +227,36 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
         bucket.create(name, objects.encode(pack))
     if _needs_fold(view.refresh()) or view.lost:
         folding.fold(bucket, scratch, FOREVER_US, lambda: None)
-    obstacles = _probe(folder) + _other_stores(view.refresh(), folder, store_id)
+    obstacles = _probe(folder) + _describe_stores(view.refresh(), folder, store_id)
     for obstacle in obstacles:
         logger.warning("%s", obstacle)
     is_erased = not (_needs_fold(view) or obstacles) and folding.has_erased(view, erasures)
     if folder.database not in open_bucket(folder.url).folders():
         raise Unavailable(
-            f"The backup {_path_of(folder)} has disappeared, so the erasure is not confirmed. If "
+            f"The backup {_to_path(folder)} has disappeared, so the erasure is not confirmed. If "
             "its disk is not mounted, mount it and repeat the command."
         )
     if is_erased and erasures:
-        log_done(logger, began, _ERASED, store_id, _path_of(folder), store=store_id)
+        log_done(logger, began, _ERASED, store_id, _to_path(folder), store=store_id)
     return is_erased
 
 
-def _other_stores(view: BucketView, folder: BackupFolder, store_id: str) -> list[str]:
+def _describe_stores(view: BucketView, folder: BackupFolder, store_id: str) -> list[str]:
     """Describe the stores that may be the erased one. They may also be another tenant's."""
     texts = [
         f"Store {store_id} was renamed to {new_id} in that backup, and its data was not deleted. "
         + _erasure_remedy(folder, new_id)
-        for new_id in sorted(set(view.stores_named({store_id}).values()) - {store_id})
+        for new_id in sorted(set(view.find_stores({store_id}).values()) - {store_id})
     ]
     described = {key for key, history in view.index.stores.items() if history.descriptions}
     unnamed = {
         f"{objects.STORES}/{item.incarnation}"
         for item in objects.parse_names(view.bucket.names(objects.STORES))
-        if item.incarnation not in described and item.erasure >= view.erasure_of(item.incarnation)
+        if item.incarnation not in described and item.erasure >= view.get_erasure(item.incarnation)
     }
     if unnamed:
         texts.append(
-            f"The backup {_path_of(folder)} has lost the ids of some stores, so it may still have "
+            f"The backup {_to_path(folder)} has lost the ids of some stores, so it may still have "
             f"store {store_id}. They cannot be restored. Delete them: {', '.join(sorted(unnamed))}"
         )
     return texts

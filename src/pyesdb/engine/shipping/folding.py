@@ -140,7 +140,7 @@ def has_erased(view: BucketView, erasures: dict[int, int]) -> bool:
     if view.erased.intersection(erasures) or is_interrupted(view):
         return False
     for incarnation, erasure in erasures.items():
-        if view.erasure_of(incarnation) < erasure:
+        if view.get_erasure(incarnation) < erasure:
             return False
         stored = objects.parse_names(bucket.names(f"{objects.STORES}/{incarnation}"))
         if late := [item.name for item in stored if item.erasure < erasure]:

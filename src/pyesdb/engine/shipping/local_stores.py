@@ -104,7 +104,7 @@ class LocalStore:
             return []
         offset = self.cursor[1] if self.cursor[0] == end.seq else 0
         if offset and self.trimmed_to == end.seq:
-            in_open_file = _records_of(f"{self.folder}/{journal.NAME}", offset)
+            in_open_file = _iter_records(f"{self.folder}/{journal.NAME}", offset)
             if records := self._committed_records(end, state, size, in_open_file):
                 self.trimmed_to = records[-1].seq
                 return records
@@ -140,7 +140,7 @@ class LocalStore:
     def _read_records(self, after: int, start: int) -> _Records:
         closed = [file.path for file in journal.closed_files(self.folder) if file.seq > after]
         for path in (*closed, f"{self.folder}/{journal.NAME}"):
-            yield from _records_of(path, start)
+            yield from _iter_records(path, start)
             start = 0
 
     def trim_journal(self, seq: int) -> None:
@@ -159,8 +159,8 @@ class LocalStore:
         self.stamp = self.read_stamp()
 
 
-def _records_of(path: Path | str, start: int) -> _Records:
-    for record, offset in journal.records_in(_read_from(path, start)):
+def _iter_records(path: Path | str, start: int) -> _Records:
+    for record, offset in journal.parse_records(_read_from(path, start)):
         yield record, start + offset
 
 

@@ -173,7 +173,7 @@ def is_intact(frame: bytes) -> bool:
     return bool(body) and frame.startswith(FRAME.pack(len(body), crc32(body)))
 
 
-def from_frame(name: str, frame: bytes) -> bytes:
+def decode_frame(name: str, frame: bytes) -> bytes:
     """Reverse `to_frame`. Raises DamagedObjectError."""
     if not is_intact(frame):
         raise DamagedObjectError(name)
@@ -186,7 +186,7 @@ def read_frames(name: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         buffer += chunk
         while len(buffer) >= (size := frame_size(buffer)):
-            yield from_frame(name, bytes(buffer[:size]))
+            yield decode_frame(name, bytes(buffer[:size]))
             del buffer[:size]
     if buffer:
         raise DamagedObjectError(name)
@@ -199,7 +199,7 @@ def encode(value: Pack | Index) -> bytes:
 
 def decode(name: str, data: bytes, kind: type[T]) -> T:
     """Decode the first frame of an object. Raises DamagedObjectError, NewerFormat."""
-    content = from_frame(name, data[: frame_size(data)])
+    content = decode_frame(name, data[: frame_size(data)])
     try:
         version = msgspec.msgpack.decode(content, type=_Versioned).version
         if version > VERSION:

@@ -81,4 +81,4 @@ def _was_journal_changed(node: Node, folder: Path, since: int) -> bool:
 def _read_journal(folder: Path) -> Iterator[journal.Record]:
     for path in (*(file.path for file in journal.closed_files(folder)), folder / journal.NAME):
         with suppress(FileNotFoundError):
-            yield from (record for record, _ in journal.records_in(path.read_bytes()))
+            yield from (record for record, _ in journal.parse_records(path.read_bytes()))

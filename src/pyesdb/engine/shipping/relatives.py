@@ -66,16 +66,16 @@ def find_copies(
         try:
             if _read_relative(folder, own, lineage) is None:
                 continue
-            kept = kept_ids(BucketView(open_bucket(folder.url, folder.database)).refresh(), ids)
+            kept = find_ids(BucketView(open_bucket(folder.url, folder.database)).refresh(), ids)
         except PyesdbError as error:
             yield folder, error
             continue
         yield from ((folder, store_id) for store_id in sorted(kept))
 
 
-def kept_ids(view: BucketView, ids: set[str]) -> set[str]:
+def find_ids(view: BucketView, ids: set[str]) -> set[str]:
     """The newest ids of the stores in a folder that have, or may have, had one of `ids`."""
-    if kept := set(view.stores_named(ids).values()):
+    if kept := set(view.find_stores(ids).values()):
         return kept
     return ids if view.lost or folding.is_erasing(view) or has_lost_log(view) else set()
 

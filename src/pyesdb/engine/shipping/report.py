@@ -35,7 +35,7 @@ class Report(msgspec.Struct, frozen=True):
     error: str = ""
     url: str = ""
     place: str = ""
-    """The directory that was given `url`: see `place_of`."""
+    """The directory that was given `url`: see `identify_directory`."""
     position: int = 0
     """The bucket has the catalog up to this position."""
     recent: dict[int, int] = {}
@@ -52,13 +52,13 @@ class Report(msgspec.Struct, frozen=True):
         """The usual time between two rounds; 0 if it is unknown."""
         return median_high(self.intervals or (0,))
 
-    def intervals_with(self, next_run: int) -> tuple[int, ...]:
+    def list_intervals(self, next_run: int) -> tuple[int, ...]:
         """The recent intervals, with the one that ends at `next_run` if that time is later."""
         interval = next_run - self.complete_until
         return (*self.intervals, interval)[-_INTERVALS_MAX:] if interval > 0 else self.intervals
 
 
-def place_of(node: Node) -> str:
+def identify_directory(node: Node) -> str:
     """Identify a directory in a way that none of its copies shares.
 
     A copy of the files has another inode, a mounted snapshot another device, and a cloned machine

@@ -105,7 +105,7 @@ class RoundRunner:
             self.packer.changes += self._gaps_of_unreadable_stores()
             self.packer.write(self._complete_until(waiting, began))
             for store in changed:
-                self._after_shipping(store, began)
+                self._on_shipped(store, began)
             self._generation, self.position = self._view.generation, self.stores.position
             self._must_refresh = False
         self.checked = began
@@ -159,7 +159,7 @@ class RoundRunner:
 
     def _has_other_changes(self) -> bool:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
-        is_erasing = any(erasure > self._view.erasure_of(key) for key, erasure in erasures.items())
+        is_erasing = any(erasure > self._view.get_erasure(key) for key, erasure in erasures.items())
         has_results = bool(self._written or self._gaps_of_unreadable_stores())
         return is_erasing or has_results or self.position != self.stores.position
 
@@ -178,7 +178,7 @@ class RoundRunner:
         return [Change(incarnation, span=span.id, has_gap=True)]
 
     @contextmanager
-    def _isolating_failure(self, store: LocalStore) -> Generator[None]:
+    def _isolate_failure(self, store: LocalStore) -> Generator[None]:
         """Keep the failure of one store from stopping the others."""
         try:
             yield
@@ -191,7 +191,7 @@ class RoundRunner:
     def _detect_change(self, store: LocalStore) -> bool:
         """Read a store's state. Returns whether the bucket lacks any of the store's changes."""
         self.stores.active.add(store)
-        with self._isolating_failure(store):
+        with self._isolate_failure(store):
             store.state = self.stores.read_state(store)
             store.update_key()
             if store.state is not None and not self._is_shipped(store):
@@ -208,12 +208,12 @@ class RoundRunner:
         incarnation = store.record.incarnation
         span = self._view.newest_span(incarnation)
         requested = self._node.catalog.shipping.erasures.get(incarnation)
-        is_erased = requested is not None and requested > self._view.erasure_of(incarnation)
+        is_erased = requested is not None and requested > self._view.get_erasure(incarnation)
         return None if span is None or span.key != store.key or is_erased else span
 
     def _newest_erasure(self, incarnation: int) -> int:
         requested = self._node.catalog.shipping.erasures.get(incarnation, 0)
-        return max(requested, self._view.erasure_of(incarnation))
+        return max(requested, self._view.get_erasure(incarnation))
 
     def _is_shipped(self, store: LocalStore) -> bool:
         span, state = self._usable_span(store), store.state
@@ -234,7 +234,7 @@ class RoundRunner:
         purged = {key: PURGED for keys in catalog.purged_by_id().values() for key in keys}
         erasures = catalog.shipping.erasures | purged
         for key, erasure in erasures.items():
-            if erasure > self._view.erasure_of(key) and not catalog.is_ready(key):
+            if erasure > self._view.get_erasure(key) and not catalog.is_ready(key):
                 self.packer.changes.append(Change(key, erasure=erasure))
         records, _ = catalog.changed_after(0 if is_reloaded else self.position)
         ids = {record.store_id for record in records}
@@ -258,18 +258,18 @@ class RoundRunner:
         template = node.catalog.template(record.template) if record.template else None
         revision = template.revision if template else 0
         position = max(record.incarnation, record.revision, record.removal, revision)
-        is_erased = self._newest_erasure(record.incarnation) > self._view.erasure_of(
+        is_erased = self._newest_erasure(record.incarnation) > self._view.get_erasure(
             record.incarnation
         )
         if position <= previous or (not record.ready and (is_erased or not previous)):
             return
         if history and 0 < previous < record.recovered < position:
             # Rights belong to ids, so a new id counts from its own time, not from a later change.
-            recovered = {"position": record.recovered, "time": self._time_of(record.recovered)}
+            recovered = {"position": record.recovered, "time": self._event_time(record.recovered)}
             renamed = replace(history.descriptions[-1], store_id=record.store_id, removed=0)
             self.packer.changes.append(Change(record.incarnation, replace(renamed, **recovered)))
         fields = (
-            self._time_of(position),
+            self._event_time(position),
             record.store_id,
             record.created,
             settings_of(record, template),
@@ -279,7 +279,7 @@ class RoundRunner:
         if not node.replication and store.was_removed_without_journal():
             self.packer.changes += self._gap(record.incarnation)
 
-    def _time_of(self, position: int) -> int:
+    def _event_time(self, position: int) -> int:
         """The time of an event of the catalog."""
         system = self._node.system
         events = system.peek(partial(events_at, source=system, positions=[position]))
@@ -301,7 +301,7 @@ class RoundRunner:
         finished: list[int] = []
         for key, (base, change, _, _) in list(self._written.items()):
             order, span = self._orders[key], self._view.newest_span(key)
-            if order.erasure < self._view.erasure_of(key):
+            if order.erasure < self._view.get_erasure(key):
                 self._view.bucket.delete([base.name])
             elif now_us() - base.point.time > folding.ORPHAN_US // 2:
                 pass  # a fold may be about to delete the base
@@ -351,7 +351,7 @@ class RoundRunner:
                 "base is delayed. Check the free disk space, and the log messages of its writers."
             )
         elif self._is_home_or_overdue(store, TAKE_OVER_BASE_ROUNDS):
-            self._order_base(store, "")
+            self._request_base(store, "")
         return False
 
     def _may_link_later(self, store: LocalStore, span: Span, state: Point) -> bool:
@@ -365,7 +365,7 @@ class RoundRunner:
         if state.seq >= span.end.seq:
             return False
         if replication.last_entry(store.record.incarnation) < span.end.seq:
-            with self._isolating_failure(
+            with self._isolate_failure(
                 store
             ):  # a recovery may have lost entries that the bucket has
                 return self.stores.catch_up(store).seq >= span.end.seq
@@ -378,7 +378,7 @@ class RoundRunner:
             self.packer.add(key, span, ())
         while end.chain != state.chain:
             records = []
-            with self._isolating_failure(store):
+            with self._isolate_failure(store):
                 records = store.read_after(end, state, PART_BYTES)
             if not records:
                 return store.state is None  # after an error, the next round tries again
@@ -387,7 +387,7 @@ class RoundRunner:
                 self.packer.write()
         return True
 
-    def _after_shipping(self, store: LocalStore, began: int) -> None:
+    def _on_shipped(self, store: LocalStore, began: int) -> None:
         span, state = self._usable_span(store), store.state
         if state is None:
             return
@@ -395,18 +395,18 @@ class RoundRunner:
             store.mark_shipped()
         if span and not span.has_gap and span.end.seq <= state.seq:
             if store.trimmed_to != span.end.seq:
-                with self._isolating_failure(store):
+                with self._isolate_failure(store):
                     store.trim_journal(span.end.seq)
-            self.order_if_due(store, began)
+            self.request_base_if_due(store, began)
 
-    def order_if_due(self, store: LocalStore, now: int) -> None:
+    def request_base_if_due(self, store: LocalStore, now: int) -> None:
         """Order a further base of a store's newest span, if one is due."""
         span = self._usable_span(store)
         is_due = span is not None and bases.is_due(span, now, self._window_us)
         if span and is_due and store.state and self._options.is_home(store.record.incarnation):
-            self._order_base(store, span.id)
+            self._request_base(store, span.id)
 
-    def _order_base(self, store: LocalStore, span_id: str) -> None:
+    def _request_base(self, store: LocalStore, span_id: str) -> None:
         key = store.record.incarnation
         store.key_connection = None  # the base reads the key again, and both must agree
         if key not in self._orders and store.record.ready and monotonic() >= store.retry_at:

@@ -48,17 +48,17 @@ class SpanReader:
             yield longest
             seq = longest.last
 
-    def _names_from(self, base: Base) -> list[str]:
+    def _list_object_names(self, base: Base) -> list[str]:
         """The objects of a base, and of the entries up to the next base."""
         later = [other.point.seq for other in self.span.bases if other.point.seq > base.point.seq]
         last, entries = min(later, default=self._folded), self._objects_after(base.point.seq)
         return [base.name, *(item.name for item in entries if item.first < last)]
 
-    def size_from(self, base: Base) -> int:
+    def restore_size(self, base: Base) -> int:
         """The bytes that a restore from a base reads at most. Raises DamagedObjectError."""
         if base.name not in self._list():
             raise DamagedObjectError(base.name)
-        return sum(self._list()[name] for name in self._names_from(base))
+        return sum(self._list()[name] for name in self._list_object_names(base))
 
     def check_entries(self, base: Base) -> None:
         """Raise DamagedObjectError if an object with entries after a base is missing."""
@@ -69,8 +69,8 @@ class SpanReader:
     def preload(self, base: Base) -> None:
         """Download a small store into memory. Its replay requests a failed object again."""
         with suppress(DamagedObjectError, PyesdbError):
-            names = self._names_from(base)
-            if (base.size if len(names) == 1 else self.size_from(base)) <= PRELOAD_BYTES:
+            names = self._list_object_names(base)
+            if (base.size if len(names) == 1 else self.restore_size(base)) <= PRELOAD_BYTES:
                 for name, chunks in zip(names, read_ahead(self._bucket, names), strict=True):
                     self._preloaded[name] = list(chunks)
 
@@ -80,14 +80,14 @@ class SpanReader:
         for name in names:
             yield iter(self._preloaded[name]) if name in self._preloaded else next(others)
 
-    def records_after(self, base: Base) -> Iterator[journal.Record]:
+    def iter_records(self, base: Base) -> Iterator[journal.Record]:
         """Yield the span's records after a base, once each. Raises DamagedObjectError."""
         seq, chain, end = base.point.seq, base.point.chain, self.span.end.seq
         while (start := seq) < end:
             name = ""
             for name, last, chunks in self._sources_after(seq):
                 for content in objects.read_frames(name, chunks):
-                    for record, _ in journal.records_in(content):
+                    for record, _ in journal.parse_records(content):
                         if record.before == chain and seq < end:
                             seq, chain = record.seq, record.after
                             yield record

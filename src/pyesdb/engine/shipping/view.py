@@ -248,12 +248,12 @@ class BucketView:
         shipped = history.spans[-1].until if history.spans else 0
         return max(shipped, self.index.complete_until.get(history.node, 0))
 
-    def erasure_of(self, incarnation: int) -> int:
+    def get_erasure(self, incarnation: int) -> int:
         """See `History.erasure`."""
         history = self.index.stores.get(incarnation)
         return history.erasure if history else 0
 
-    def stores_named(self, ids: Container[str]) -> dict[int, str]:
+    def find_stores(self, ids: Container[str]) -> dict[int, str]:
         """The incarnations that have ever had one of `ids`, each with its newest id."""
         return {
             incarnation: history.descriptions[-1].store_id

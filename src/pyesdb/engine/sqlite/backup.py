@@ -13,7 +13,7 @@ from contextlib import closing
 from pathlib import Path
 
 from pyesdb.engine.sqlite import cipher, files
-from pyesdb.engine.sqlite.errors import FAILURES, system_errno, translate, typed_errors
+from pyesdb.engine.sqlite.errors import FAILURES, map_errors, system_errno, translate
 from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.model.errors import Corrupt, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
@@ -37,7 +37,7 @@ class FileSnapshot:
 
     def __init__(self, path: Path, *, read_only: bool, keys: cipher.Keys | None = None) -> None:
         self.path = path
-        self._is_unlocked = read_only and files.never_written(path)
+        self._is_unlocked = read_only and files.is_unwritten(path)
         """The file is read without a lock, so a checkpoint may replace pages during the read."""
         self.key: Key | None = None
         """The key of the file, and of all copies of it."""
@@ -47,13 +47,13 @@ class FileSnapshot:
             return files.reader_with(path, key, read_only=read_only)
 
         self.connection = cipher.open_with_key(path, keys, open_with)
-        with typed_errors(path):
+        with map_errors(path):
             self.connection.execute("BEGIN").fetchall()
             self.identity = files.identity_of(self.connection)
 
     def all(self, name: str) -> list[Row]:
         """Run a named statement and return all rows."""
-        with typed_errors(self.path):
+        with map_errors(self.path):
             return self.connection.execute(statement(name)).fetchall()
 
     def copy(self, target: Path) -> Steps:
@@ -88,7 +88,7 @@ class FileSnapshot:
 
     def check(self) -> None:
         """Raise Unavailable if the pages that were read may be inconsistent. A retry succeeds."""
-        if self._is_unlocked and not files.never_written(self.path):
+        if self._is_unlocked and not files.is_unwritten(self.path):
             raise Unavailable(
                 f"{self.path} was being read when another process opened it for writing for the "
                 "first time: try again."
@@ -128,7 +128,7 @@ def _create_target(path: Path, key: Key | None) -> files.Connection:
 def enable_wal(path: Path, keys: cipher.Keys | None = None) -> None:
     """Switch a copy to WAL mode, which stores use."""
     with (
-        typed_errors(path),
+        map_errors(path),
         closing(files.open_writer(path, durability="os", keys=keys)) as connection,
     ):
         connection.execute("PRAGMA journal_mode=WAL").fetchall()
@@ -136,7 +136,7 @@ def enable_wal(path: Path, keys: cipher.Keys | None = None) -> None:
 
 def erase_removed_data(path: Path, key: Key | None) -> None:
     """Rewrite a copy, so that it holds no traces of removed data."""
-    with typed_errors(path), closing(files.reader_with(path, key, read_only=False)) as connection:
+    with map_errors(path), closing(files.reader_with(path, key, read_only=False)) as connection:
         connection.execute("PRAGMA query_only=0").fetchall()
         compact(connection, path, encrypted=key is not None)
 

@@ -22,7 +22,7 @@ import msgspec
 from pyesdb.engine.sqlite.backup import Steps
 from pyesdb.engine.sqlite.cipher import KeyCheck
 from pyesdb.engine.sqlite.connection import is_open
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import Corrupt, NewerFormat, RequestError
 from pyesdb.platform.files import CREATE_NEW, flush
 
@@ -84,7 +84,7 @@ class FileDigest:
     def __init__(self, path: Path) -> None:
         self.bytes = 0
         self._hasher = sha256()
-        with typed_errors(path), path.open("rb") as file:
+        with map_errors(path), path.open("rb") as file:
             while chunk := file.read(_CHUNK):
                 self.add(chunk)
 
@@ -101,7 +101,7 @@ class FileDigest:
 
 def is_encrypted(path: Path) -> bool:
     """Whether a store's file cannot be read without its key."""
-    with typed_errors(path), path.open("rb") as file:
+    with map_errors(path), path.open("rb") as file:
         return file.read(len(_SQLITE)) != _SQLITE
 
 
@@ -115,7 +115,7 @@ def append_manifest(
     encoded = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
     trailer = _TRAILER.pack(MAGIC, VERSION, len(encoded), _trailer_hash(VERSION, encoded))
     digest.add(encoded + trailer)
-    with typed_errors(path), path.open("ab") as file:
+    with map_errors(path), path.open("ab") as file:
         file.write(encoded + trailer)
         if sync:
             file.flush()
@@ -137,7 +137,7 @@ def read_manifest(path: Path) -> Manifest:
             f"{path} is not a backup, but the file of an open store: back the store up "
             "(backup_store), or copy it (copy_store)."
         )
-    with typed_errors(path), path.open("rb") as file:
+    with map_errors(path), path.open("rb") as file:
         return _parse_manifest(file, path)
 
 
@@ -190,10 +190,10 @@ def _damage_error(path: Path, part: str) -> Corrupt:
     return Corrupt(f"{path} is damaged in {part}: use another backup.")
 
 
-def verified_sha256(path: Path, manifest: Manifest, on_step: Callable[[int, int], None]) -> str:
+def verify_and_hash(path: Path, manifest: Manifest, on_step: Callable[[int, int], None]) -> str:
     """Check a backup against its manifest, and return the whole file's hash. Raises Corrupt."""
     hasher, done = sha256(), 0
-    with typed_errors(path), path.open("rb") as file:
+    with map_errors(path), path.open("rb") as file:
         while chunk := file.read(min(_CHUNK, manifest.bytes - done)):
             hasher.update(chunk)
             done += len(chunk)
@@ -211,9 +211,9 @@ def _check_hash(path: Path, manifest: Manifest, actual_hash: str) -> None:
 def extract(path: Path, manifest: Manifest, target: Path) -> Steps:
     """Extract a backup's store file in steps, then verify its hash. Raises Corrupt, DiskFull."""
     hasher, done = sha256(), 0
-    with typed_errors(path):
+    with map_errors(path):
         source = path.open("rb")
-    with source, typed_errors(target):
+    with source, map_errors(target):
         descriptor = os.open(target, CREATE_NEW, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             while chunk := source.read(min(_CHUNK, manifest.bytes - done)):

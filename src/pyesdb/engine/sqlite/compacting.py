@@ -21,7 +21,7 @@ from urllib.parse import quote
 import apsw
 
 from pyesdb.engine.sqlite import cipher, files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite, pause_for_fork
 from pyesdb.model.keys import Key
 from pyesdb.platform.files import CREATE_NEW, remove_file
@@ -45,7 +45,7 @@ class Compactor:
             return files.reader_with(path, key, read_only=False)
 
         self.connection = cipher.open_with_key(path, keys, open_with)
-        with typed_errors(path):
+        with map_errors(path):
             for pragma in (
                 "query_only=0",
                 "secure_delete=ON",
@@ -55,25 +55,25 @@ class Compactor:
             ):
                 self.connection.execute(f"PRAGMA {pragma}").fetchall()
 
-    def _int_pragma(self, pragma: str) -> int:
-        with typed_errors(self.path):
+    def _read_pragma(self, pragma: str) -> int:
+        with map_errors(self.path):
             value = self.connection.execute(f"PRAGMA {pragma}").get
         return value if isinstance(value, int) else 0
 
     @property
     def free_pages(self) -> int:
         """Number of free pages in the file."""
-        return self._int_pragma("freelist_count")
+        return self._read_pragma("freelist_count")
 
     @property
     def used_bytes(self) -> int:
         """Size of the file without its free pages."""
-        return (self._int_pragma("page_count") - self.free_pages) * self._int_pragma("page_size")
+        return (self._read_pragma("page_count") - self.free_pages) * self._read_pragma("page_size")
 
     @property
     def can_release_pages(self) -> bool:
         """Whether `release_free_pages` can shorten the file. An old file needs a rewrite first."""
-        return self._int_pragma("auto_vacuum") == _INCREMENTAL
+        return self._read_pragma("auto_vacuum") == _INCREMENTAL
 
     def rewrite(self, aside: Path) -> None:
         """Rewrite the file; `aside` is the path of a temporary copy.
@@ -81,7 +81,7 @@ class Compactor:
         The caller must exclude all writers. Raises DiskFull; then nothing has changed.
         """
         connection = self.connection
-        with typed_errors(self.path):
+        with map_errors(self.path):
             try:
                 os.close(os.open(aside, CREATE_NEW, 0o600))
                 connection.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").fetchall()
@@ -112,13 +112,13 @@ class Compactor:
         before = self.free_pages
         if not before or not self.can_release_pages:
             return False
-        with typed_errors(self.path):
+        with map_errors(self.path):
             self.connection.execute(f"PRAGMA incremental_vacuum({STEP_PAGES})").fetchall()
         return 0 < self.free_pages < before
 
     def empty_wal(self) -> bool:
         """Checkpoint and truncate the WAL; returns False if a reader still needs it."""
-        with typed_errors(self.path):
+        with map_errors(self.path):
             self.connection.set_busy_timeout(_BUSY_MS)
             try:
                 busy = self.connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]
@@ -131,12 +131,12 @@ class Compactor:
 
         The caller must exclude all writers. This needs no disk space.
         """
-        with typed_errors(self.path):
+        with map_errors(self.path):
             frames = self.connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0][1]
             log = Path(f"{self.path}-wal")
             if not isinstance(frames, int) or frames <= 0:
                 return False
-            end = _WAL_HEADER + frames * (_FRAME_HEADER + self._int_pragma("page_size"))
+            end = _WAL_HEADER + frames * (_FRAME_HEADER + self._read_pragma("page_size"))
             if end >= log.stat().st_size:
                 return False
             os.truncate(log, end)

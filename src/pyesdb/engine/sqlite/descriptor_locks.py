@@ -17,7 +17,7 @@ from contextlib import suppress
 from pyesdb.engine.sqlite.forking import InheritedConnection, register_child_hook
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.platform.files import READ
-from pyesdb.platform.locks import has_descriptor_locks, is_byte_locked, share_range, unlock_ranges
+from pyesdb.platform.locks import has_descriptor_locks, is_byte_locked, lock_range, unlock_ranges
 from pyesdb.platform.mutexes import new_rlock
 
 Key = tuple[int, int]
@@ -75,8 +75,8 @@ def lock_files(key: Key, path: str) -> bool:
             # crash may have left it. A lock held here would make SQLite treat the index as valid.
             index_in_use = is_byte_locked(index, _INDEX_IN_USE_BYTE)
             if index_in_use:
-                share_range(index, _INDEX_IN_USE_BYTE, 1)
-            share_range(_get_descriptor(file, path), _SHARED, _SHARED_BYTES)
+                lock_range(index, _INDEX_IN_USE_BYTE, 1)
+            lock_range(_get_descriptor(file, path), _SHARED, _SHARED_BYTES)
             file.locked = index_in_use
         return file.locked
 

@@ -41,7 +41,7 @@ class MovedError(Exception):
 
 
 @contextmanager
-def typed_errors(path: Path | str) -> Generator[None]:
+def map_errors(path: Path | str) -> Generator[None]:
     """Re-raise SQLite and OS errors as PyESDB errors."""
     try:
         yield
@@ -78,12 +78,12 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             problem, remedy = _DISK_FULL[errno]
             return DiskFull(f"{problem} at {path}: nothing was stored; {remedy}")
         case apsw.CorruptError() | apsw.NotADBError():
-            restore = advice_for(path, "restore a backup of this store")
+            restore = format_remedy(path, "restore a backup of this store")
             return Corrupt(f"{path} is damaged ({error})" + restore)
         case apsw.IOError() if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_DATA:
-            restore = advice_for(path, "restore a backup")
+            restore = format_remedy(path, "restore a backup")
             return Corrupt(f"{path}: a page does not match its checksum" + restore)
-        case apsw.ReadOnlyError() if index_is_not_ready(error):
+        case apsw.ReadOnlyError() if is_index_unready(error):
             return starting_writer_error(path)
         case OSError() if is_in_use(error):
             return Unavailable(
@@ -104,7 +104,7 @@ def translate(error: BaseException, path: Path | str, system_errno: int = 0) -> 
             return Fault(f"{path}: {type(error).__name__}: {error}")
 
 
-def index_is_not_ready(error: BaseException | None) -> bool:
+def is_index_unready(error: BaseException | None) -> bool:
     """Whether a read-only connection failed because no writer has built the WAL index yet."""
     codes = apsw.SQLITE_READONLY_RECOVERY, apsw.SQLITE_READONLY_CANTINIT
     return getattr(error, "extendedresult", 0) in codes
@@ -172,12 +172,12 @@ def _describe_failure(error: BaseException, path: Path | str) -> str:
     return f"{problem}: nothing was stored; {remedy}"
 
 
-def advice_for(path: Path | str, standalone: str) -> Message:
-    """Return `remedy_for` as the end of an error's message."""
-    return advice(f": {remedy_for(path, standalone)}")
+def format_remedy(path: Path | str, standalone: str) -> Message:
+    """Return `choose_remedy` as the end of an error's message."""
+    return advice(f": {choose_remedy(path, standalone)}")
 
 
-def remedy_for(path: Path | str, standalone: str) -> str:
+def choose_remedy(path: Path | str, standalone: str) -> str:
     """Return `standalone`, unless `path` is a store's file in the directory of a cluster node.
 
     There the file is one of several replicas. Restoring a backup in its place would discard the

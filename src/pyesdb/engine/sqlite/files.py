@@ -24,10 +24,10 @@ import apsw.sqlite_extra
 from pyesdb.engine.sqlite import cipher, formats
 from pyesdb.engine.sqlite.connection import BUSY_MS, Connection
 from pyesdb.engine.sqlite.errors import (
-    advice_for,
-    index_is_not_ready,
+    format_remedy,
+    is_index_unready,
+    map_errors,
     starting_writer_error,
-    typed_errors,
 )
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.sqlite.formats import FIRST_FORMAT, FORMAT
@@ -90,7 +90,7 @@ def _stabilize_plans(connection: Connection) -> None:
 
 
 @contextmanager
-def closed_on_error(connection: Connection) -> Generator[None]:
+def close_on_error(connection: Connection) -> Generator[None]:
     """Close a connection on an error; otherwise a kept traceback would keep the file open."""
     try:
         yield
@@ -110,12 +110,12 @@ def open_writer(path: Path, *, durability: str, keys: cipher.Keys | None = None)
 def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
     load_vfs()
     flags = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_NOMUTEX
-    with typed_errors(path):
+    with map_errors(path):
         if key is None:
             connection = Connection(str(path), flags=flags, vfs=VFS, statementcachesize=STATEMENTS)
         else:
             connection = cipher.connect(path, key, flags=flags, statements=STATEMENTS)
-        with closed_on_error(connection):
+        with close_on_error(connection):
             if connection.readonly("main"):  # SQLite falls back to this without write permission
                 raise AccessDenied(f"{path} cannot be written: check its owner and mode.")
             _persist_wal(connection)
@@ -172,7 +172,7 @@ def open_reader(
     return cipher.open_with_key(path, keys, lambda key: reader_with(path, key, read_only=read_only))
 
 
-def never_written(path: Path) -> bool:
+def is_unwritten(path: Path) -> bool:
     """Whether a file was never opened for writing since its creation: its WAL has no index.
 
     If SQLite may not create the index, it reads such a file as one that never changes. SQLite then
@@ -192,7 +192,7 @@ def reader_with(path: Path, key: Key | None, *, read_only: bool) -> Connection:
             try:
                 return _connect_reader(path, key, mode)
             except Unavailable as error:
-                if not index_is_not_ready(error.__cause__):
+                if not is_index_unready(error.__cause__):
                     raise
         if time.monotonic() >= deadline:
             raise starting_writer_error(path)
@@ -230,7 +230,7 @@ def _read_only_mode(path: Path) -> str | None:
     """
     wal = Path(f"{path}-wal")
     wal_bytes = wal.stat().st_size if wal.exists() else 0
-    if not never_written(path):  # checked last, because a writer creates the index before it writes
+    if not is_unwritten(path):  # checked last, because a writer creates the index before it writes
         return None if wal_bytes == _WAL_HEADER else "mode=ro&readonly_shm=1"
     if wal_bytes:
         raise Unavailable(
@@ -246,14 +246,14 @@ def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = T
     read_only = mode != _WRITE
     access = apsw.SQLITE_OPEN_READONLY if read_only else apsw.SQLITE_OPEN_READWRITE
     flags = access | apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_NOMUTEX
-    with typed_errors(path):
+    with map_errors(path):
         if key is None:
             connection = Connection(
                 f"file:{name}?{mode}", flags=flags, vfs=VFS, statementcachesize=100
             )
         else:
             connection = cipher.connect(path, key, flags=flags, uri=mode)
-        with closed_on_error(connection):
+        with close_on_error(connection):
             if not read_only:
                 _persist_wal(connection)
             _stabilize_plans(connection)
@@ -291,7 +291,7 @@ def check_format(connection: Connection, path: Path) -> None:
         raise NewerFormat(
             f"{path} has format {format_}, but this pyesdb supports format {FORMAT}" + UPGRADE
         )
-    advice = advice_for(path, "restore a backup")
+    advice = format_remedy(path, "restore a backup")
     raise Corrupt(f"{path} is not a pyesdb store (format {format_})" + advice)
 
 
@@ -300,7 +300,7 @@ def _require_checksums(connection: Connection, path: Path) -> None:
     if connection.execute("PRAGMA checksum_verification").get != "1":
         raise Corrupt(
             f"{path} has no page checksums, because its header is damaged or another program has "
-            "rebuilt it" + advice_for(path, "restore a backup")
+            "rebuilt it" + format_remedy(path, "restore a backup")
         )
 
 
@@ -365,7 +365,7 @@ def create(path: Path, identity: Mapping[str, int | str], key: Key | None = None
 
     With `key` the file is encrypted from its first byte, and its key check is written beside it.
     """
-    with typed_errors(path):
+    with map_errors(path):
         connection = create_staging(path, identity, key)
         finish_staging(connection)
         connection.close()
@@ -390,7 +390,7 @@ def create_staging(
     The file has the format of the machine version `identity["machine"]`, by default `MACHINE`.
     """
     format_ = formats.format_for(int(identity.get("machine", MACHINE)))
-    with typed_errors(path):
+    with map_errors(path):
         for suffix in ("-wal", "-shm"):
             remove_file(f"{path}{suffix}", missing_ok=True)
         _write_new(path, _migrate_template(template(), format_) if key is None else b"")

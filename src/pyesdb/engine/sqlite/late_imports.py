@@ -3,7 +3,7 @@
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
 
 
@@ -13,5 +13,5 @@ def importing() -> Generator[None]:
 
     A fork waits for the block, because the child would wait forever for a half-imported module.
     """
-    with in_sqlite(), typed_errors("A module of PyESDB"):
+    with in_sqlite(), map_errors("A module of PyESDB"):
         yield

@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from weakref import WeakSet
 
-from pyesdb.engine.sqlite.errors import translate, typed_errors
+from pyesdb.engine.sqlite.errors import map_errors, translate
 from pyesdb.engine.sqlite.forking import register_child_hook
 from pyesdb.model.errors import PyesdbError
 from pyesdb.platform import IS_WINDOWS, locks
@@ -52,7 +52,7 @@ class LockFile:
                 raise OSError(errno.EBADF, "the lock file was closed")
             if self._fd < 0:
                 flags = OPEN_OR_CREATE if self.writable else READ
-                with typed_errors(self.path):
+                with map_errors(self.path):
                     self._fd = os.open(self.path, flags, 0o600)
             return self._fd
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pyesdb.config.mistyped_addresses import check_local_file
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import RequestError
 from pyesdb.platform.files import is_reserved_path, publish, rename
 
@@ -41,7 +41,7 @@ def check_new(target: Path) -> None:
 
 def rename_into_place(part: Path, target: Path) -> None:
     """Rename a complete file to its final name, unless that is taken."""
-    with typed_errors(target):
+    with map_errors(target):
         try:
             publish(part, target)  # never overwrites, as a rename would
         except FileExistsError:

@@ -22,11 +22,11 @@ from typing import NamedTuple, cast
 import apsw
 
 from pyesdb.engine.sqlite import cipher, formats, pages
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
 from pyesdb.engine.sqlite.forking import in_sqlite, track_raw_file
 from pyesdb.engine.sqlite.statements import statement, texts
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 _MODULUS = 1 << 32
 _READ = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
@@ -35,7 +35,7 @@ _LEAF_OF_TABLE = 13
 _SMALLEST_PAGE = 512
 _CHECKSUM = struct.Struct("<II")
 _LAST_WRITER_FIELDS = struct.Struct(">24xI64xII")
-_CREATED_NAME = compile_later(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
+_CREATED_NAME = compile_lazily(r"CREATE (?:UNIQUE )?(?:TABLE|INDEX) (?:IF NOT EXISTS )?(\w+)")
 _WORDS = (4096 - CHECKSUM_BYTES) // 4
 
 
@@ -62,7 +62,7 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
         return {}
     load_vfs()
     with (
-        typed_errors(path),
+        map_errors(path),
         _open_raw_file(path, VFS, _READ) as checksum_file,
         _open_raw_file(path, "", _READ) as plain_file,
     ):
@@ -78,13 +78,13 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
 
 def has_checksums(path: Path) -> bool:
     """Whether the header reserves the end of each page for a checksum; no program changes that."""
-    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), _open_raw_file(path, "", _READ) as file:
         return pages.has_checksums_enabled(_read_page(file, _SMALLEST_PAGE, 1))
 
 
 def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
     """Write correct checksums into pages that are unchanged since `find_mismatches`. Durable."""
-    with typed_errors(path), _open_raw_file(path, "", _WRITE) as file:
+    with map_errors(path), _open_raw_file(path, "", _WRITE) as file:
         size, _ = pages.read_sizes(file)
         for number, page in mismatches.items():
             with in_sqlite():
@@ -97,7 +97,7 @@ def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
 def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
     """The first and last rowid of each page that is a leaf of a table."""
     ranges: list[tuple[int, int]] = []
-    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), _open_raw_file(path, "", _READ) as file:
         size, _ = pages.read_sizes(file)
         for number in numbers:
             page = _read_page(file, size, number)
@@ -133,7 +133,7 @@ def has_store_schema(connection: Connection) -> bool:
     return expected <= actual and not any(kind == "trigger" for kind, _, _ in actual)
 
 
-def added_roots(connection: Connection) -> dict[str, int]:
+def find_foreign_roots(connection: Connection) -> dict[str, int]:
     """The root page of each table and index that another program has added."""
     # Scan all statements, not just the schema, because some tables are created on first use.
     own_names = {name for text in texts().values() for name in _CREATED_NAME.findall(text)}
@@ -145,9 +145,9 @@ def added_roots(connection: Connection) -> dict[str, int]:
     }
 
 
-def added_pages(connection: Connection) -> set[object]:
+def find_foreign_pages(connection: Connection) -> set[object]:
     """The numbers of the pages of the tables and indexes that another program has added."""
-    names = added_roots(connection)
+    names = find_foreign_roots(connection)
     rows = connection.execute(statement("repair_pages")).fetchall() if names else []
     return {number for name, _, number in rows if name in names}
 
@@ -158,7 +158,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
     SQLite keeps root pages at the start of the file. So for a new table, it moves a page of the
     store away, and changes the pointer to that page.
     """
-    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), _open_raw_file(path, "", _READ) as file:
         size, total = pages.read_sizes(file)
         content = _read_page(file, size, number)
     misfit, weights = _to_mismatch(content), _word_weights((size - CHECKSUM_BYTES) // 4)
@@ -178,7 +178,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
 
 def has_header_of_other_sqlite(path: Path) -> bool:
     """Whether the header is valid and shows that another SQLite release wrote the file last."""
-    with typed_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), _open_raw_file(path, "", _READ) as file:
         changes, valid_for, release = _LAST_WRITER_FIELDS.unpack_from(
             _read_page(file, _SMALLEST_PAGE, 1)
         )
@@ -199,10 +199,10 @@ def has_no_executable_schema(connection: Connection) -> bool:
 
 def _read_schema(connection: apsw.Connection) -> set[tuple[object, object, str]]:
     rows = connection.execute("SELECT type, name, coalesce(sql, '') FROM sqlite_schema").fetchall()
-    return {(kind, name, _without_comments(str(sql))) for kind, name, sql in rows}
+    return {(kind, name, _strip_comments(str(sql))) for kind, name, sql in rows}
 
 
-def _without_comments(sql: str) -> str:
+def _strip_comments(sql: str) -> str:
     return " ".join(" ".join(line.partition("--")[0] for line in sql.splitlines()).split())
 
 

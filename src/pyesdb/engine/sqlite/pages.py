@@ -12,7 +12,7 @@ from pathlib import Path
 import apsw
 
 from pyesdb.engine.sqlite import cipher
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, load_vfs
 from pyesdb.engine.sqlite.forking import in_sqlite, track_raw_file
 
@@ -40,7 +40,7 @@ def find_damaged(
     if cipher.key_check_path(path).exists():
         return []
     load_vfs()
-    with typed_errors(path):
+    with map_errors(path):
         with in_sqlite():
             raw_file = apsw.VFSFile(VFS, str(path), [_FLAGS, 0])
         with track_raw_file(raw_file) as file:

@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from pyesdb.engine.sqlite import cipher, files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.statements import statement
 from pyesdb.model.keys import Key
 from pyesdb.platform.files import CREATE_NEW, remove_file, rename
@@ -25,14 +25,14 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
 
     The key check is written beside it. Raises AccessDenied, DiskFull, Corrupt (the source).
     """
-    with closing(files.open_reader(source, keys=keys)) as connection, typed_errors(target):
+    with closing(files.open_reader(source, keys=keys)) as connection, map_errors(target):
         os.close(os.open(target, CREATE_NEW, 0o600))
         name = f"file:{quote(str(target))}?{cipher.uri_parameters(key)}"
         connection.execute("PRAGMA query_only=0").fetchall()
         connection.vacuum_into(target, name)
     cipher.check_encrypted(target)
     cipher.write_key_check(target, cipher.new_key_check(key))
-    with typed_errors(target):
+    with map_errors(target):
         with closing(files.open_writer(target, durability="fsync", keys=lambda: [key])) as writer:
             writer.execute("PRAGMA journal_mode=WAL").fetchall()
             writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
@@ -43,10 +43,10 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
 def rekey_staging(path: Path, keys: cipher.Keys | None, key: Key) -> None:
     """Change the key of a staging file, which no other process has open."""
     temp_dir = path.parent / "rekeyed"
-    with typed_errors(path):
+    with map_errors(path):
         temp_dir.mkdir(mode=0o700)
     rewrite(path, keys, temp_dir / path.name, key)
-    with typed_errors(path):
+    with map_errors(path):
         for name in (f"{path.name}-wal", f"{path.name}-shm"):
             remove_file(path.with_name(name), missing_ok=True)
         for file in sorted(temp_dir.iterdir()):
@@ -56,7 +56,7 @@ def rekey_staging(path: Path, keys: cipher.Keys | None, key: Key) -> None:
 
 def summarize_file(path: Path, keys: cipher.Keys | None) -> list[object]:
     """Return the values that a file and its copy must share. Reads every page; raises Corrupt."""
-    with closing(files.open_reader(path, keys=keys)) as connection, typed_errors(path):
+    with closing(files.open_reader(path, keys=keys)) as connection, map_errors(path):
         values: list[object] = [files.identity_of(connection)]
         for query in (statement("last_state"), statement("last_event_state"), _CHECK):
             values += connection.execute(query).fetchall()

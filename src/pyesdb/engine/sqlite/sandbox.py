@@ -16,7 +16,7 @@ import apsw
 import msgspec
 
 from pyesdb.engine.sqlite import files, formats
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.statements import Row, statement
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSql, PyesdbError, Unavailable
@@ -82,7 +82,7 @@ def decode_reply(output: bytes) -> Reply:
 def run(request: Request) -> SqlResult:
     """Run the statement. Raises InvalidSql, or another PyesdbError if the file is unreadable."""
     path = Path(request.path.decode(sys.getfilesystemencoding(), "surrogateescape"))
-    with typed_errors(path):
+    with map_errors(path):
         try:
             columns = _check(request.sql, request.parameters)
             return _read(path, request, columns)
@@ -170,7 +170,7 @@ def _restrict_to_select(connection: apsw.Connection) -> list[str]:
 
 def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
     key = None if request.key is None else Key(request.key)
-    unlocked = files.never_written(path)
+    unlocked = files.is_unwritten(path)
     connection = files.reader_with(path, key, read_only=True)
     try:
         connection.use_caller_lock()
@@ -190,7 +190,7 @@ def _read(path: Path, request: Request, columns: tuple[str, ...]) -> SqlResult:
         rows, truncated = _fetch_rows(connection.execute(request.sql, request.parameters), columns)
     finally:
         connection.close()
-    if unlocked and not files.never_written(path):
+    if unlocked and not files.is_unwritten(path):
         raise _file_changed_error(path)
     return SqlResult(columns, rows, truncated, head)
 

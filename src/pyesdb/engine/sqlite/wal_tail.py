@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 import apsw
 
-from pyesdb.engine.sqlite.errors import advice_for, typed_errors
+from pyesdb.engine.sqlite.errors import format_remedy, map_errors
 from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.model.errors import Corrupt
 from pyesdb.platform.files import READ, READ_WRITE, flush, read_at, write_at
@@ -73,7 +73,7 @@ def check(connection: apsw.Connection, path: Path) -> None:
     """
     log = Path(f"{path}-wal")
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
-    with typed_errors(path):
+    with map_errors(path):
         _check(path, log, lambda: _frame_count(connection))
     connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 0)
 
@@ -84,7 +84,7 @@ def check_unused(path: Path) -> None:
     SQLite does not tell a read-only connection where the WAL ends.
     """
     log = Path(f"{path}-wal")
-    with typed_errors(path):
+    with map_errors(path):
         _check(path, log, lambda: _recovered_end(log))
 
 
@@ -99,7 +99,7 @@ def _check(path: Path, log: Path, end_of_wal: Callable[[], int]) -> None:
         if before == (_read_header(log), end):  # the WAL was not written or restarted meanwhile
             raise Corrupt(
                 f"{path}-wal is damaged in frame {end + 1}, and commits follow it"
-                + advice_for(path, "restore a backup of this store")
+                + format_remedy(path, "restore a backup of this store")
             )
 
 
@@ -123,7 +123,7 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
     closes it last makes such a checkpoint. (Rebello et al., "Can Applications Recover from fsync
     Failures?", 2020.) For a store whose COMMITs are synced; raises PyesdbError.
     """
-    with typed_errors(path):
+    with map_errors(path):
         end = _frame_count(connection)
         if end <= 0:
             return
@@ -197,7 +197,7 @@ def _recovered_end(path: Path) -> int:
 
 def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
     """Pages that SQLite reads from the WAL, so that their content in the file does not matter."""
-    with typed_errors(path):
+    with map_errors(path):
         _, frames, copied = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
         if not isinstance(frames, int) or not isinstance(copied, int) or frames <= copied:
             return set()

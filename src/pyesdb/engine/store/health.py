@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.store import damage
 from pyesdb.engine.store.reading.connections import ReaderPool
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import (
     Corrupt,
     NewerFormat,
@@ -45,7 +45,7 @@ class Health:
     def on_error(self, error: BaseException) -> None:
         """Report an error. An error of the file is remembered, and damage is logged once."""
         if isinstance(error, FILE_ERRORS) and self.failure != str(error):
-            self.failure = message_of(error)
+            self.failure = to_message(error)
             if self._follower is not None:  # later events may be visible only on another node
                 self._changes.notify_all()
             if isinstance(error, Corrupt):
@@ -74,7 +74,7 @@ class Health:
         if self.damaged or self._follower is None:
             return self.failure
         problem = self.problem
-        return message_of(problem) if isinstance(problem, FILE_ERRORS) else ""
+        return to_message(problem) if isinstance(problem, FILE_ERRORS) else ""
 
     @property
     def problem(self) -> PyesdbError | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, names_deleted_stream, quotes_text
+from pyesdb.engine.machine.forgetting import CLEAN, FORGOTTEN, mentions_deleted_stream, quotes_text
 from pyesdb.engine.machine.scavenge import NeededEvents
 from pyesdb.engine.machine.stored_appends import record_of
 from pyesdb.engine.store.reader import Reader
@@ -50,7 +50,7 @@ def next_redaction(
     `gone_only`: only in answers that name a removed stream.
     """
     rows = reader.all("verify_commands", *after, _RECORDS)
-    quotes = names_deleted_stream if gone_only else quotes_text
+    quotes = mentions_deleted_stream if gone_only else quotes_text
     keys = tuple((id_, digest) for id_, digest, _, outcome in rows if quotes(outcome))
     command = with_digest(Forget, uuid7_bytes(), (), (), (), keys) if keys else None
     return command, rows[-1][:2] if len(rows) == _RECORDS else None
@@ -92,7 +92,5 @@ def blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
         needed = NeededEvents(reader.all)
         for id_, name in reader.all("streams_to_sweep", 0, _STREAMS):
             for row in reader.all("events_to_sweep", id_, 0, 1):
-                names.update(
-                    dict.fromkeys(needed.subscriptions_needing(name, row[1], record_of(row)))
-                )
+                names.update(dict.fromkeys(needed.find_subscribers(name, row[1], record_of(row))))
     return tuple(sorted(names))

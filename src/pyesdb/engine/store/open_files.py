@@ -168,7 +168,7 @@ class OpenFiles:
 
         def read() -> None:
             with in_sqlite():
-                if (reader := file.as_reader()) is None:
+                if (reader := file.borrow_reader()) is None:
                     return
                 file.must_reopen = True  # stays set after a signal or a defect
                 try:

@@ -34,7 +34,7 @@ class Reader:
     ) -> None:
         """`held`: callers are always `in_sqlite`. `connection`: use one that is already open."""
         # checked before opening, because another process may open the file meanwhile
-        self.immutable = read_only and files.never_written(path)
+        self.immutable = read_only and files.is_unwritten(path)
         """Whether SQLite treats the file as immutable. Then this connection never sees a change."""
         self.read_only = read_only
         self.connection = connection or files.open_reader(path, read_only=read_only, keys=keys)
@@ -53,7 +53,7 @@ class Reader:
 
     def may_be_torn(self, path: Path) -> bool:
         """Whether another process may have written meanwhile, so that a read was torn."""
-        return self.immutable and not files.never_written(path)
+        return self.immutable and not files.is_unwritten(path)
 
     def run_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
         """Run a query without blocking. Fails on a lock, or on a value above `value_bytes`."""
@@ -79,7 +79,7 @@ class Reader:
             result += self.execute(repeat_rows(name, len(chunk)), chunk).fetchall()
         return result
 
-    def erased_rows(self, name: str, stream: str) -> list[Row]:
+    def query_erased(self, name: str, stream: str) -> list[Row]:
         """Run a named statement for a stream whose name was erased. The id and the end remain."""
         placeholder = erased_name(stream, dict(self.all("meta")))
         return [] if placeholder is None else self.all(name, placeholder)
@@ -125,10 +125,10 @@ class NameCache:
         if len(self.streams) > NAMES_MAX:
             self.streams = {}
         missing = [id_ for id_ in stream_ids if id_ not in self.streams]
-        self.streams.update(_without_erased(reader.find("stream_names", missing)))
+        self.streams.update(_drop_erased(reader.find("stream_names", missing)))
         missing = [id_ for id_ in type_ids if id_ not in self.types]
-        self.types.update(_without_erased(reader.find("types_at", missing)))
+        self.types.update(_drop_erased(reader.find("types_at", missing)))
 
 
-def _without_erased(name_rows: list[Row]) -> dict[int, str]:
+def _drop_erased(name_rows: list[Row]) -> dict[int, str]:
     return {id_: name for id_, name in name_rows if not name.startswith(MARK)}

@@ -6,7 +6,7 @@ import msgspec
 
 from pyesdb.model.errors import PyesdbError, error_for
 from pyesdb.model.refusals import text_of
-from pyesdb.model.versions import expected_of, version_of
+from pyesdb.model.versions import decode_expected, version_of
 
 
 class Appended(msgspec.Struct, frozen=True, array_like=True, tag="a", gc=False):
@@ -75,7 +75,7 @@ def error_of(refused: Refused) -> PyesdbError:
     fields.pop("event_id", None)  # only for the text
     fields.pop("only", None)  # only for the text
     if "expected" in fields:
-        fields["expected"] = expected_of(fields["expected"])
+        fields["expected"] = decode_expected(fields["expected"])
     if "actual" in fields:
         fields["actual"] = version_of(fields["actual"])
     return error_for(refused.code, text, fields)

@@ -29,11 +29,11 @@ from pyesdb.model.subscriptions import Kept, ParkedEvent, SubscriptionInfo
 T_co = TypeVar("T_co", covariant=True)
 
 accepts_lag = ContextVar("accepts_lag", default=False)
-"""Whether this thread or task is inside `from_any_replica`."""
+"""Whether this thread or task is inside `allow_stale_reads`."""
 
 
 @contextmanager
-def from_any_replica() -> Generator[None]:
+def allow_stale_reads() -> Generator[None]:
     """Let a lagging node answer the block's queries, despite `consistency=linearizable`."""
     token = accepts_lag.set(True)
     try:

@@ -29,31 +29,31 @@ _PLAIN = frozenset({
 _CONTAINERS = frozenset({dict, list, tuple, set, frozenset})
 
 
-def with_omitted_fields(value: Any) -> Any:
+def fill_omitted_fields(value: Any) -> Any:
     """The value, or an equivalent one that msgspec encodes with all fields."""
     cls = value.__class__
     if cls in _CONTAINERS:
         try:
             marshal.dumps(value)  # fast, and accepts only numbers, text and containers
         except ValueError:
-            return _with_omitted_fields(value)
+            return _fill_omitted_fields(value)
         return value
-    return _with_omitted_fields(value) if may_omit(cls) else value
+    return _fill_omitted_fields(value) if may_omit(cls) else value
 
 
-def _with_omitted_fields(value: Any) -> Any:
+def _fill_omitted_fields(value: Any) -> Any:
     cls = value.__class__
     if cls in _PLAIN:
         return value
     if cls is dict:
         if _PLAIN.issuperset(map(type, value.values())):
             return value
-        converted = {key: _with_omitted_fields(part) for key, part in value.items()}
+        converted = {key: _fill_omitted_fields(part) for key, part in value.items()}
         return converted if _any_replaced(converted.values(), value.values()) else value
     if cls in _CONTAINERS:
         if _PLAIN.issuperset(map(type, value)):
             return value
-        parts = [_with_omitted_fields(part) for part in value]
+        parts = [_fill_omitted_fields(part) for part in value]
         return parts if _any_replaced(parts, value) else value
     names, omitted = fields_of(cls)
     if not names:
@@ -62,7 +62,7 @@ def _with_omitted_fields(value: Any) -> Any:
     for name in omitted & attributes.keys():
         if not is_encodable(attributes[name], inside=name.startswith("_")):
             del attributes[name]
-    converted = {name: _with_omitted_fields(part) for name, part in attributes.items()}
+    converted = {name: _fill_omitted_fields(part) for name, part in attributes.items()}
     if not omitted and not _any_replaced(converted.values(), attributes.values()):
         return value
     if not isinstance(value, msgspec.Struct):

@@ -17,7 +17,7 @@ import msgspec
 from pyesdb.model import limits
 from pyesdb.model.error_text import A_STR, advice
 from pyesdb.model.errors import InvalidEvent
-from pyesdb.model.formats.all_fields import with_omitted_fields
+from pyesdb.model.formats.all_fields import fill_omitted_fields
 from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.model.formats.pydantic_models import (
     build_decoder,
@@ -94,7 +94,7 @@ def encode(value: Any, what: str) -> bytes:
             return encoded
         # a dict without a second brace contains no object, so no field was omitted
         if value.__class__ is not dict or encoded.find(b"{", 1) > 0:
-            original, value = value, with_omitted_fields(value)
+            original, value = value, fill_omitted_fields(value)
             if value is not original:
                 encoded = _encoder.encode(value)
             check_keys(value)
@@ -115,7 +115,7 @@ def encode(value: Any, what: str) -> bytes:
 def to_builtins(value: object, what: str) -> Json:
     """The dicts, lists and scalars that `encode` writes for a value. Raises InvalidEvent."""
     encode(value, what)
-    return msgspec.to_builtins(with_omitted_fields(value), enc_hook=_encode_hook)
+    return msgspec.to_builtins(fill_omitted_fields(value), enc_hook=_encode_hook)
 
 
 def encode_data(data: object, content_type: str | None, what: str = "data") -> tuple[bytes, str]:
@@ -293,7 +293,7 @@ def payload_key(value: Json) -> str | None:
             return None
 
 
-def scalar_of_key(key: str) -> Json:
+def key_to_scalar(key: str) -> Json:
     """The inverse of `payload_key`. Infinity stays a string, because JSON cannot express it."""
     kind, _, text = key.partition(":")
     if kind == "s" or text.endswith("inf"):
@@ -304,7 +304,7 @@ def scalar_of_key(key: str) -> Json:
 _NO_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[]{}")
 
 
-def deeper_than(data: bytes, limit: int) -> bool:
+def is_deeper_than(data: bytes, limit: int) -> bool:
     """Whether brackets in JSON text nest deeper than a limit. Brackets in strings count, too."""
     depth = 0
     for byte in data.translate(None, _NO_BRACKETS):

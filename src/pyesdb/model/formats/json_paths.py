@@ -11,14 +11,14 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 _STRING = rb'"(?:[^"\\]++|\\.)*+"'
-_SPACE = compile_later(rb"[ \t\r\n]*+")
-_KEY = compile_later(rb"(%b)\s*+:\s*+" % _STRING)
-_SCALAR = compile_later(rb"%b|[-+.\w]++" % _STRING)
-_TO_BRACKET = compile_later(rb'(?:[^"\[\]{}]++|%b)*+[\[\]{}]' % _STRING)
-_SEPARATOR = compile_later(rb"\s*+([,\]}])\s*+")
+_SPACE = compile_lazily(rb"[ \t\r\n]*+")
+_KEY = compile_lazily(rb"(%b)\s*+:\s*+" % _STRING)
+_SCALAR = compile_lazily(rb"%b|[-+.\w]++" % _STRING)
+_TO_BRACKET = compile_lazily(rb'(?:[^"\[\]{}]++|%b)*+[\[\]{}]' % _STRING)
+_SEPARATOR = compile_lazily(rb"\s*+([,\]}])\s*+")
 
 
 class Span(NamedTuple):

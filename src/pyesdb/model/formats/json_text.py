@@ -3,13 +3,13 @@
 import codecs
 import re
 
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 _SEPARATORS = [(chr(code).encode(), b"\\u%04x" % code) for code in (0x85, 0x2028, 0x2029)]
-_OFFSET = compile_later(r"\(byte (\d+)\)")
-_CONTROL = compile_later(rb"[\x00-\x1f]")
-_SURROGATE_PAIR = compile_later(rb"\\ud[89ab]..\\ud[c-f]..", re.IGNORECASE)
-_SURROGATE = compile_later(rb"\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
+_OFFSET = compile_lazily(r"\(byte (\d+)\)")
+_CONTROL = compile_lazily(rb"[\x00-\x1f]")
+_SURROGATE_PAIR = compile_lazily(rb"\\ud[89ab]..\\ud[c-f]..", re.IGNORECASE)
+_SURROGATE = compile_lazily(rb"\\ud[89a-f][0-9a-f]{2}", re.IGNORECASE)
 _SEARCHED_BYTES = 1 << 20
 """Search at most this many bytes for a surrogate, because the search blocks other threads."""
 _BEGINNINGS = {

@@ -7,7 +7,7 @@ alone guesses: it reads 14.30 as 14:00:00.3, and the offset in 2024-01-31+01:00 
 import re
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 _ADVICE = "Use ISO 8601, such as 2024-01-31T14:30:00Z."
 _MONTHS = (
@@ -20,14 +20,14 @@ _OFFSET_MAX = timedelta(hours=16)
 _WESTERN_MAX = timedelta(hours=12)
 """Only local mean times of the 19th century were further behind UTC, and they have seconds."""
 
-_USUAL = compile_later(
+_USUAL = compile_lazily(
     r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:[0-5]\d(?:\.\d+)?(?:Z|[-+]0\d(?::[0-5]\d)?)",
     re.ASCII,
 )
 """What programs write. `fromisoformat` reads it correctly, and imports need its speed."""
 _WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
 _DATES = [
-    compile_later(form + r"(?!\d)", re.ASCII)
+    compile_lazily(form + r"(?!\d)", re.ASCII)
     for form in (
         r"(?P<year>\d{4})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?)",
         r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
@@ -37,11 +37,11 @@ _DATES = [
         _WEEKDAY + r"(?P<month>[a-z]{3,9})\.? (?P<day>\d\d?),? (?P<year>\d{4})",
     )
 ]
-_DAY_OR_MONTH_FIRST = compile_later(r"\d\d?[-/]\d\d?[-/]\d{2,4}(?!\d)")
-_BEFORE_CLOCK = compile_later(r"(?:,? |[-t_/,@:])(?=\d)")
+_DAY_OR_MONTH_FIRST = compile_lazily(r"\d\d?[-/]\d\d?[-/]\d{2,4}(?!\d)")
+_BEFORE_CLOCK = compile_lazily(r"(?:,? |[-t_/,@:])(?=\d)")
 _FRACTION = r"(?:(?:[.,]|:(?=\d{3}))(?P<fraction>\d+))?"
 _CLOCKS = [
-    compile_later(form + r"(?![\d.,:])(?: ?(?P<half>[ap])\.?m\b\.?)?", re.ASCII)
+    compile_lazily(form + r"(?![\d.,:])(?: ?(?P<half>[ap])\.?m\b\.?)?", re.ASCII)
     for form in (
         rf"(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d){_FRACTION})?",
         rf"(?P<hour>\d\d?)\.(?P<minute>\d\d)\.(?P<second>\d\d){_FRACTION}",
@@ -49,9 +49,9 @@ _CLOCKS = [
         r"(?P<hour>\d\d|\d(?= ?[ap]\.?m))",
     )
 ]
-_CLOCK_ALONE = compile_later(r"\d\d?(?:[:.,]\d\d(?![.,]?\d)|[:,]\d| ?[ap]\.?m\b)")
-_UNCLEAR_CLOCK = compile_later(r"\d\d?(?:[.,]\d+|-\d\d|:?\d\d[.,]\d+)(?![\d.:])")
-_OFFSET = compile_later(
+_CLOCK_ALONE = compile_lazily(r"\d\d?(?:[:.,]\d\d(?![.,]?\d)|[:,]\d| ?[ap]\.?m\b)")
+_UNCLEAR_CLOCK = compile_lazily(r"\d\d?(?:[.,]\d+|-\d\d|:?\d\d[.,]\d+)(?![\d.:])")
+_OFFSET = compile_lazily(
     r"(?:utc|gmt)?([-+])(\d\d|\d(?!\d))(?::?([0-5]\d))?(?::?([0-5]\d))?", re.ASCII
 )
 
@@ -79,7 +79,7 @@ def parse_timestamp(text: str, zone: tzinfo | None = None, now: datetime | None 
         local = datetime.combine(day, time()) + clock
     except OverflowError:
         raise ValueError("It is after the year 9999.") from None
-    return local.replace(tzinfo=own_zone) if own_zone else _in_zone(local, zone, zone_name)
+    return local.replace(tzinfo=own_zone) if own_zone else _localize(local, zone, zone_name)
 
 
 def _split_date(words: str) -> tuple[date | None, str]:
@@ -154,7 +154,7 @@ def _parse_offset(word: str) -> tzinfo | None:
     return timezone(-offset if match[1] == "-" else offset)
 
 
-def _in_zone(local: datetime, zone: tzinfo | None, name: str) -> datetime:
+def _localize(local: datetime, zone: tzinfo | None, name: str) -> datetime:
     """Place a local time in a zone. `name` is empty, or the zone's abbreviation at that time."""
     first, second = (local.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
     candidates = [m for m in (first, second) if not name or (m.tzname() or "").lower() == name]

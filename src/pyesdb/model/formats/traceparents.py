@@ -4,17 +4,17 @@ The machine calls these functions, so their results must never change. They work
 decoding and encoding would change the other values.
 """
 
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 
 _VALUE = "00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
 _KEY = b'"traceparent"'
-_VALID = compile_later(_VALUE)
-_FIELD = compile_later(rb'%s\s*:\s*"(%s)"' % (_KEY, _VALUE.encode()))
+_VALID = compile_lazily(_VALUE)
+_FIELD = compile_lazily(rb'%s\s*:\s*"(%s)"' % (_KEY, _VALUE.encode()))
 _STATE = r"[ !#-\[\]-~]{1,512}"
 """What needs no escapes in JSON or in a header. W3C Trace Context allows dropping a longer one."""
 _STATE_KEY = b'"tracestate"'
-_VALID_STATE = compile_later(_STATE)
-_STATE_FIELD = compile_later(rb'%s\s*:\s*"(%s)"' % (_STATE_KEY, _STATE.encode()))
+_VALID_STATE = compile_lazily(_STATE)
+_STATE_FIELD = compile_lazily(rb'%s\s*:\s*"(%s)"' % (_STATE_KEY, _STATE.encode()))
 
 
 def is_traceparent(text: str) -> bool:
@@ -22,34 +22,36 @@ def is_traceparent(text: str) -> bool:
     return _VALID.fullmatch(text) is not None
 
 
-def traceparent_in(metadata: bytes) -> str:
+def get_traceparent(metadata: bytes) -> str:
     """Return the first valid traceparent, or "". It may be nested, as a CloudEvent's is."""
     match = _FIELD.search(metadata)
     return match[1].decode() if match else ""
 
 
-def tracestate_in(metadata: bytes) -> str:
+def get_tracestate(metadata: bytes) -> str:
     """Return the first valid tracestate, or ""."""
     match = _STATE_FIELD.search(metadata)
     return match[1].decode() if match else ""
 
 
-def trace_context_of(traceparent: str, tracestate: str) -> str:
+def join_trace_context(traceparent: str, tracestate: str) -> str:
     """Join a traceparent and its tracestate with a space. An invalid tracestate is dropped."""
     has_state = traceparent and _VALID_STATE.fullmatch(tracestate)
     return f"{traceparent} {tracestate}" if has_state else traceparent
 
 
-def trace_context_in(metadata: bytes) -> str:
+def get_trace_context(metadata: bytes) -> str:
     """Return the trace context of an event, or ""."""
-    parent = traceparent_in(metadata)
-    return trace_context_of(parent, tracestate_in(metadata)) if _STATE_KEY in metadata else parent
+    parent = get_traceparent(metadata)
+    return (
+        join_trace_context(parent, get_tracestate(metadata)) if _STATE_KEY in metadata else parent
+    )
 
 
 def is_trace_context(text: str) -> bool:
     """True for a valid traceparent, with or without a valid tracestate."""
     parent, _, state = text.partition(" ")
-    return is_traceparent(parent) and text == trace_context_of(parent, state)
+    return is_traceparent(parent) and text == join_trace_context(parent, state)
 
 
 def trace_headers(context: str) -> dict[str, str]:
@@ -59,17 +61,17 @@ def trace_headers(context: str) -> dict[str, str]:
     return {name: value for name, value in pairs if value}
 
 
-def with_traceparent(metadata: bytes, context: str) -> bytes:
+def add_traceparent(metadata: bytes, context: str) -> bytes:
     """Add a trace context to a JSON object or b"", unless the writer has used its keys."""
     if _KEY in metadata:
         return metadata
     traceparent, has_state, state = context.partition(" ")
     if has_state and _STATE_KEY not in metadata:
-        metadata = _with_first(metadata, _STATE_KEY, state)
-    return _with_first(metadata, _KEY, traceparent)
+        metadata = _prepend_key(metadata, _STATE_KEY, state)
+    return _prepend_key(metadata, _KEY, traceparent)
 
 
-def _with_first(metadata: bytes, key: bytes, value: str) -> bytes:
+def _prepend_key(metadata: bytes, key: bytes, value: str) -> bytes:
     rest = metadata.lstrip()[1:] or b"}"
     comma = b"" if rest.strip() == b"}" else b","
     return b'{%s:"%s"%s%s' % (key, value.encode(), comma, rest)

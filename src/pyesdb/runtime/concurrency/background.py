@@ -12,7 +12,7 @@ from pyesdb.runtime.concurrency.threads import spawn_thread
 
 
 @contextmanager
-def in_background(
+def run_in_background(
     work: Callable[[], None], name: str, stop: threading.Event, wait_s: float = STOP_S
 ) -> Generator[None]:
     """Run `work` on a thread of its own until the end of the block, which sets `stop`.

@@ -81,7 +81,7 @@ class ConsumerGroup:
     def enter(self, waiter: Waiter) -> bool:
         """True if `waiter` gets the turn. Otherwise `waiter` is woken when the turn is free."""
         with self._mutex:
-            turn = self._turns.setdefault(_loop_of(waiter), _Turn())
+            turn = self._turns.setdefault(_get_loop(waiter), _Turn())
             turn.queue[waiter] = None  # enqueue first, so a concurrent `leave` sees the waiter
             if turn.holder is None:
                 turn.holder = waiter
@@ -92,7 +92,7 @@ class ConsumerGroup:
     def leave(self, waiter: Waiter) -> None:
         """Remove a waiter. If it had the turn, or was woken to take it, wake the next waiter."""
         with self._mutex:
-            turn = self._turns.get(loop := _loop_of(waiter))
+            turn = self._turns.get(loop := _get_loop(waiter))
             if turn is None:
                 return
             turn.queue.pop(waiter, None)
@@ -112,7 +112,7 @@ class ConsumerGroup:
                 waiter.wake()
 
 
-def _loop_of(waiter: Waiter) -> object:
+def _get_loop(waiter: Waiter) -> object:
     return waiter.loop if isinstance(waiter, AsyncWaiter) else None
 
 

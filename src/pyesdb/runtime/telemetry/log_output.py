@@ -18,11 +18,11 @@ _SERVER_LIBRARIES = {"uvicorn": "error", "websockets": "warning"}
 _STANDARD_KEYS = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 
 
-def _timestamp(record: logging.LogRecord) -> str:
+def _format_time(record: logging.LogRecord) -> str:
     return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")
 
 
-def _fields(record: logging.LogRecord) -> dict[str, object]:
+def _get_fields(record: logging.LogRecord) -> dict[str, object]:
     return {name: value for name, value in vars(record).items() if name not in _STANDARD_KEYS}
 
 
@@ -32,14 +32,14 @@ class TextFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
         if record.name.partition(".")[0] == "pyesdb":
-            fields = [f"{name}={value}" for name, value in _fields(record).items()]
+            fields = [f"{name}={value}" for name, value in _get_fields(record).items()]
             message = " ".join([record.getMessage(), *fields])
         else:
             message = f"{record.name}: {record.getMessage()}"
-        lines = [f"{_timestamp(record)} {record.levelname.lower()}: {message}"]
+        lines = [f"{_format_time(record)} {record.levelname.lower()}: {message}"]
         if record.exc_info:
             lines += self.formatException(record.exc_info).split("\n")
-        return "\n  | ".join(_one_line(mask_secrets(line)) for line in lines)
+        return "\n  | ".join(_to_one_line(mask_secrets(line)) for line in lines)
 
 
 class JsonFormatter(logging.Formatter):
@@ -48,11 +48,11 @@ class JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         """See logging.Formatter."""
         fields: dict[str, object] = {
-            "time": _timestamp(record),
+            "time": _format_time(record),
             "level": record.levelname.lower(),
             "logger": record.name,
             "message": record.getMessage(),
-            **_fields(record),
+            **_get_fields(record),
         }
         if record.exc_info:
             fields["error"] = self.formatException(record.exc_info)
@@ -63,13 +63,13 @@ def _to_json_value(value: object) -> object:
     return value if value is None or isinstance(value, (int, float)) else mask_secrets(str(value))
 
 
-def _one_line(text: str) -> str:
+def _to_one_line(text: str) -> str:
     """Escape line ends and control characters, so that no client can forge a record."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 @contextmanager
-def logging_to_stderr(form: Form, name: str) -> Generator[None]:
+def log_to_stderr(form: Form, name: str) -> Generator[None]:
     """Write the records of a logger to stderr, until the end of the block. "" is the root."""
     handler = logging.StreamHandler()
     handler.setFormatter(JsonFormatter() if form == "json" else TextFormatter())
@@ -81,7 +81,7 @@ def logging_to_stderr(form: Form, name: str) -> Generator[None]:
 
 
 @contextmanager
-def logging_at(level: str, name: str = "pyesdb") -> Generator[None]:
+def use_log_level(level: str, name: str = "pyesdb") -> Generator[None]:
     """Set the level of a logger, until the end of the block."""
     logger = logging.getLogger(name)
     previous = logger.level
@@ -97,6 +97,6 @@ def server_logging(form: Form, level: str = "info") -> Generator[None]:
     """Write the records of a server and its libraries to stderr, until the end of the block."""
     with ExitStack() as stack:
         for name, lowest in {"pyesdb": level, **_SERVER_LIBRARIES}.items():
-            stack.enter_context(logging_at(lowest, name))
-            stack.enter_context(logging_to_stderr(form, name))
+            stack.enter_context(use_log_level(lowest, name))
+            stack.enter_context(log_to_stderr(form, name))
         yield

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 from pyesdb.model import commands as c
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import RecordedEvent, raw_metadata
-from pyesdb.model.formats.traceparents import trace_context_in
+from pyesdb.model.formats.traceparents import get_trace_context
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.tracing import (
     BOOKKEEPING_SPAN_ID,
@@ -230,7 +230,7 @@ def _use_all_spans(
     """Open a span in each recent append's trace, because a span can have only one parent."""
     appends: dict[str, list[RecordedEvent]] = {}
     for event in events:
-        appends.setdefault(trace_context_in(raw_metadata(event)), []).append(event)
+        appends.setdefault(get_trace_context(raw_metadata(event)), []).append(event)
     oldest_s = now_us() / 1e6 - JOIN_S
 
     def joins_trace(event: RecordedEvent) -> bool:

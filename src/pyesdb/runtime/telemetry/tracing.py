@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
-from pyesdb.model.formats.traceparents import trace_context_of
+from pyesdb.model.formats.traceparents import join_trace_context
 from pyesdb.runtime.telemetry.log import logger
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ def trace_context() -> str:
         with ignoring_errors:
             parent = f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
             state = context.trace_state
-            return trace_context_of(parent, state.to_header()) if state else parent
+            return join_trace_context(parent, state.to_header()) if state else parent
     return ""
 
 

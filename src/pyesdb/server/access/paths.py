@@ -20,7 +20,7 @@ from pyesdb.engine.node.catalog.catalog import CREATE_FAILED
 from pyesdb.engine.node.node import Node
 from pyesdb.model.calls.queries import Page
 from pyesdb.model.config import StoreConfig
-from pyesdb.model.error_text import RECORDED, Message, Part, message_of
+from pyesdb.model.error_text import RECORDED, Message, Part, to_message
 from pyesdb.model.errors import PyesdbError, error_for
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.results import StoreInfo, VerifyResult
@@ -43,7 +43,7 @@ class PathRedactor:
         self._keys = node.keys
         self._logged: set[str] = set()
 
-    def _pattern(self) -> re.Pattern[str]:
+    def _path_pattern(self) -> re.Pattern[str]:
         directories = {self._base, sys.prefix, *self._keys.private_paths()}
         longest_first = sorted(directories - {"", "/"}, key=len, reverse=True)
         return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_PATH_SUFFIX}")
@@ -62,10 +62,10 @@ class PathRedactor:
 
     def _redact_quoted_causes(self, error: BaseException, identity: Identity | None) -> Message:
         """Hide private values of an error's causes, in case the error quotes them without marks."""
-        message, causes = message_of(error), [error]
+        message, causes = to_message(error), [error]
         while (cause := causes[-1].__cause__ or causes[-1].__context__) and cause not in causes:
             causes.append(cause)
-            for part in message_of(cause).parts:
+            for part in to_message(cause).parts:
                 public = self._redact_part(part, identity)
                 message = message.map(methodcaller("replace", part.text, public.text))
         return message
@@ -85,7 +85,7 @@ class PathRedactor:
             return text
         if sys.executable:
             text = text.replace(sys.executable, os.path.basename(sys.executable))
-        return self._pattern().sub(describe_path, text)
+        return self._path_pattern().sub(describe_path, text)
 
     def error(self, error: BaseException, identity: Identity | None) -> BaseException:
         """Return the error without the server's paths and without private values."""

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from pyesdb.engine.node.catalog.tokens import TokenRecord
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, all_rights, digest_of
+from pyesdb.model.access import ANYBODY, CLUSTER, LOCAL, PEER, digest_of, expand_rights
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unauthenticated, Unavailable
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.telemetry.log import server_logger as logger
@@ -104,7 +104,7 @@ class Authenticator:
             await self._catch_up(digest)
         token = self._by_digest.get(digest)
         if token is not None:
-            rights = all_rights(token.may)
+            rights = expand_rights(token.may)
             return Identity(
                 token.name,
                 token.stores,

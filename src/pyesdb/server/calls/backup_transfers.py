@@ -29,11 +29,11 @@ from pyesdb.engine.node.backups.backup import (
 )
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.backup_format import read_manifest
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.files import size_with_wal
 from pyesdb.model.access import Need
 from pyesdb.model.calls import administration as a
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
 from pyesdb.model.results import BackupInfo
 from pyesdb.runtime.concurrency.threads import spawn_thread
@@ -104,7 +104,7 @@ class Transfer:
 
     def read(self, offset: int) -> files.Part:
         """Return the part of the file that starts at an offset."""
-        with typed_errors(self.path), self.path.open("rb") as file:
+        with map_errors(self.path), self.path.open("rb") as file:
             file.seek(offset)
             return files.new_part(offset, file.read(files.PART_BYTES))
 
@@ -125,7 +125,7 @@ class Transfer:
                 space.claim(self.claim, min_size, COPIES * min_size)
             space.check(len(data))
             with (
-                typed_errors(self.path),
+                map_errors(self.path),
                 self.path.open("r+b" if self.claim.used else "wb") as file,
             ):
                 file.seek(part.offset)
@@ -352,7 +352,7 @@ class Transfers:
 
 def _copy_error(error: PyesdbError) -> PyesdbError:
     """Copy an error without its traceback, which would keep a part of the file in memory."""
-    return error_for(error.code, message_of(error), error.__dict__)
+    return error_for(error.code, to_message(error), error.__dict__)
 
 
 def _abandoned_error() -> Unavailable:
@@ -367,5 +367,5 @@ def _hide_path(path: Path, name: str) -> Generator[None]:
     except PyesdbError as error:
         if str(path) not in str(error):
             raise
-        text = message_of(error).map(lambda part: part.replace(str(path), name))
+        text = to_message(error).map(lambda part: part.replace(str(path), name))
         raise error_for(error.code, text, error.__dict__) from error

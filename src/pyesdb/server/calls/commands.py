@@ -135,7 +135,7 @@ class ClientCommands:
             raise deadline_error()
         client, queue = self._client, store.runtime.queue
         if call.message.trace:
-            command = store.with_trace(command, call.message.trace_context)
+            command = store.attach_trace(command, call.message.trace_context)
         call.pending = queued = _QueuedCommand(call, store, command, self._on_settled)
         remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)
@@ -200,7 +200,7 @@ def _check_command(call: ClientCall, command: Command) -> Command:
 def _submit(call: ClientCall, command: Command) -> None:
     """On a thread: run a command that may need the reserve of disk space."""
     store = call.store()
-    command = store.with_trace(command, call.message.trace_context)
+    command = store.attach_trace(command, call.message.trace_context)
     call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))
 
 

@@ -11,7 +11,7 @@ import threading
 from pathlib import Path
 from shutil import disk_usage
 
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import DiskFull, LimitExceeded
 
 RESERVE_BYTES, RESERVE_PART = 1 << 30, 20
@@ -47,7 +47,7 @@ class TransferSpace:
 
     def _available_bytes(self) -> int:
         """Return the number of bytes that may still be written."""
-        with typed_errors(self._folder):
+        with map_errors(self._folder):
             disk = disk_usage(self._folder)
         reserve = (
             min(RESERVE_BYTES, disk.total // RESERVE_PART)

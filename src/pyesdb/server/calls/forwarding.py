@@ -178,7 +178,7 @@ class CallRouter:
         self._client.deadlines.discard(call)
         call.pending = forwarded = ForwardedCall(
             self.forwarder,
-            self.forwarder.nodes_for(sent, incarnation),
+            self.forwarder.choose_nodes(sent, incarnation),
             sent,
             _remaining_s(call),
             partial(call.attempt, partial(self._on_node_answer, tried=tried)),
@@ -283,9 +283,9 @@ class Forwarder:
         """The number of queries in flight."""
         self.closed = False
 
-    def nodes_for(self, call: m.Call, incarnation: int | None) -> list[Address]:
+    def choose_nodes(self, call: m.Call, incarnation: int | None) -> list[Address]:
         """Return the nodes to try, in order. For a transfer, return only the node with its file."""
-        transfer = self._transfer_of(call)
+        transfer = self._transfer_id(call)
         if transfer in self._transfers:
             return [self._transfers[transfer]]
         return self.all.nodes(incarnation)
@@ -296,10 +296,10 @@ class Forwarder:
 
     def record_transfer_node(self, call: m.Call, node: Address) -> None:
         """Remember which node has the file of a transfer."""
-        if transfer := self._transfer_of(call):
+        if transfer := self._transfer_id(call):
             self._transfers[transfer] = node
 
-    def _transfer_of(self, call: m.Call) -> bytes:
+    def _transfer_id(self, call: m.Call) -> bytes:
         """Return the id of the transfer that a request belongs to, or b"" for none."""
         if call.kind != "request":
             return b""
@@ -319,7 +319,7 @@ class Forwarder:
             self._in_flight += 1
             self._queries.popleft().try_next_node()
 
-    def query_ended(self) -> None:
+    def on_query_ended(self) -> None:
         """Forward waiting queries in the next loop turn, once this answer counts as unread."""
         self._in_flight -= 1
         asyncio.get_running_loop().call_soon(self.resume)
@@ -405,7 +405,7 @@ class ForwardedCall:
             call.incarnation,
             call.body,
             0.0,
-            _id_of(call),
+            _get_call_id(call),
             call.applied,
             mark=call.mark,
             trace=call.trace_context,
@@ -446,7 +446,7 @@ class ForwardedCall:
     def _end_with(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
         self._on_answer(value, applied, error)
         if self._call.kind == "query":
-            self._forwarder.query_ended()
+            self._forwarder.on_query_ended()
 
     def try_next_node(self) -> None:
         """Send the call to the next node, unless the call was withdrawn."""
@@ -505,7 +505,7 @@ class ForwardedCall:
         self.try_next_node()
 
 
-def _id_of(call: m.Call) -> bytes:
+def _get_call_id(call: m.Call) -> bytes:
     """Return the id of a command or a request."""
     if call.kind != "command":
         return call.id

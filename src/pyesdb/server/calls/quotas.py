@@ -141,7 +141,7 @@ class RecentTokens:
             self._last = share
         self._last_at = now
 
-    def latest_other(self, share: Share) -> tuple[Share | None, float]:
+    def find_latest_other(self, share: Share) -> tuple[Share | None, float]:
         """Return the most recently active token other than `share`, and its last call's time."""
         if self._last is share:
             return self._previous, self._previous_at
@@ -149,7 +149,7 @@ class RecentTokens:
 
     def is_alone(self, share: Share) -> bool:
         """True if no other token has made a call recently."""
-        return time.monotonic() > self.latest_other(share)[1] + ALONE_S
+        return time.monotonic() > self.find_latest_other(share)[1] + ALONE_S
 
 
 class Share:
@@ -239,7 +239,7 @@ class Share:
 
     def is_expensive(self) -> bool:
         """True if the token costs much more than another token that has just made a call."""
-        other, last_call_at = self._recent.latest_other(self)
+        other, last_call_at = self._recent.find_latest_other(self)
         now = time.monotonic()
         if other is None or now > last_call_at + RECENT_S:
             return False
@@ -247,7 +247,7 @@ class Share:
 
     def must_yield(self) -> bool:
         """True if the token's next step must wait for a small call of another token."""
-        other = self._recent.latest_other(self)[0]
+        other = self._recent.find_latest_other(self)[0]
         return other is not None and other.small > 0 and self.is_expensive()
 
     def step(self, work: Work) -> None:

@@ -15,7 +15,7 @@ from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model import limits
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls.monitoring import ListNodeWorkers, MeasureServer
-from pyesdb.model.error_text import advice, message_of
+from pyesdb.model.error_text import advice, to_message
 from pyesdb.model.errors import StoreNotFound, StoreRemoved
 from pyesdb.model.names import SYSTEM
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
@@ -193,7 +193,7 @@ class SharedState:
         except StoreNotFound as error:
             if incarnation is None:
                 raise
-            raise StoreRemoved(message_of(error)) from None
+            raise StoreRemoved(to_message(error)) from None
         if incarnation is not None and store.incarnation != incarnation:
             raise StoreRemoved(
                 f"Store {store_id!r} was removed, and another store has its id now"

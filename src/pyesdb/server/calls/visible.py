@@ -51,7 +51,7 @@ def administer(
         view = shared.workers(identity, request.store_ids)
         return view.answer(request, shared.sampler.heads)
     if "admin" in identity.rights and not isinstance(request, a.ChangedStores):
-        return shared.administer(request, on_progress, listing.all_visible)
+        return shared.administer(request, on_progress, listing.allow_all)
     node = shared.database.node
     match request:
         case a.ListTemplates():
@@ -96,7 +96,7 @@ def _read_audit_page(node: Node, identity: Identity, request: a.Audit) -> Page:
     """Return the next audit events of the stores that the client may see."""
     page = listing.list_audit_events(node, request)
     events = [
-        _without_hidden_ids(event, identity)
+        _strip_hidden_ids(event, identity)
         for event in page.events
         if _may_see_event(identity, event)
     ]
@@ -108,7 +108,7 @@ def _may_see_event(identity: Identity, event: RecordedEvent) -> bool:
     return is_store_event and identity.may_see(event.stream.partition("-")[2])
 
 
-def _without_hidden_ids(event: RecordedEvent, identity: Identity) -> RecordedEvent:
+def _strip_hidden_ids(event: RecordedEvent, identity: Identity) -> RecordedEvent:
     data = event.json()
     hidden = [key for key in _STORE_ID_FIELDS if key in data and not identity.may_see(data[key])]
     if not hidden:

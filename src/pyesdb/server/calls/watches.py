@@ -161,10 +161,10 @@ class _RestartReply:
     def is_slow(self) -> bool:
         return self.original.is_slow
 
-    def _ignore(self, *_: object, **__: object) -> None:
+    def _do_nothing(self, *_: object, **__: object) -> None:
         pass
 
-    result = progress = _ignore
+    result = progress = _do_nothing
 
     def error(self, call: ClientCall, error: PyesdbError) -> None:
         sent = call.message

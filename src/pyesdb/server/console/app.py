@@ -37,7 +37,7 @@ from pyesdb.server.console.routes import (
 )
 from pyesdb.server.console.visit import THEMES, Visit, find_time_zone, parse_whole_number
 from pyesdb.server.gateway.bodies import read_body
-from pyesdb.server.http.problems import usual_status
+from pyesdb.server.http.problems import default_status
 
 if TYPE_CHECKING:
     from pyesdb.model.access import Right
@@ -112,7 +112,7 @@ class Console:
         await self._router(scope, receive, send)
 
     async def _answer(self, handler: Handler, scope: Scope, receive: Receive, send: Send) -> None:
-        request = Request(_with_prefix(scope))
+        request = Request(_restore_prefix(scope))
         visit = Visit(request, Cookies(request, self._key), self._handles.options)
         try:
             if request.method == "POST":
@@ -122,7 +122,7 @@ class Console:
             response = await handler(visit)
         except e.Unauthenticated as error:
             if visit.options.authenticate is None:
-                response = login.ask_to_log_in(visit, error)
+                response = login.redirect_to_login(visit, error)
             else:  # the enclosing application handles login
                 response = await _render_error_page(visit, error)
         except e.PyesdbError as error:
@@ -187,7 +187,7 @@ def load_pages() -> None:
         import_module(f"{pages.__name__}.{module.name}")
 
 
-def _with_prefix(scope: Scope) -> Scope:
+def _restore_prefix(scope: Scope) -> Scope:
     """Restore the prefix that a proxy has removed from the path, so that links are complete."""
     prefix = forwarded_prefix(scope)
     return {**scope, **{name: prefix + scope.get(name, "") for name in ("root_path", "path")}}
@@ -212,7 +212,7 @@ async def _render_form(
     view = View(
         "question.html", question=question, subject=subject, form=form, error=error, warning=warning
     )
-    return await _render_view(visit, view, 200 if error is None else usual_status(type(error)))
+    return await _render_view(visit, view, 200 if error is None else default_status(type(error)))
 
 
 async def _submit(
@@ -253,7 +253,7 @@ async def _catch_up(visit: Visit) -> None:
 async def _render_error_page(visit: Visit, error: e.PyesdbError) -> Response:
     if isinstance(error, e.StoreNotFound):
         frame.remember_store(visit, exists=False)
-    view, status = View("error.html", error=error), usual_status(type(error))
+    view, status = View("error.html", error=error), default_status(type(error))
     if isinstance(error, e.Unauthenticated):  # send 403, because 401 requires WWW-Authenticate
         status = 403
     if hasattr(visit, "handle"):

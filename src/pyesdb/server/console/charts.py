@@ -74,7 +74,7 @@ def sparkline(
             f'<polyline class="line" points="{line}"/>'
         )
     shapes += [
-        f'<rect x="{(i - 0.5) * step:.1f}" width="{step:.1f}" height="30">{_title(title)}</rect>'
+        f'<rect x="{(i - 0.5) * step:.1f}" width="{step:.1f}" height="30">{_to_title(title)}</rect>'
         for i, title in enumerate(titles)
         if title
     ]
@@ -160,15 +160,15 @@ def _render_svg(shapes: list[str], height: int, description: str) -> Markup:
     )
 
 
-def _title(text: str) -> str:
+def _to_title(text: str) -> str:
     return str(Markup("<title>{}</title>").format(to_printable(text)))
 
 
 def _wrap_in_link(shape: str, title: str, url: str) -> str:
     """Wrap a shape in a link that Tab skips. The list under a chart has the same events."""
     if not url:
-        return f"<g>{_title(title)}{shape}</g>"
-    return f'<a href="{Markup.escape(url)}" tabindex="-1">{_title(title)}{shape}</a>'
+        return f"<g>{_to_title(title)}{shape}</g>"
+    return f'<a href="{Markup.escape(url)}" tabindex="-1">{_to_title(title)}{shape}</a>'
 
 
 def _render_label(x: float, y: int, text: str, *, is_minor: bool) -> str:

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from pyesdb.model.calls.browsing import Previews
 from pyesdb.model.errors import RequestError
-from pyesdb.model.formats.encoding import payload_key, scalar_of_key
-from pyesdb.model.near_misses import as_other_type, plain_path
+from pyesdb.model.formats.encoding import key_to_scalar, payload_key
+from pyesdb.model.near_misses import swap_json_type, to_dotted_path
 from pyesdb.server.console import filter_line
 from pyesdb.server.console.filter_line import Term
 from pyesdb.server.console.visit import Visit
@@ -38,7 +38,7 @@ async def find_hints(visit: Visit, within: Previews, *, has_matches: bool) -> li
         return hints
     with suppress(RequestError):  # the list shows the error
         terms = filter_line.parse(visit.trimmed("q"))
-        for text, line in list(_respell(terms, has_matches=has_matches))[:_SEARCHES_MAX]:
+        for text, line in list(_suggest_spellings(terms, has_matches=has_matches))[:_SEARCHES_MAX]:
             if (await visit.ask(filter_line.build_search(line, replace(within, limit=1)))).events:
                 hints.append(
                     Hint(text, line, visit.here(q=line, before=None, event=None, top=None))
@@ -46,20 +46,20 @@ async def find_hints(visit: Visit, within: Previews, *, has_matches: bool) -> li
     return hints
 
 
-def _respell(terms: list[Term], *, has_matches: bool) -> Iterator[tuple[str, str]]:
+def _suggest_spellings(terms: list[Term], *, has_matches: bool) -> Iterator[tuple[str, str]]:
     """Yield explanations with their lines. A path that has matches is meant literally."""
     for index, term in enumerate(terms):
         if term.kind != "data":
             continue
-        path = term.path if has_matches else plain_path(term.path)
+        path = term.path if has_matches else to_dotted_path(term.path)
         others: list[tuple[str, Term]] = []
         if not has_matches and ("*" in str(term.value) or _ARRAY_OR_WILDCARD.search(path)):
             text = "A filter on data has no wildcards, and does not look into arrays."
             others.append((text, Term("word", _to_text(term.value), "*" in str(term.value))))
         elif path != term.path:
             others.append(("A path has only dots between its keys.", term._replace(path=path)))
-        if key := as_other_type(payload_key(term.value) or ""):
-            value = scalar_of_key(key)
+        if key := swap_json_type(payload_key(term.value) or ""):
+            value = key_to_scalar(key)
             kind = "the text " if isinstance(value, str) else "no text, but "
             text = f"In some events, {path} is {kind}{json.dumps(value)}. This filter skips them."
             others.append((text, term._replace(path=path, value=value)))

@@ -126,7 +126,7 @@ def is_expiring(expires: datetime | None) -> bool:
     return token_expiry.expires_soon(expires, now())
 
 
-def in_zone(moment: datetime, zone: tzinfo) -> datetime:
+def to_zone(moment: datetime, zone: tzinfo) -> datetime:
     """Convert a time to a zone. A time that would leave the years 1 to 9999 stays in UTC."""
     try:
         return moment.astimezone(zone)
@@ -136,13 +136,13 @@ def in_zone(moment: datetime, zone: tzinfo) -> datetime:
 
 def date(moment: datetime, zone: tzinfo) -> str:
     """Format a date: "27 Jan 2013"."""
-    local = in_zone(moment, zone)
+    local = to_zone(moment, zone)
     return f"{local.day} {local:%b} {local.year}"
 
 
 def time(moment: datetime, zone: tzinfo) -> str:
     """Format a time briefly: "14:32:41" today, "3 Jan 14:32" this year, and else the date."""
-    local, today = in_zone(moment, zone), in_zone(now(), zone)
+    local, today = to_zone(moment, zone), to_zone(now(), zone)
     if local.date() == today.date():
         return f"{local:%H:%M:%S}"
     if local.year == today.year:
@@ -152,7 +152,7 @@ def time(moment: datetime, zone: tzinfo) -> str:
 
 def moment(when: datetime, zone: tzinfo, *, exact: bool = False) -> str:
     """Format a time in full: "20 Jan 2013, 00:55:00 UTC". `exact` adds any microseconds."""
-    local = in_zone(when, zone)
+    local = to_zone(when, zone)
     fraction = f".{local:%f}" if exact and local.microsecond else ""
     return f"{date(when, zone)}, {local:%H:%M:%S}{fraction} {local:%Z}"
 

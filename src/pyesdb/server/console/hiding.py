@@ -24,7 +24,7 @@ def confirm_limits(form: Form, streams: str, before: Limits, after: Limits) -> N
             )
         elif new and (old is None or new < old):
             events = (
-                f"all events older than {spell_duration(new)}"
+                f"all events older than {format_long_duration(new)}"
                 if name == "max_age"
                 else f"all but the newest {plural(new, 'event')}"
             )
@@ -33,7 +33,7 @@ def confirm_limits(form: Form, streams: str, before: Limits, after: Limits) -> N
         form.confirm(" ".join([*sentences, "Hidden events never come back."]))
 
 
-def spell_duration(seconds: float) -> str:
+def format_long_duration(seconds: float) -> str:
     """Format a duration exactly, with its unit spelled out: "6 minutes"."""
     for length, unit in (86_400, "day"), (3_600, "hour"), (60, "minute"), (1, "second"):
         if seconds % length == 0:

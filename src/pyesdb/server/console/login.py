@@ -48,7 +48,7 @@ def _has_ended(handles: HandlePool, logouts: Logouts, token: str, session: str) 
     return logouts.refuses(token, session, now) or handles.logouts.refuses(token, session, now)
 
 
-def ask_to_log_in(visit: Visit, error: Unauthenticated) -> Response:
+def redirect_to_login(visit: Visit, error: Unauthenticated) -> Response:
     """Redirect to the login form, which says why a session ended, and leads back to this page."""
     if visit.cookies.get("session"):
         visit.cookies.set("ended", [str(error)], _REASON_S)

@@ -85,7 +85,7 @@ def _render(visit: Visit, view: View, extra: dict[str, object]) -> str:
         "moment": partial(formats.moment, zone=visit.zone),
         "zone_label": "UTC" if str(visit.zone) == "UTC" else "local",
         "titles": partial(formats.titles, zone=visit.zone),
-        "local": partial(formats.in_zone, zone=visit.zone),
+        "local": partial(formats.to_zone, zone=visit.zone),
     }
     parts = environment().get_template("parts.html").make_module(shared)
     return environment().get_template(view.template).render(shared | extra | view.values, ui=parts)

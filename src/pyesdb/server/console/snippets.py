@@ -60,7 +60,7 @@ def _python_literal(value: object) -> str:
     return json.dumps(value, ensure_ascii=False) if is_plain else repr(value)
 
 
-def for_appending(visit: Visit) -> dict[str, str]:
+def append_snippets(visit: Visit) -> dict[str, str]:
     """Return three ways to append an event."""
     event = 'pyesdb.NewEvent("OrderPlaced", {"total": 42})'
     body = '{"events": [{"type": "OrderPlaced", "data": {"total": 42}}]}'
@@ -72,7 +72,7 @@ def for_appending(visit: Visit) -> dict[str, str]:
     }
 
 
-def for_reading(visit: Visit) -> dict[str, str]:
+def read_snippets(visit: Visit) -> dict[str, str]:
     """Return snippets that read this page's events. The URL parameter `name` selects a stream."""
     terms = filter_line.selector_terms(filter_line.parse(visit.trimmed("q")))
     stream = visit.text("name")

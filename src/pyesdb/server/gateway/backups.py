@@ -14,7 +14,7 @@ from pyesdb.model.errors import PyesdbError
 from pyesdb.model.names import check_store_id
 from pyesdb.server.calls import idempotency
 from pyesdb.server.gateway.bodies import iter_body_parts
-from pyesdb.server.gateway.exchange import exchange_of
+from pyesdb.server.gateway.exchange import get_exchange
 from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.wire import files
 
@@ -41,7 +41,7 @@ def _new_transfer(scope: Scope, handle: Handle) -> bytes:
         _cleanup_tasks.add(task)
         task.add_done_callback(_cleanup_tasks.discard)
 
-    exchange_of(scope).at_end.append(end)
+    get_exchange(scope).at_end.append(end)
     return transfer
 
 

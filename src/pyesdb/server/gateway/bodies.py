@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator
 
 from pyesdb.model.errors import LimitExceeded, RequestError
 from pyesdb.server.asgi import Scope
-from pyesdb.server.gateway.exchange import exchange_of
+from pyesdb.server.gateway.exchange import get_exchange
 
 BODY_BYTES_MAX = 8 << 20
 BODY_MAX_S = 60.0
@@ -24,7 +24,7 @@ async def read_body(scope: Scope, limit: int = BODY_BYTES_MAX) -> bytes:
     Raises LimitExceeded above `limit` bytes, RequestError if the body arrives too slowly, and
     RateLimited if the token has too many bytes in flight.
     """
-    exchange = exchange_of(scope)
+    exchange = get_exchange(scope)
     if exchange.body is not None:
         return exchange.body
     _check_size(int(dict(scope["headers"]).get(b"content-length", 0)), limit)
@@ -51,7 +51,7 @@ async def iter_body_parts(scope: Scope) -> AsyncGenerator[bytes]:
 async def _receive_chunk(scope: Scope, deadline: float) -> tuple[bytes, bool]:
     try:
         async with asyncio.timeout_at(deadline):
-            message = await exchange_of(scope).receive()
+            message = await get_exchange(scope).receive()
     except TimeoutError:
         raise RequestError(
             f"The request's body did not arrive within {BODY_MAX_S:g} s, so nothing was stored. "

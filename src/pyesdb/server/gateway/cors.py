@@ -7,7 +7,7 @@ from starlette.middleware.cors import CORSMiddleware
 from pyesdb.server.asgi import Application, Receive, Scope, Send
 
 
-def with_cors(origins: frozenset[str], application: Application) -> Application:
+def add_cors(origins: frozenset[str], application: Application) -> Application:
     """Return an application that accepts requests from these origins, and answers preflights.
 
     It never allows credentials, so a page must send its own token.

@@ -51,7 +51,7 @@ class Connection(Protocol):
     async def abort(self) -> None: ...  # noqa: D102
 
 
-def exchange_of(scope: Scope) -> Exchange:
+def get_exchange(scope: Scope) -> Exchange:
     """Return the exchange of a request."""
     return scope[SCOPE_KEY]
 
@@ -209,7 +209,7 @@ class Exchange(BaseExchange):
     async def _send_message(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             self._is_sending = True
-            await self._send_part(self._with_connection_header(message))
+            await self._send_part(self._add_connection_header(message))
             return
         body, traffic = message.get("body", b""), self.traffic
         is_last = not message.get("more_body")
@@ -236,7 +236,7 @@ class Exchange(BaseExchange):
             await self._send_part({**message, "body": b""})
         self._is_over = is_last
 
-    def _with_connection_header(self, message: Message) -> Message:
+    def _add_connection_header(self, message: Message) -> Message:
         """Keep the connection open only if the client has a token and has nothing more to send.
 
         During an outage the connection is closed, so that a load balancer can choose another node.

@@ -16,7 +16,7 @@ from pyesdb.model.versions import Token
 from pyesdb.server.http import decoding
 from pyesdb.server.http.fields import JSON, Keyed, Parameters, Reading
 from pyesdb.server.http.idempotency import ResultCache
-from pyesdb.server.http.problems import PROBLEM, to_problem, with_status
+from pyesdb.server.http.problems import PROBLEM, set_status, to_problem
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import PATH_PARAMETERS, PREFIX, Route
 from pyesdb.server.http.table import ROUTES
@@ -64,7 +64,7 @@ class Api:
                     return methods[scope["method"]], match.groupdict()
                 allowed = ", ".join(methods)
                 error = RequestError(f"This path takes only the methods {allowed}.", allow=allowed)
-                raise with_status(error, 405)
+                raise set_status(error, 405)
         raise NotFound(f"The API has no path {path[:200]!r}. {PREFIX}/openapi.json lists them.")
 
     async def _answer(self, request: Request) -> Response:
@@ -103,7 +103,7 @@ def _compile_path(path: str) -> re.Pattern[str]:
 def _decode_headers(route: Route, request: Request) -> object:
     """Decode the route's headers, and refuse a header that it would be harmful to ignore."""
     if route.takes and request.headers.get("content-encoding", "identity").lower() != "identity":
-        raise with_status(RequestError("Send the body without a Content-Encoding."), 415)
+        raise set_status(RequestError("Send the body without a Content-Encoding."), 415)
     declared = () if route.headers is None else route.headers.__struct_encode_fields__
     for name in _PRECONDITIONS if route.writes else ():
         if name in request.headers and name not in declared:

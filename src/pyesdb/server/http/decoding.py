@@ -13,7 +13,7 @@ from msgspec.structs import astuple
 
 from pyesdb.model import limits
 from pyesdb.model.errors import LimitExceeded, RequestError
-from pyesdb.model.formats.encoding import deeper_than
+from pyesdb.model.formats.encoding import is_deeper_than
 from pyesdb.model.formats.json_text import explain_malformed
 from pyesdb.server.gateway.steps import in_steps
 from pyesdb.server.http.fields import NULL
@@ -289,17 +289,17 @@ def _is_too_deep(body: bytes) -> bool:
     if body.count(b"[") + body.count(b"{") <= _DEPTH_MAX:
         return False
     structure = body.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NOT_STRUCTURE)
-    return deeper_than(b"".join(structure.replace(b'""', b"").split(b'"')[::2]), _DEPTH_MAX)
+    return is_deeper_than(b"".join(structure.replace(b'""', b"").split(b'"')[::2]), _DEPTH_MAX)
 
 
-def _without_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> object:
+def _drop_nulls(shape: _JsonShape | None, text: msgspec.Raw) -> object:
     """Drop the optional fields that are null from validated JSON. Users' JSON is unchanged."""
     first_byte = bytes(memoryview(text)[:1])
     if shape is not None and first_byte == b"[" and shape.item is not None:
-        return [_without_nulls(shape.item, item) for item in in_steps(_decode_array(text))]
+        return [_drop_nulls(shape.item, item) for item in in_steps(_decode_array(text))]
     if shape is not None and first_byte == b"{" and shape.fields:
         return {
-            name: _without_nulls(shape.fields.get(name), value)
+            name: _drop_nulls(shape.fields.get(name), value)
             for name, value in _decode_fields(text).items()
             if name not in shape.omissible or value != NULL
         }
@@ -324,7 +324,7 @@ def decode_body(kind: type[T], body: bytes, *, is_patch: bool = False) -> T:
         except msgspec.ValidationError:
             if is_patch or b"null" not in body:
                 raise
-            decoded = decoder.decode(msgspec.json.encode(_without_nulls(shape, msgspec.Raw(body))))
+            decoded = decoder.decode(msgspec.json.encode(_drop_nulls(shape, msgspec.Raw(body))))
         if not _is_too_deep(body):
             return decoded
     except msgspec.ValidationError as error:

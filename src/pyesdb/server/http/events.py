@@ -9,7 +9,7 @@ from msgspec import UNSET, Meta, Raw, UnsetType
 
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidEvent
-from pyesdb.model.events import NewEvent, RecordedEvent, exact_cloudevent, raw_metadata
+from pyesdb.model.events import NewEvent, RecordedEvent, raw_metadata, to_exact_cloudevent
 from pyesdb.model.formats import encoding
 from pyesdb.model.formats.encoding import Json
 from pyesdb.model.formats.json_text import escape_separators
@@ -101,7 +101,7 @@ def to_api_event(event: RecordedEvent) -> Event:
 
 def encode_event(event: RecordedEvent, form: Format = "json") -> bytes:
     """Return the JSON of a stored event."""
-    return _encode(to_api_event(event) if form == "json" else exact_cloudevent(event))
+    return _encode(to_api_event(event) if form == "json" else to_exact_cloudevent(event))
 
 
 def to_one_line(text: bytes) -> bytes:

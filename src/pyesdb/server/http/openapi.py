@@ -8,7 +8,7 @@ import msgspec
 
 from pyesdb.model import errors as e
 from pyesdb.server.http.fields import EVENT_STREAM, JSON, NDJSON, Reading
-from pyesdb.server.http.problems import PROBLEM, Problem, usual_status
+from pyesdb.server.http.problems import PROBLEM, Problem, default_status
 from pyesdb.server.http.routing import PREFIX, Failure, Route
 
 Json = dict[str, Any]
@@ -31,12 +31,12 @@ def group_by_status(failures: Sequence[Failure]) -> dict[int, list[type[e.Pyesdb
     """Group errors by their status, in ascending order."""
     groups: dict[int, list[type[e.PyesdbError]]] = {}
     for failure in dict.fromkeys(failures):
-        kind, status = failure if isinstance(failure, tuple) else (failure, usual_status(failure))
+        kind, status = failure if isinstance(failure, tuple) else (failure, default_status(failure))
         groups.setdefault(status, []).append(kind)
     return dict(sorted(groups.items()))
 
 
-def errors_of(route: Route) -> list[Failure]:
+def list_errors(route: Route) -> list[Failure]:
     """Return all errors of a route."""
     return [
         *(EVERYWHERE if route.right != "none" else [e.RequestError]),
@@ -153,7 +153,7 @@ def _describe_responses(route: Route, schemas: _SchemaRegistry) -> Json:
             response["content"] = schemas.content(route.answers)
         responses[str(status)] = response
     problem = schemas.content({PROBLEM: Problem})
-    for status, kinds in group_by_status(errors_of(route)).items():
+    for status, kinds in group_by_status(list_errors(route)).items():
         codes = ", ".join(f"`{kind.code}`" for kind in kinds)
         responses[str(status)] = {"description": codes, "content": problem}
     return responses

@@ -7,7 +7,7 @@ from msgspec import UNSET, UnsetType
 
 from pyesdb.model import errors as e
 from pyesdb.model.access import mask_secrets
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.states import StreamState
 from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.gateway import bodies
@@ -92,12 +92,12 @@ _SIZE_LIMITS = frozenset(
 """The limits on request size. Exceeding a limit results in status 413."""
 
 
-def usual_status(kind: type[e.PyesdbError]) -> int:
+def default_status(kind: type[e.PyesdbError]) -> int:
     """Return the status of an error class."""
     return next(_STATUSES[base] for base in kind.__mro__ if base in _STATUSES)
 
 
-def with_status(error: E, status: int) -> E:
+def set_status(error: E, status: int) -> E:
     """Override the usual status of an error, and return the error."""
     vars(error)["http_status"] = status
     return error
@@ -106,7 +106,7 @@ def with_status(error: E, status: int) -> E:
 def _http_status(error: e.PyesdbError) -> int:
     if isinstance(error, e.LimitExceeded) and vars(error).get("setting") in _SIZE_LIMITS:
         return 413
-    return vars(error).get("http_status") or usual_status(type(error))
+    return vars(error).get("http_status") or default_status(type(error))
 
 
 TERMS = {
@@ -158,7 +158,7 @@ def _format_detail(error: e.PyesdbError, key: str | None) -> str:
             "This Idempotency-Key, or this source and id of a CloudEvent, was already used for "
             "another request. Nothing was stored. Use a new one."
         )
-    text = mask_secrets(message_of(error).render(TERMS))
+    text = mask_secrets(to_message(error).render(TERMS))
     if isinstance(error, e.Unauthenticated):
         return f"{text.rstrip('.')}. Send a token in the header Authorization: Bearer TOKEN"
     return text

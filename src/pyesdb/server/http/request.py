@@ -13,11 +13,11 @@ from starlette.datastructures import Headers
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import RequestError
 from pyesdb.model.formats.encoding import is_json
-from pyesdb.model.ids import derived_uuid, uuid7_bytes
+from pyesdb.model.ids import derive_uuid, uuid7_bytes
 from pyesdb.server.calls import idempotency
 from pyesdb.server.gateway.bodies import read_body
 from pyesdb.server.http.fields import JSON, KEY_BYTES_MAX
-from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.problems import set_status
 from pyesdb.wire import codec
 
 if TYPE_CHECKING:
@@ -140,19 +140,19 @@ class Request:
         offers = [
             item
             for item in ranges
-            if _bare_type(item) in (media_type, JSON) and _parse_quality(item)
+            if _strip_parameters(item) in (media_type, JSON) and _parse_quality(item)
         ]
-        return _bare_type(max(offers, key=_parse_quality, default=JSON)) == media_type
+        return _strip_parameters(max(offers, key=_parse_quality, default=JSON)) == media_type
 
     @property
     def media_type(self) -> str:
         """The Content-Type of the body, without its parameters."""
-        return _bare_type(self.headers.get("content-type", ""))
+        return _strip_parameters(self.headers.get("content-type", ""))
 
     def require(self, media_types: Iterable[str]) -> None:
         """Raise an error with status 415 unless the body has one of these media types."""
         if self.media_type not in media_types:
-            raise with_status(
+            raise set_status(
                 RequestError(
                     f"This route does not take a body of type {self.media_type[:80]!r}. Send the "
                     f"header Content-Type: {' or '.join(media_types)}"
@@ -168,7 +168,7 @@ class Request:
         return await self.handle.decode(body, convert)
 
 
-def _bare_type(media_type: str) -> str:
+def _strip_parameters(media_type: str) -> str:
     return media_type.partition(";")[0].strip().lower()
 
 
@@ -189,4 +189,4 @@ def derived_id(name: str) -> UUID:
 
     The id's timestamp is zero, to preserve the fast path for the newest id (see `model.ids`).
     """
-    return derived_uuid(bytes(6), b"", name, version=8)
+    return derive_uuid(bytes(6), b"", name, version=8)

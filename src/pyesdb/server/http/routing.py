@@ -40,7 +40,7 @@ Method = Literal["GET", "POST", "PUT", "PATCH", "DELETE"]
 Right = Literal["none", "any", "read", "write", "read and write", "manage", "admin"]
 """A route's right. "none" needs no token; "any" accepts every token, but filters the answer."""
 Failure = type[PyesdbError] | tuple[type[PyesdbError], int]
-"""An error class, with its status if that is not the usual one (`problems.with_status`)."""
+"""An error class, with its status if that is not the usual one (`problems.set_status`)."""
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[object]])
 
 
@@ -64,7 +64,7 @@ class Route:
     statuses: Sequence[int]
     answer_headers: Mapping[str, str]
     errors: Sequence[Failure]
-    """The errors besides those that `openapi.errors_of` derives from the other fields."""
+    """The errors besides those that `openapi.list_errors` derives from the other fields."""
     writes: bool
     arguments: frozenset[str]
     """The names of the handler's parameters."""

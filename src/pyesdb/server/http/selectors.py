@@ -9,7 +9,7 @@ from msgspec import Meta, defstruct, field
 from pyesdb.model import limits
 from pyesdb.model.errors import InvalidSelector
 from pyesdb.model.filters import filter_selector
-from pyesdb.model.formats.encoding import scalar_of_key
+from pyesdb.model.formats.encoding import key_to_scalar
 from pyesdb.model.selectors import Query, QueryItem, Selector, any_stream, select
 from pyesdb.server.http.fields import Parameters, StreamName, Strict, Tag, TypeName, doc, rule
 
@@ -77,7 +77,7 @@ def selector_to_json(selector: Selector) -> list[Alternative]:
             tags=clause.tags,
             stream_patterns=clause.stream_patterns,
             type_patterns=clause.type_patterns,
-            payload={path: scalar_of_key(key) for path, key in clause.payload},
+            payload={path: key_to_scalar(key) for path, key in clause.payload},
         )
         for clause in selector.clauses
         if len(dict(clause.payload)) == len(clause.payload)  # else a path has two values: no match
@@ -96,13 +96,13 @@ _FILTER: dict[str, object] = {
 }
 
 
-def with_filter(query: type[P]) -> type[P]:
+def add_filter_fields(query: type[P]) -> type[P]:
     """Add the filter fields to a struct. Not a mixin, because a struct can have only one base."""
     fields = [(name, hint, ()) for name, hint in _FILTER.items()]
     return cast("type[P]", defstruct(query.__name__, fields, bases=(query,), kw_only=True))
 
 
 def parse_filter(query: Parameters) -> Selector | None:
-    """Build a selector from the `with_filter` fields, if any. May raise InvalidSelector."""
+    """Build a selector from the `add_filter_fields` fields, if any. May raise InvalidSelector."""
     parameters = {name: getattr(query, name) for name in _FILTER}
     return filter_selector(parameters, lambda reason: InvalidSelector(f"The parameter {reason}."))

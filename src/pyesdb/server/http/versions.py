@@ -17,7 +17,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.formats.etags import parse_etag, to_etag
 from pyesdb.model.states import ExpectedVersion, StreamState
 from pyesdb.server.http.fields import Expected, Keyed, doc
-from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Failure
 
@@ -63,17 +63,17 @@ class Conditional(Keyed, kw_only=True):
                 f"The ETag belongs to another history of store {request.store_id!r}. Nothing was "
                 "stored. Read the stream again."
             )
-            raise with_status(error, 412)
+            raise set_status(error, 412)
         return version
 
     @contextmanager
-    def conflict_as_412(self) -> Generator[None]:
+    def map_conflict_to_412(self) -> Generator[None]:
         """Report a version conflict as 412 if the request sent If-Match or If-None-Match."""
         try:
             yield
         except _VERSION_CONFLICTS as error:
             if self.if_match or self.if_none_match:
-                with_status(error, 412)
+                set_status(error, 412)
             raise
 
 

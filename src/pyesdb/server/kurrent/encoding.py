@@ -33,21 +33,21 @@ _VARINTS = [
 ]
 
 
-def _varint(number: int) -> bytes:
-    return _VARINTS[number] if number < _SHORT else _LOW[number & 16383] + _varint(number >> 14)
+def _to_varint(number: int) -> bytes:
+    return _VARINTS[number] if number < _SHORT else _LOW[number & 16383] + _to_varint(number >> 14)
 
 
-def _field(tag: bytes, value: bytes) -> bytes:
-    return tag + _varint(len(value)) + value
+def _to_field(tag: bytes, value: bytes) -> bytes:
+    return tag + _to_varint(len(value)) + value
 
 
 def _system_field(key: bytes, value: bytes) -> bytes:
-    return _field(b"\x32", _field(b"\x0a", key) + _field(b"\x12", value))
+    return _to_field(b"\x32", _to_field(b"\x0a", key) + _to_field(b"\x12", value))
 
 
 @lru_cache(4096)
 def _stream_field(stream: str) -> bytes:
-    return _field(b"\x12", _field(b"\x1a", stream.encode()))
+    return _to_field(b"\x12", _to_field(b"\x1a", stream.encode()))
 
 
 @lru_cache(4096)
@@ -60,14 +60,14 @@ _CREATED = [_system_field(b"created", bytes(size))[: -size or None] for size in 
 """Encoded prefixes of the `created` field, indexed by the timestamp's digit count."""
 
 
-def _id_as_text(id_: bytes) -> bytes:
+def _id_to_text(id_: bytes) -> bytes:
     text = id_.hex()
     return f"\n&\x12${text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}".encode()
 
 
-def _id_as_halves(id_: bytes) -> bytes:
-    high, low = _varint(int.from_bytes(id_[:8])), _varint(int.from_bytes(id_[8:]))
-    return _field(b"\x0a", _field(b"\x0a", b"\x08" + high + b"\x10" + low))
+def _id_to_halves(id_: bytes) -> bytes:
+    high, low = _to_varint(int.from_bytes(id_[:8])), _to_varint(int.from_bytes(id_[8:]))
+    return _to_field(b"\x0a", _to_field(b"\x0a", b"\x08" + high + b"\x10" + low))
 
 
 def synthetic_event(
@@ -88,7 +88,7 @@ class ResponseEncoder:
     def __init__(
         self, *, ids_as_text: bool, resolve_links: bool, virtual_stream: str | None = None
     ) -> None:
-        self._id_field = _id_as_text if ids_as_text else _id_as_halves
+        self._id_field = _id_to_text if ids_as_text else _id_to_halves
         self._resolve_links, self._virtual_stream = resolve_links, virtual_stream
 
     def must_resolve(self, event: RecordedEvent) -> bool:
@@ -102,7 +102,7 @@ class ResponseEncoder:
         if not self.must_resolve(event):
             return self.encode(event, retries)
         target = await resolve_link(store, event)
-        link = event if self._virtual_stream is None else self._link_to(event)
+        link = event if self._virtual_stream is None else self._make_link(event)
         return self._encode_response(target, link, event.position, retries)
 
     def encode(self, event: RecordedEvent, retries: int | None = None) -> bytes:
@@ -110,8 +110,8 @@ class ResponseEncoder:
         if self._virtual_stream is None:
             return self._encode_response(event, None, event.position, retries)
         if self._resolve_links:
-            return self._encode_response(event, self._link_to(event), event.position, retries)
-        return self._encode_response(self._link_to(event), None, event.position, retries)
+            return self._encode_response(event, self._make_link(event), event.position, retries)
+        return self._encode_response(self._make_link(event), None, event.position, retries)
 
     def sent_id(self, event: RecordedEvent) -> bytes:
         """Return the id by which a client acknowledges an event. A virtual link has its own id."""
@@ -120,7 +120,7 @@ class ResponseEncoder:
         mask = int.from_bytes(self._virtual_stream[:4].encode())
         return (int.from_bytes(event._id) ^ mask).to_bytes(16)
 
-    def _link_to(self, event: RecordedEvent) -> RecordedEvent:
+    def _make_link(self, event: RecordedEvent) -> RecordedEvent:
         return replace(
             event,
             stream=self._virtual_stream,
@@ -139,33 +139,33 @@ class ResponseEncoder:
         position: int,
         retries: int | None,
     ) -> bytes:
-        body = b"" if event is None else _field(b"\x0a", self._encode_event(event))
+        body = b"" if event is None else _to_field(b"\x0a", self._encode_event(event))
         if link is not None:
-            body += _field(b"\x12", self._encode_event(link))
-        body += b"\x18" + _varint(position)
-        return _field(b"\x0a", body if retries is None else body + b"\x28" + _varint(retries))
+            body += _to_field(b"\x12", self._encode_event(link))
+        body += b"\x18" + _to_varint(position)
+        return _to_field(b"\x0a", body if retries is None else body + b"\x28" + _to_varint(retries))
 
     def _encode_event(self, event: RecordedEvent) -> bytes:
-        position, data = _varint(event.position), event.data
+        position, data = _to_varint(event.position), event.data
         metadata = event._metadata and original_metadata(event._metadata)
         ticks = b"%d" % (10 * (event._created if event._time is None else event._time))
         return b"%b%b\x18%b\x20%b\x28%b%b%b%b\x3a%b%b\x42%b%b" % (
             self._id_field(event._id),
             _stream_field(event.stream),
-            _varint(event.version),
+            _to_varint(event.version),
             position,
             position,
             _type_fields(event.type, event._content_type),
             _CREATED[len(ticks)],
             ticks,
-            _varint(len(metadata)),
+            _to_varint(len(metadata)),
             metadata,
-            _varint(len(data)),
+            _to_varint(len(data)),
             data,
         )
 
 
-def source_stream_of(event: RecordedEvent) -> str:
+def get_source_stream(event: RecordedEvent) -> str:
     """Return the stream that a link points to, or the stream of any other event."""
     link = _LINK_DATA.fullmatch(event.data) if event.type == LINK else None
     return event.stream if link is None else link[2].decode(errors="replace")

@@ -72,7 +72,7 @@ class Selection(NamedTuple):
         return not self.prefixes or name.startswith(self.prefixes)
 
 
-def selection_of_filter(message: m.Filter) -> Selection:
+def filter_to_selection(message: m.Filter) -> Selection:
     """Return the selection of a client's filter. Raises an error if it cannot be used."""
     field, expression = (
         ("stream", message.stream) if message.HasField("stream") else ("type", message.type)
@@ -85,7 +85,7 @@ def selection_of_filter(message: m.Filter) -> Selection:
         text = f"A filter may have {limits.CLAUSES_MAX:,} prefixes. Use shorter, common prefixes."
         raise Failure(Code.INVALID_ARGUMENT, text)
     if field == "stream" and any(prefix.startswith("$idx-") for prefix in prefixes):
-        index = selection_of_stream("$" + prefixes[0].removeprefix("$idx-"))
+        index = stream_to_selection("$" + prefixes[0].removeprefix("$idx-"))
         if index is None or len(prefixes) > 1:
             text = (
                 "The only indexes are $idx-ce-CATEGORY and $idx-et-TYPE, each as the only prefix."
@@ -95,7 +95,7 @@ def selection_of_filter(message: m.Filter) -> Selection:
     return Selection() if "" in prefixes else Selection(field, prefixes=prefixes)
 
 
-def selection_of_stream(stream: str) -> Selection | None:
+def stream_to_selection(stream: str) -> Selection | None:
     """Return the selection of `$ce-CATEGORY` or `$et-TYPE`, and None for any other stream."""
     kind, name = stream[:4], stream[4:]
     if kind == "$et-" and name:

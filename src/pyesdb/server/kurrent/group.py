@@ -16,7 +16,7 @@ from pyesdb.model.errors import SubscriptionNotFound
 from pyesdb.model.formats.encoding import JsonDict
 from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import Selector, select
-from pyesdb.server.kurrent.filters import Selection, selection_of_filter, selection_of_stream
+from pyesdb.server.kurrent.filters import Selection, filter_to_selection, stream_to_selection
 from pyesdb.server.kurrent.request import END
 from pyesdb.server.kurrent.status import Code, Failure
 
@@ -85,7 +85,7 @@ class Group(msgspec.Struct, frozen=True):
     @property
     def is_virtual(self) -> bool:
         """True for a group on `$ce-` or `$et-`."""
-        return selection_of_stream(self.source) is not None
+        return stream_to_selection(self.source) is not None
 
     @property
     def has_positions(self) -> bool:
@@ -125,7 +125,7 @@ def subscription_name(source: str, group: str) -> str:
 def parse_group(options: m.SaveGroupOptions) -> Group:
     """Return the group that a client asks for. Raises Failure if it cannot exist."""
     if options.HasField("all"):
-        source, selection = ALL, selection_of_filter(options.all.filter)
+        source, selection = ALL, filter_to_selection(options.all.filter)
         start = END if options.all.HasField("end") else options.all.position.commit
     else:
         if options.HasField("stream"):
@@ -133,7 +133,7 @@ def parse_group(options: m.SaveGroupOptions) -> Group:
             start = END if options.stream.HasField("end") else options.stream.revision
         else:
             source, start = options.old_stream.name, options.settings.old_revision
-        virtual = selection_of_stream(source)
+        virtual = stream_to_selection(source)
         selection = virtual or Selection()
         if source[:1] in ("", "$") and source != EVENTS and virtual is None:
             reason = "A group needs a stream without a leading $, or $ce-CATEGORY, or $et-TYPE."

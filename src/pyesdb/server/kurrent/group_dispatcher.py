@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Literal
 from weakref import ref
 
 from pyesdb.model import limits
-from pyesdb.model.calls.queries import from_any_replica
+from pyesdb.model.calls.queries import allow_stale_reads
 from pyesdb.model.errors import (
     InvalidEvent,
     PyesdbError,
@@ -33,7 +33,7 @@ from pyesdb.model.errors import (
 from pyesdb.model.kurrent_events import LINK
 from pyesdb.server.calls.quotas import SMALL_BYTES, STEP_S
 from pyesdb.server.gateway.exchange import EXCHANGE, SCOPE_KEY, BaseExchange
-from pyesdb.server.kurrent.encoding import resolve_link, source_stream_of
+from pyesdb.server.kurrent.encoding import get_source_stream, resolve_link
 from pyesdb.server.kurrent.group import ALL, dropped_status, load_group, not_found_status
 from pyesdb.server.kurrent.group_queue import Delivery, EventQueue, SlotReservations
 from pyesdb.server.kurrent.status import Failure, to_failure
@@ -110,7 +110,7 @@ class GroupDispatcher(BaseExchange):
     def _is_running(self) -> bool:
         return self.handle.is_open and not self.has_ended
 
-    def _queues(self) -> list[EventQueue]:
+    def _list_queues(self) -> list[EventQueue]:
         return [self._unassigned, *[member.queued for member in self.members]]
 
     def admit(self, traffic: Traffic) -> None:
@@ -173,7 +173,7 @@ class GroupDispatcher(BaseExchange):
 
     def settle(self, member: Member, sent_id: bytes, action: Action, reason: str) -> None:
         """Apply an ack or a nack of an event that was sent to a member. Then call `distribute`."""
-        late, position = member.pop_late(sent_id), member.position_of(sent_id)
+        late, position = member.pop_late(sent_id), member.find_position(sent_id)
         if position is not None:
             self._settle(position, action, reason)
         elif late is not None and action != "retry":  # the event's timeout was the retry
@@ -229,7 +229,7 @@ class GroupDispatcher(BaseExchange):
         if self._steps.settings.in_order:
             self._blocked[stream] = min(position, self._blocked.get(stream, position))
         if self.members and self._has_claimed_ahead:
-            queue = self._member_for(delivery.key).queued if delivery.key else self._unassigned
+            queue = self._pick_member(delivery.key).queued if delivery.key else self._unassigned
             self._reservations.add(position, delivery.key, queue)
 
     def _has_delivery(self, position: int) -> bool:
@@ -288,7 +288,7 @@ class GroupDispatcher(BaseExchange):
 
     async def _next_event(self) -> DeliveredEvent | None:
         """Wait for an event. Return None at once if the members cannot take one."""
-        if sum(queue.bytes for queue in self._queues()) >= QUEUED_BYTES_MAX:
+        if sum(queue.bytes for queue in self._list_queues()) >= QUEUED_BYTES_MAX:
             self._has_claimed_ahead = True
             return None
         if not self._steps.in_flight.ready:
@@ -310,7 +310,7 @@ class GroupDispatcher(BaseExchange):
         if self._acked.get(position) == event._lease or not self._is_selected(event):
             self._consumer.ack(event)
         elif key:
-            member = self._member_for(key)
+            member = self._pick_member(key)
             self._reservations.move(key, member.queued)
             self._assign(member, Delivery(event, key, time.monotonic()))
         else:
@@ -346,7 +346,7 @@ class GroupDispatcher(BaseExchange):
 
     def _requeue_blocked(self) -> None:
         """Requeue unsent events that follow a requeued event: their stream may change nodes."""
-        for queue in self._queues():
+        for queue in self._list_queues():
             for position, delivery in list(queue.deliveries.items()):
                 if position > self._blocked.get(delivery.event.stream, position):
                     self._requeue(position)
@@ -375,9 +375,9 @@ class GroupDispatcher(BaseExchange):
                 key = event.metadata.get("$correlationId")
         elif settings.strategy != "Pinned":
             return ""
-        return str(key or source_stream_of(event))[:_KEY_CHARACTERS_MAX]
+        return str(key or get_source_stream(event))[:_KEY_CHARACTERS_MAX]
 
-    def _member_for(self, key: str) -> Member:
+    def _pick_member(self, key: str) -> Member:
         """Return the member with unsettled events of this key, or else use rendezvous hashing."""
         # Hash a string: tuple hashes with the same key are correlated and spread keys unevenly.
         return max(self.members, key=lambda m: (key in m.keys, hash(f"{id(m)}/{key}")))
@@ -430,7 +430,7 @@ class GroupDispatcher(BaseExchange):
         while True:
             await asyncio.sleep(RELOAD_S)
             try:
-                with from_any_replica():
+                with allow_stale_reads():
                     is_current = await self._is_current()
                 if not (is_current or await self._is_current()):  # that replica may have lagged
                     self.end(dropped_status(self.group))

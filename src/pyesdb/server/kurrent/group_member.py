@@ -88,7 +88,7 @@ class Member:
             self.request.call.release(EVENT_BYTES)
         return event
 
-    def position_of(self, sent_id: bytes) -> int | None:
+    def find_position(self, sent_id: bytes) -> int | None:
         """Return the position of the oldest unsettled event that was sent with this id."""
         positions = self._positions.get(sent_id)
         return positions[0] if positions else None

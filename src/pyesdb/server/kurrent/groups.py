@@ -53,7 +53,7 @@ class _StreamOptions(Protocol):
     def HasField(self, field_name: str) -> bool: ...  # noqa: N802
 
 
-def _source_of(options: _StreamOptions) -> str:
+def _parse_source(options: _StreamOptions) -> str:
     return ALL if options.HasField("all") else options.stream.name
 
 
@@ -115,7 +115,7 @@ class GroupService:
 
     async def _delete_group(self, request: Request) -> None:
         options = (await request.receive(m.DeleteGroupRequest)).options
-        source = _source_of(options)
+        source = _parse_source(options)
 
         async def delete() -> None:
             group, _ = await load_group(request.store, source, options.group)
@@ -146,12 +146,12 @@ class GroupService:
     async def _read(self, request: Request) -> None:
         options = (await request.receive(m.JoinRequest)).options
         request.handle.require(request.store_id, "read", "write")  # another call may do the claims
-        source = _source_of(options)
+        source = _parse_source(options)
         group, _ = await request.run(lambda: load_group(request.store, source, options.group))
         if group.live_after is None:
             group = replace(group, live_after=await request.head())
         member = Member(request, options, group)
-        dispatcher = self._dispatcher_for(request, group)
+        dispatcher = self._get_dispatcher(request, group)
         dispatcher.join(member)
         send_task = None
         try:
@@ -171,7 +171,7 @@ class GroupService:
                     _settle(dispatcher, member, data)
             dispatcher.leave(member)
 
-    def _dispatcher_for(self, request: Request, group: Group) -> GroupDispatcher:
+    def _get_dispatcher(self, request: Request, group: Group) -> GroupDispatcher:
         """Return the dispatcher of the caller's token. Raises Failure if the group is full."""
         running, identity = self._active_dispatchers(request, group), request.handle.identity
         if 0 < group.settings.max_subscribers <= sum(len(other.members) for other in running):
@@ -208,14 +208,14 @@ class GroupService:
         options = (await request.receive(m.GroupInfoRequest)).options
 
         async def describe() -> m.GroupInfo:
-            group_and_info = await load_group(request.store, _source_of(options), options.group)
+            group_and_info = await load_group(request.store, _parse_source(options), options.group)
             return await self._describe_group(request, *group_and_info)
 
         await request.send(m.GroupInfos(infos=[await request.run(describe)]))
 
     async def _list_groups(self, request: Request) -> None:
         options = (await request.receive(m.ListGroupsRequest)).options
-        source = _source_of(options.source) if options.HasField("source") else None
+        source = _parse_source(options.source) if options.HasField("source") else None
 
         async def describe() -> list[m.GroupInfo]:
             return [
@@ -312,7 +312,7 @@ async def _position_before(request: Request, group: Group) -> int:
 
 async def _replay_parked(request: Request) -> None:
     options = (await request.receive(m.ReplayRequest)).options
-    source = _source_of(options)
+    source = _parse_source(options)
 
     async def replay() -> None:
         store, positions = request.store, None

@@ -60,7 +60,7 @@ def _typed_failure(code: Code, name: str, text: str, body: Message) -> Failure:
     return Failure(code, text, grpc_status_details_bin=status.SerializeToString())
 
 
-def _with_size_errors(
+def _map_size_errors(
     handler: Callable[[Request], Awaitable[None]],
 ) -> Callable[[Request], Awaitable[None]]:
     async def handle(request: Request) -> None:
@@ -143,7 +143,7 @@ def _check_stream_count(streams: int) -> None:
         raise over_limit("max_append_events", limits.APPEND_EVENTS_MAX, streams)
 
 
-@_with_size_errors
+@_map_size_errors
 async def append_session(request: Request) -> None:
     """Answer the method AppendSession, which has one message for each stream."""
     checks: Checks = {}
@@ -189,7 +189,7 @@ async def append_session(request: Request) -> None:
         raise _typed_failure(Code.FAILED_PRECONDITION, name, text, m.Text(text=stream)) from None
 
 
-@_with_size_errors
+@_map_size_errors
 async def append_records(request: Request) -> None:
     """Answer the method AppendRecords, which keeps the order of records across their streams."""
     checks, proposed = await _receive_records(request)

@@ -18,7 +18,7 @@ from pyesdb.server.gateway.exchange import PART_BYTES
 from pyesdb.server.gateway.fetching import CATCHING_UP_S, fetch_batch
 from pyesdb.server.kurrent import messages as m
 from pyesdb.server.kurrent.encoding import ResponseEncoder, synthetic_event
-from pyesdb.server.kurrent.filters import Selection, selection_of_filter, selection_of_stream
+from pyesdb.server.kurrent.filters import Selection, filter_to_selection, stream_to_selection
 from pyesdb.server.kurrent.metadata import METADATA_PREFIX, read_metadata
 from pyesdb.server.kurrent.request import END, now
 from pyesdb.server.kurrent.status import Code, Failure, stream_deleted
@@ -59,11 +59,11 @@ def _create_reader(request: Request, options: m.ReadOptions) -> _Reader:
         source = options.all
         start = min(source.position.commit, END) if source.HasField("position") else None
         start = END if source.HasField("end") else start
-        return _AllReader(request, options, start, selection_of_filter(options.filter))
+        return _AllReader(request, options, start, filter_to_selection(options.filter))
     source = options.stream
     start = min(source.revision, END) if source.HasField("revision") else None
     start = END if source.HasField("end") else start
-    if (selection := selection_of_stream(source.stream.name)) is not None:
+    if (selection := stream_to_selection(source.stream.name)) is not None:
         return _AllReader(request, options, start, selection, source.stream.name)
     _check_supported(source.stream.name, is_subscription=options.HasField("subscribe"))
     return _StreamReader(request, options, start)
@@ -118,7 +118,7 @@ class _Reader(ABC):
 
     async def run(self) -> None:
         if self.is_subscription:
-            async with self.request.handle.health.until_outage():
+            async with self.request.handle.health.cancel_on_outage():
                 await self._run_with_pauses(self.subscribe)
         else:
             await self._run_with_pauses(self.read)

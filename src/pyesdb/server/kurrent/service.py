@@ -70,7 +70,7 @@ class KurrentService:
         is_local_read = path == _READ and call.headers.get(b"requires-leader") == b"false"
         is_local = is_local_read or path == _FEATURES
         try:
-            async with nullcontext() if is_local else health.until_outage():
+            async with nullcontext() if is_local else health.cancel_on_outage():
                 await self._dispatch(path, call)
         finally:
             if health.record.outage:  # a load balancer can then choose another node

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError, Message
 
 from pyesdb.model import errors as e
 from pyesdb.model.access import mask_secrets
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.runtime.telemetry.log import server_logger as logger
 from pyesdb.server.kurrent import messages as m
 
@@ -73,7 +73,7 @@ def to_failure(error: BaseException) -> Failure:
     if isinstance(error, Failure):
         return error
     if isinstance(error, e.PyesdbError):
-        return _convert_store_error(error, mask_secrets(message_of(error).render(TERMS)))
+        return _convert_store_error(error, mask_secrets(to_message(error).render(TERMS)))
     if isinstance(error, DecodeError):
         return Failure(Code.INVALID_ARGUMENT, "The request is not a valid message of this method.")
     logger.error("A call of a KurrentDB client failed.", exc_info=error)

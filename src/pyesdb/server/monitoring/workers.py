@@ -163,7 +163,7 @@ class WorkerView:
             matches = [one for one in matches if one.name == request.name]
         if words:
             matches = [one for one in matches if has_all_words(words, one.store_id, one.name)]
-        page, next_page = paginate(_with_keys(matches, request), request)
+        page, next_page = paginate(_add_sort_keys(matches, request), request)
         positions = heads({one.store_id for one in page}) if page else dict[str, int]()
         answered = [node for node in self._reports.values() if node is not None]
         return m.WorkerOverview(
@@ -219,7 +219,7 @@ def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
         counted.append(worker)
         is_failing = is_needed = False
         for (name, version), progress in zip(identity.projections, store.projections, strict=True):
-            state = _state_of(progress, version, is_running=is_running)
+            state = _to_state(progress, version, is_running=is_running)
             is_superseded = bool(progress.failure and progress.failure.is_superseded)
             since = progress.waiting_since.timestamp() if progress.waiting_since else inf
             rank = len(_RANKS) if is_superseded else _RANKS[state], since
@@ -236,7 +236,7 @@ def _combine(served: list[tuple[_Worker, ServedStore]]) -> list[_Projection]:
     return list(combined.values())
 
 
-def _state_of(progress: ProjectionProgress, version: int, *, is_running: bool) -> m.ProjectionState:
+def _to_state(progress: ProjectionProgress, version: int, *, is_running: bool) -> m.ProjectionState:
     if progress.failure:
         return "failing"
     if not is_running:
@@ -248,7 +248,7 @@ def _state_of(progress: ProjectionProgress, version: int, *, is_running: bool) -
     return "starting" if progress.checkpoint is None else "current"
 
 
-def _with_keys(
+def _add_sort_keys(
     projections: list[_Projection], request: m.DescribeWorkers
 ) -> Iterator[tuple[Key, _Projection]]:
     by_state = request.sort == "attention"

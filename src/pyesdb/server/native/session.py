@@ -177,7 +177,7 @@ class Session(Observer):
 
 def _decode_messages(data: bytes) -> list[m.ToServer]:
     try:
-        return m.from_client(data)
+        return m.decode_client_messages(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise RequestError(f"The server cannot decode this message: {error}") from None
 

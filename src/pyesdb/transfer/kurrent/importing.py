@@ -22,7 +22,7 @@ from pyesdb.transfer import engine
 from pyesdb.transfer.errors import SourceConflict, SourceUnavailable
 from pyesdb.transfer.kurrent import positions
 from pyesdb.transfer.kurrent.groups import import_group
-from pyesdb.transfer.kurrent.positions import old_position_of
+from pyesdb.transfer.kurrent.positions import get_old_position
 from pyesdb.transfer.kurrent.source import KurrentSource, SourceStream
 from pyesdb.transfer.kurrent.streams import PLACEHOLDER, TargetStreams, target_changed_error
 from pyesdb.transfer.results import ImportedGroup, ImportResult
@@ -140,7 +140,7 @@ class _Import:
                 if on_progress is not None:
                     on_progress(event.commit_position, head)
         self._store_batch()
-        if not self._source.logs_metadata():
+        if not self._source.has_metadata_events():
             for event, _ in positions.read_imported_events(self._store, self._name):
                 self._mark_changed(event.stream)
         self._copy_stream_states(head)
@@ -167,7 +167,7 @@ class _Import:
         last = next((pair for pair in imported_events if pair[0].type != PLACEHOLDER), None)
         if is_same and last is not None:
             event, position = last
-            original = self._source.event_at(position) if position <= head else None
+            original = self._source.read_event_at(position) if position <= head else None
             if original is None or (original.id, original.commit_position) != (event.id, position):
                 is_same = position <= head and self._may_be_absent(event, position, original)
         if not is_same:
@@ -229,7 +229,7 @@ class _Import:
     def _convert_event(self, event: KurrentEvent) -> SourceEvent:
         """Convert an event. If the store would refuse it, store the earlier events and raise."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
-        tag, limit = positions.tag_of(self._name, old), self._limits.max_event_bytes
+        tag, limit = positions.position_tag(self._name, old), self._limits.max_event_bytes
         try:
             converted = new_event(
                 event.id,
@@ -403,7 +403,7 @@ def _compare_stream(store: pyesdb.Store, source: KurrentSource, name: str, strea
         )
     if revision is None:
         # The stream may have another origin. Also, max_age counts from the import of an event.
-        if old_position_of(last, name) is None or store.stream_info(stream).max_age:
+        if get_old_position(last, name) is None or store.stream_info(stream).max_age:
             return ""
         return f"it is empty in KurrentDB, but ends at revision {last.version}"
     if revision != last.version:

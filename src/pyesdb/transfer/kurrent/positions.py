@@ -8,12 +8,12 @@ SOURCE = "kurrentdb"
 """The default name under which a store tracks the import."""
 
 
-def tag_of(source: str, old_position: int) -> str:
+def position_tag(source: str, old_position: int) -> str:
     """Return the tag that records a KurrentDB position."""
     return f"{source}:{old_position}"
 
 
-def old_position_of(event: pyesdb.RecordedEvent, source: str) -> int | None:
+def get_old_position(event: pyesdb.RecordedEvent, source: str) -> int | None:
     """Return the old position of an event, or None if it was not imported from this source."""
     for tag in event.tags:
         name, _, number = tag.rpartition(":")
@@ -38,13 +38,13 @@ def read_imported_events(
     """Return the imported events in a range of the store, each with its old position."""
     with store.read_all(after=after, before=before, backwards=backwards) as events:
         for event in events:
-            if (old := old_position_of(event, source)) is not None:
+            if (old := get_old_position(event, source)) is not None:
                 yield event, old
 
 
 def events_at(store: pyesdb.Store, source: str, old_position: int) -> list[pyesdb.RecordedEvent]:
     """Return the imported events that had this position in KurrentDB."""
-    return list(store.read_all(select=pyesdb.select.tags(tag_of(source, old_position))))
+    return list(store.read_all(select=pyesdb.select.tags(position_tag(source, old_position))))
 
 
 def position_from_kurrentdb(

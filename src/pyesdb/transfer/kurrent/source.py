@@ -165,12 +165,12 @@ class KurrentSource:
         last = self._call(lambda: self._read_one_of_all(CONNECT_S, backwards=True))
         return 0 if last is None else last.commit_position
 
-    def logs_metadata(self) -> bool:
+    def has_metadata_events(self) -> bool:
         """False if the source is PyESDB, whose `$all` has no metadata or deletion events."""
         first = self._call(lambda: self._read_one_of_all(CALL_S))
         return first is None or (first.stream_name, first.type) != ("$store", "$StoreCreated")
 
-    def event_at(self, position: int) -> RecordedEvent | None:
+    def read_event_at(self, position: int) -> RecordedEvent | None:
         """Return the first event at or after a position; None for a position inside an event."""
         errors = self._errors
         invalid = errors.InvalidCommitPositionError, errors.ExceptionThrownByHandlerError

@@ -11,7 +11,7 @@ from pyesdb.model.kurrent_events import DELETED
 from pyesdb.runtime.telemetry.tracing import untraced
 from pyesdb.transfer.engine import BATCH
 from pyesdb.transfer.errors import TargetChanged
-from pyesdb.transfer.kurrent.positions import old_position_of, tag_of
+from pyesdb.transfer.kurrent.positions import get_old_position, position_tag
 from pyesdb.transfer.kurrent.source import SourceStream
 
 PLACEHOLDER = "$Omitted"
@@ -38,7 +38,7 @@ class TargetStreams:
             return
         if info.state == "active":
             last = self._store.read(info.stream, backwards=True, limit=1).first()
-            if last is None or old_position_of(last, self._source) is not None:
+            if last is None or get_old_position(last, self._source) is not None:
                 return
         raise target_changed_error(info.stream)
 
@@ -54,7 +54,7 @@ class TargetStreams:
     @untraced()
     def fill(self, stream: str, start: int, end: int, old_position: int) -> None:
         """Append placeholders for the revisions from `start` up to, but not including, `end`."""
-        tags = [tag_of(self._source, old_position)]
+        tags = [position_tag(self._source, old_position)]
         for first in range(start, end, self._events_max):
             count = min(self._events_max, end - first)
             events = [pyesdb.NewEvent(PLACEHOLDER, tags=tags) for _ in range(count)]

@@ -15,7 +15,7 @@ from msgspec import UNSET
 
 import pyesdb
 from pyesdb.cli import exits
-from pyesdb.cli.commands.backup import as_of_suffix, at_option, choose_successor, database_id_option
+from pyesdb.cli.commands.backup import at_option, choose_successor, database_id_option, format_as_of
 from pyesdb.cli.failures import FailureReporter, warn, warn_of_near_misses
 from pyesdb.cli.options.completion import store_ids
 from pyesdb.cli.options.selection import build_selector, selection_options
@@ -316,9 +316,9 @@ def _warn_of_workers(store: pyesdb.Store, original: str) -> None:
 
 
 def _check_has_backups(directory: Path) -> None:
-    from pyesdb.operations.backup_files import backups_in, ids_in
+    from pyesdb.operations.backup_files import backups_in, list_ids
 
-    if not any(backups_in(directory, store_id) for store_id in ids_in(directory)):
+    if not any(backups_in(directory, store_id) for store_id in list_ids(directory)):
         raise click.UsageError(
             f"{directory} has no backups. Specify the directory that was passed as --dir to `store "
             "backup`."
@@ -377,7 +377,7 @@ def _open_target() -> Generator[pyesdb.Database | None]:
         yield db
 
 
-def _local_keys() -> "Keyring | None":
+def _load_local_keys() -> "Keyring | None":
     from pyesdb.operations.bucket_restore import load_keys
 
     return None if is_remote() else load_keys(current().config)
@@ -391,7 +391,7 @@ def _plan_from_bucket(
     if url is not None:
         source = source or choose_successor(url)
     with database(read_only=True) if url is None else _open_target() as db:
-        keys = _local_keys()
+        keys = _load_local_keys()
         if store_id is None:
             return _print_plan(plan_database(db, url or "", at=at, database=source, keys=keys))
         store = plan_store(db, store_id, at=at, as_=as_, url=url, database=source, keys=keys)
@@ -403,8 +403,8 @@ def _plan_from_files(path: str | None, directory: str | None, as_: str | None) -
 
     with _open_target() as db:
         if directory is not None:
-            return _print_plan(plan_directory(db, Path(directory), _local_keys()))
-        return _print_plan(RestorePlan([plan_file(db, Path(path or ""), as_, _local_keys())]))
+            return _print_plan(plan_directory(db, Path(directory), _load_local_keys()))
+        return _print_plan(RestorePlan([plan_file(db, Path(path or ""), as_, _load_local_keys())]))
 
 
 def _print_plan(plan: "RestorePlan") -> int:
@@ -454,7 +454,7 @@ def _print_restored(store: pyesdb.Store, rebuilt: RestoredStore | None = None) -
     info, stats = store.info(), store.stats()
     show.print_result(
         f"{info.store_id} is {info.status}: {formats.plural(stats.events, 'event')} up to position "
-        f"{stats.position:,}{as_of_suffix(rebuilt) if rebuilt else ''}",
+        f"{stats.position:,}{format_as_of(rebuilt) if rebuilt else ''}",
         Restored.of(
             stats,
             store=info.store_id,

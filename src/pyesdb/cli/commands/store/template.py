@@ -8,8 +8,8 @@ from pyesdb.cli.options.settings import (
     current,
     database,
     database_options,
+    read_setting_options,
     setting_options,
-    settings_from_options,
 )
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Template, TemplateRemoved
@@ -29,7 +29,7 @@ def template() -> None:
 @database_options
 def save(name: str) -> None:
     """Save NAME with exactly these settings. Stores that use it get the new values."""
-    settings = settings_from_options()
+    settings = read_setting_options()
     check_template_name(name)
     with database(create=True) as db:
         db.save_template(name, **settings)

@@ -12,7 +12,7 @@ from pyesdb.engine.node.catalog import tokens as t
 from pyesdb.engine.node.lifecycle import listing
 from pyesdb.engine.node.lifecycle.handlers import Handler
 from pyesdb.engine.node.lifecycle.settings import unsupported_settings
-from pyesdb.engine.node.lifecycle.tokens import expiry_data, token_added_data
+from pyesdb.engine.node.lifecycle.tokens import build_token_data, expiry_data
 from pyesdb.engine.node.node import Node
 from pyesdb.model.calls.administration import (
     RestoreCatalog,
@@ -57,7 +57,7 @@ def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:
     for name, token in {token.name: token for token in request.tokens}.items():
         if catalog.token(name) is None:
             expiry = {} if token.expires is None else expiry_data(node, token.expires)
-            yield t.token_stream(name), -1, t.ADDED, token_added_data(token) | expiry
+            yield t.token_stream(name), -1, t.ADDED, build_token_data(token) | expiry
     if request.guarded and not request.tokens and not catalog.is_guarded():
         yield t.ACCESS_STREAM, -1, t.REQUIRED, {}
 

@@ -21,7 +21,7 @@ from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.staging import Draft
 from pyesdb.engine.sqlite import backup, cipher, files
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.offline import extract, fork
 from pyesdb.engine.store.reader import Reader
@@ -91,17 +91,17 @@ def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
         cipher.write_key_check(draft.file, cipher.new_key_check(key))
     keys: Keys = lambda: [key] if key else []  # noqa: E731
     if as_of is not None:
-        fork.truncate_events(draft.file, _position_at(draft, as_of, keys), keys)
+        fork.truncate_events(draft.file, _find_position(draft, as_of, keys), keys)
     backup.enable_wal(draft.file, keys)
     return key
 
 
-def _position_at(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
+def _find_position(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
     with (
         closing(Reader(draft.file, read_only=False, keys=keys)) as reader,
-        typed_errors(draft.file),
+        map_errors(draft.file),
     ):
-        return answers.position_until(reader, as_of) or 0
+        return answers.resolve_as_of(reader, as_of) or 0
 
 
 def _copy_selected(
@@ -119,11 +119,11 @@ def _copy_selected(
     try_repair(runtime.path)
     with (
         closing(Reader(runtime.path, read_only=False, keys=node.keys.of(source))) as reader,
-        typed_errors(runtime.path),
+        map_errors(runtime.path),
         reader.transaction(),
     ):
         check_identity(files.identity_of(reader.connection), runtime)
-        until = answers.position_until(reader, as_of)
+        until = answers.resolve_as_of(reader, as_of)
         snapshot = OneConnection(reader, Origin(source, runtime.incarnation))
         extract.copy_selected(snapshot, select, until, draft.file, lambda: [key] if key else [])
     return key

@@ -14,7 +14,7 @@ from uuid import uuid4
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.locking import run_without_writers
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.reading.progress import last_applied
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.engine.store.writing import journal
@@ -41,7 +41,7 @@ def erase_journal(node: Context, runtime: StoreRuntime) -> bool:
         journal.rotate_file(folder, runtime.peek(last_applied))
         return journal.closed_files(folder)
 
-    with typed_errors(folder):
+    with map_errors(folder):
         if journal.is_empty(folder):
             return True
         try:

@@ -46,7 +46,7 @@ def actor() -> Mapping[str, object]:
 
 
 @contextmanager
-def using_value(variable: ContextVar[T], value: T) -> Generator[None]:
+def bind_variable(variable: ContextVar[T], value: T) -> Generator[None]:
     """Set a context variable for the duration of a block."""
     token = variable.set(value)
     try:
@@ -62,15 +62,15 @@ def on_behalf_of(user: str, host: str, program: str, request: str = "") -> Gener
     `request` is the id of the client's request, which the client repeats if the response is lost.
     """
     client: dict[str, object] = {"user": user, "host": host, "pid": None, "program": program}
-    with using_value(_client, client), using_value(_request, request):
+    with bind_variable(_client, client), bind_variable(_request, request):
         yield
 
 
-def without_request() -> AbstractContextManager[None]:
+def omit_request_id() -> AbstractContextManager[None]:
     """Omit the client's request id from the catalog events appended in this block."""
-    return using_value(_request, "")
+    return bind_variable(_request, "")
 
 
-def with_reason(reason: str) -> AbstractContextManager[None]:
+def attach_reason(reason: str) -> AbstractContextManager[None]:
     """Add a reason, such as the name of a policy, to the catalog events of this block."""
-    return using_value(_reason, reason)
+    return bind_variable(_reason, reason)

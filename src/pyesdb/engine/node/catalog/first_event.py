@@ -9,19 +9,19 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from pyesdb.engine.node.catalog.actor import using_value, without_request
+from pyesdb.engine.node.catalog.actor import bind_variable, omit_request_id
 from pyesdb.model.errors import ConflictError, NotFound, RequestError
 
 _check: ContextVar[Callable[[], None] | None] = ContextVar("pyesdb_first_event", default=None)
 
 
 @contextmanager
-def checked_by(check: Callable[[], None]) -> Generator[None]:
+def check_before_append(check: Callable[[], None]) -> Generator[None]:
     """Call `check` before each attempt of this block to append, until an attempt succeeds.
 
     Until then `check` is also called for a refusal, whose reason may be the other node's event.
     """
-    with using_value(_check, check):
+    with bind_variable(_check, check):
         try:
             yield
         except (ConflictError, NotFound, RequestError):
@@ -31,17 +31,17 @@ def checked_by(check: Callable[[], None]) -> Generator[None]:
 
 
 def is_pending() -> bool:
-    """True inside `checked_by` until an append has succeeded."""
+    """True inside `check_before_append` until an append has succeeded."""
     return _check.get() is not None
 
 
 @contextmanager
-def outside_request() -> Generator[None]:
+def suspend_request() -> Generator[None]:
     """Wrap appends that complete earlier changes, which any call may do as a side effect.
 
     These events do not carry the request's id, because they do not prove that it was executed.
     """
-    with using_value(_check, None), without_request():
+    with bind_variable(_check, None), omit_request_id():
         yield
 
 

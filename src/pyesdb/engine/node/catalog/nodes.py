@@ -48,7 +48,7 @@ class ZoneRecord(msgspec.Struct, frozen=True):
     zone: str = ""
 
 
-def members_record(event: RecordedEvent) -> MembersRecord:
+def to_members_record(event: RecordedEvent) -> MembersRecord:
     """The members after an event of `$members`."""
     return MembersRecord(event.version, msgspec.json.decode(event.data, type=MemberList))
 

@@ -49,7 +49,7 @@ def record_command(
     return with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded, condition)
 
 
-def _shared_streams_of(record: LogRecord) -> set[str]:
+def _shared_keys(record: LogRecord) -> set[str]:
     return {period.stream for period in record.periods if is_shared(period.stream)}
 
 
@@ -123,7 +123,7 @@ class LogRecords:
         """Whether a shared stream may take another store. Never blocks."""
         return self.count_stores(key) < sharing.PERIODS_MAX
 
-    def traced_streams(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:
+    def streams_with_data(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:
         """The shared streams in use that may hold bytes of a store's entries up to `entry`."""
         with self._mutex:
             record = self.of(incarnation)
@@ -162,7 +162,7 @@ class LogRecords:
                 self._update_upkeep_sets(incarnation)
 
     def _update_record(self, incarnation: int, record: LogRecord) -> None:
-        previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _shared_streams_of(record)
+        previous, shared = self._records.get(incarnation, NEVER_WRITTEN), _shared_keys(record)
         periods = {period.stream: period for period in record.periods if period.stream}
         self._owners |= {key: (incarnation, periods[key]) for key in periods.keys() - shared}
         for key in shared:
@@ -202,7 +202,7 @@ class LogRecords:
         previous = self.of(incarnation)
         dropped = {period.stream for period in previous.periods if period not in record.periods}
         if traces := {key for key in dropped.union(previous.traces) if is_shared(key)}:
-            traces &= self.traced_streams(incarnation)
+            traces &= self.streams_with_data(incarnation)
         traced = replace(record, traces=tuple(sorted(traces)))
         self._post_until(record_command(incarnation, traced, listed), on_done, until)
 

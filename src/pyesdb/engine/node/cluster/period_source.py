@@ -57,7 +57,7 @@ class StorePeriodSource:
 
     def chain(self, entry: int) -> bytes:
         """See `log.periods.PeriodSource`."""
-        return self.runtime.applier.known.chain_after(entry)
+        return self.runtime.applier.known.get_chain_at(entry)
 
     def is_sealed(self) -> bool:
         """See `log.periods.PeriodSource`."""

@@ -110,13 +110,13 @@ class Periods:
 
     def with_streams(self) -> dict[int, LogRecord]:
         """The logs that may have streams, by incarnation. Other logs are not visited."""
-        return self._with_unrecorded(self.records.with_streams)
+        return self._add_unrecorded(self.records.with_streams)
 
     def due_for_upkeep(self) -> dict[int, LogRecord]:
         """Like `with_streams`, without the stores whose only period is open in a listed stream."""
-        return self._with_unrecorded(self.records.due_for_upkeep)
+        return self._add_unrecorded(self.records.due_for_upkeep)
 
-    def _with_unrecorded(self, recorded: Callable[[], set[int]]) -> dict[int, LogRecord]:
+    def _add_unrecorded(self, recorded: Callable[[], set[int]]) -> dict[int, LogRecord]:
         with self._mutex:
             changed, self._position = self._catalog.changed_after(self._position)
             catalog, stored = self._catalog, recorded()

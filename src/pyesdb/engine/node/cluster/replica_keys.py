@@ -12,7 +12,7 @@ from pyesdb.engine.log.encoding import PLAIN, BatchCodec, EncryptingCodec
 from pyesdb.engine.node.catalog.catalog import Record
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.sqlite.cipher import KeyCheck
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import AccessDenied, PyesdbError, Unavailable
 from pyesdb.model.keys import Key
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -51,9 +51,9 @@ class ReplicaKeys:
 
     def _find_matching(self, store_id: str, check: KeyCheck) -> Key:
         try:
-            offered = self._keyring.keys_for(store_id)
+            offered = self._keyring.find_keys(store_id)
         except PyesdbError as error:
-            reason = "this node cannot read its key. " + message_of(error)
+            reason = "this node cannot read its key. " + to_message(error)
         else:
             if key := next(filter(check.matches, offered), None):
                 return key

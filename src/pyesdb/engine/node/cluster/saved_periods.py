@@ -24,19 +24,19 @@ import msgspec
 
 from pyesdb.engine.log.encoding import BatchCodec
 from pyesdb.engine.sqlite import files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.applier import Applier, CommitInDoubtError
 from pyesdb.model.commands import Entry
 from pyesdb.model.errors import Corrupt
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.model.patterns import compile_later
+from pyesdb.model.patterns import compile_lazily
 from pyesdb.platform.files import OVERWRITE, remove_file, replace_file, write_synced
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 FOLDER = "saved"
-_NAME = compile_later(r"([0-9]+)\.([0-9]+)\.([0-9]+)")
+_NAME = compile_lazily(r"([0-9]+)\.([0-9]+)\.([0-9]+)")
 _STAGING = "new"
 _CHECKSUM_BYTES = 4
 
@@ -65,7 +65,7 @@ class SavedPeriods:
 
     def load(self) -> None:
         """List the files, and delete an unfinished one."""
-        with typed_errors(self._folder), suppress(FileNotFoundError):
+        with map_errors(self._folder), suppress(FileNotFoundError):
             remove_file(self._folder / _STAGING, missing_ok=True)
             for match in filter(None, map(_NAME.fullmatch, os.listdir(self._folder))):
                 self._remember(SavedPeriod(*map(int, match.groups())))
@@ -91,7 +91,7 @@ class SavedPeriods:
         """Save a period durably. `is_needed` runs under the mutex, so no erasure misses it."""
         assert len(batches) == period.last - period.after
         encoded, staging = msgspec.msgpack.encode(batches), self._folder / _STAGING
-        with self._mutex, typed_errors(self._folder):
+        with self._mutex, map_errors(self._folder):
             if not is_needed():
                 return
             self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -110,7 +110,7 @@ class SavedPeriods:
 
     def delete(self, incarnation: int, up_to: int = POSITION_MAX) -> None:
         """Delete the periods of a store that have no entry after `up_to`."""
-        with self._mutex, typed_errors(self._folder):
+        with self._mutex, map_errors(self._folder):
             periods = self.of(incarnation)
             unneeded = [period for period in periods if period.last <= up_to]
             if not unneeded:
@@ -138,7 +138,7 @@ class SavedPeriods:
             except CommitInDoubtError as error:
                 raise error.error from error
             last = applier.known.applied
-            with typed_errors(path), suppress(FileNotFoundError):
+            with map_errors(path), suppress(FileNotFoundError):
                 files.sync(Path(f"{path}-wal"))
         self.delete(incarnation, last)
         return last > before
@@ -158,7 +158,7 @@ class SavedPeriods:
 
     def _read(self, period: SavedPeriod) -> list[TimedBatch]:
         path = self._path(period)
-        with typed_errors(path):
+        with map_errors(path):
             content = path.read_bytes()
         encoded = content[_CHECKSUM_BYTES:]
         if content[:_CHECKSUM_BYTES] != _checksum(encoded):

@@ -81,7 +81,7 @@ class OwnStreamWaker:
                 else:
                     on_written(answer)
 
-            updated = _with_period(record, stream.key, after, chain)
+            updated = _add_period(record, stream.key, after, chain)
             self._records.write(incarnation, updated, on_answer, stream.until)
 
         replicas = self._replication.log_replicas(incarnation)
@@ -109,7 +109,7 @@ class SharedStreamWaker:
             if sharing.replicas_of(key) == replicas and records.has_room(key):
                 records.write(
                     incarnation,
-                    _with_period(record, key, after, chain),
+                    _add_period(record, key, after, chain),
                     lambda answer: on_done(None if isinstance(answer, bool) else answer),
                     listed=listed,
                 )
@@ -136,6 +136,6 @@ class SharedStreamWaker:
             on_done(error)
 
 
-def _with_period(record: LogRecord, key: str, after: int, chain: bytes) -> LogRecord:
+def _add_period(record: LogRecord, key: str, after: int, chain: bytes) -> LogRecord:
     period = Period(key, after, record.chain or chain)
     return LogRecord(record.version, (*record.periods, period), None)

@@ -21,7 +21,7 @@ from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite import files, replace_directory
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers
@@ -69,7 +69,7 @@ def is_used(node: Node, record: c.Record) -> bool:
         return True
     try:
         try_repair(path)
-        with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+        with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
             identity = files.identity_of(reader.connection)
             return identity.get("incarnation") != record.incarnation or _has_content(reader)
     except Unavailable:
@@ -133,7 +133,7 @@ def _replace_unused(
 ) -> int | None:
     """The steps of `replace` that run while no process writes to the store."""
     folder = node.layout.folder(record.store_id)
-    with typed_errors(folder):
+    with map_errors(folder):
         # Without this, a store that is between two directories counts as lost.
         replace_directory.finish(folder)
     if is_used(node, record):  # checked again under the lock: all commits are visible now
@@ -147,7 +147,7 @@ def _replace_unused(
     position = c.append_together(node.system, [removal, *changes])
     reconcile.hook("noted its replacement")
     try:
-        with typed_errors(folder):
+        with map_errors(folder):
             reconcile.move_to_trash(node, msgspec.structs.replace(record, removal=position))
     except PyesdbError as error:  # reconcile moves the old store before creating the new store
         logger.warning("Store %s is not in the trash yet: %s", record.store_id, error)

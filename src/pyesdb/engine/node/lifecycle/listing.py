@@ -12,7 +12,7 @@ from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.reading.read import AllRead
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import queries as q
@@ -32,7 +32,7 @@ Visible = Callable[[str], bool]
 """A predicate that decides whether a listing may include a store id."""
 
 
-def all_visible(_: str) -> bool:
+def allow_all(_: str) -> bool:
     """Accept every store id, for listings without a visibility filter."""
     return True
 
@@ -60,7 +60,7 @@ def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
     if not record.ready:
         return StoreStatus.STARTING, "being created"
     try:
-        with typed_errors(path):
+        with map_errors(path):
             if not reconcile.matches(node, record):
                 return StoreStatus.STARTING, "being recovered"
             elsewhere = node.replication and not node.replication.keeps(record.incarnation)

@@ -32,7 +32,7 @@ from pyesdb.engine.node.replicas.waiting import catch_up, wait_for_copies
 from pyesdb.engine.sqlite import cipher, replace_directory
 from pyesdb.model.calls import administration as a
 from pyesdb.model.commands import Condition
-from pyesdb.model.error_text import advice, literal, message_of
+from pyesdb.model.error_text import advice, literal, to_message
 from pyesdb.model.errors import (
     AccessDenied,
     ConditionFailed,
@@ -217,7 +217,7 @@ def _check_existing(
     config = node.config_of(record)
     for name, value in settings.items():
         actual = getattr(config, name)
-        if actual != table.as_tuple(value):
+        if actual != table.list_to_tuple(value):
             raise InvalidConfig(
                 f"Store {record.store_id!r} exists with {name}="
                 + literal(actual)
@@ -255,7 +255,7 @@ def _check_created(node: Node, store_id: str, incarnation: int) -> None:
     if record is not None and record.incarnation != incarnation:
         return
     if record is None or record.last in (c.CREATED, c.CREATE_FAILED):
-        raise StoreFailed(message_of(c.not_found_error(store_id, record)))
+        raise StoreFailed(to_message(c.not_found_error(store_id, record)))
 
 
 def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
@@ -267,7 +267,7 @@ def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
             + ("the catalog" if store_id == SYSTEM else "the default store (PYESDB_STORE_ID)")
         )
     began = time.monotonic()
-    with full_disk.using_reserve(node.layout):
+    with full_disk.use_reserve(node.layout):
         existed, position = _remove(node, store_id, purge=purge)
         if purge:  # another node may have answered meanwhile, and the id may be in use again
             existed = trash.purge(node, store_id, position) or existed
@@ -342,7 +342,7 @@ def erase_from_trash(context: RequestContext, request: a.EraseFromTrash) -> None
     """Erase the removed stores of an id, or one incarnation. Raises StoreNotFound."""
     node, store_id, incarnation = context.node, request.store_id, request.incarnation
     began = time.monotonic()
-    with full_disk.using_reserve(node.layout):
+    with full_disk.use_reserve(node.layout):
         if not trash.erase_from_trash(node, store_id, incarnation):
             which = "" if incarnation is None else f" with the incarnation {incarnation}"
             raise StoreNotFound(

@@ -20,7 +20,7 @@ _DIGEST_BYTES = 32
 
 def add_token(node: Node, request: a.AddToken, expires: datetime | float | None = None) -> None:
     """Add a token; raises ConflictError if the name is taken."""
-    data = token_added_data(request)
+    data = build_token_data(request)
 
     def change(token: t.TokenRecord | None) -> tuple[str, NewData] | None:
         if token is None or token.removed:
@@ -35,7 +35,7 @@ def add_token(node: Node, request: a.AddToken, expires: datetime | float | None 
     _change_token(node, request.name, change)
 
 
-def token_added_data(token: a.AddToken | TokenDigest) -> dict[str, object]:
+def build_token_data(token: a.AddToken | TokenDigest) -> dict[str, object]:
     """The data of the event TokenAdded; raises RequestError for an invalid token."""
     check_token_name(token.name)
     stores, may = check_grant(token.stores, token.may, token.calls_per_second)
@@ -135,12 +135,12 @@ HANDLERS = (
     Handler(
         a.AddToken,
         lambda context, request: add_token(context.node, request),
-        precheck=token_added_data,
+        precheck=build_token_data,
     ),
     Handler(
         a.AddExpiringToken,
         lambda context, request: add_token(context.node, request.token, request.expires),
-        precheck=lambda request: token_added_data(request.token),
+        precheck=lambda request: build_token_data(request.token),
     ),
     Handler(a.RenewToken, lambda context, request: rotate_token(context.node, request)),
     Handler(a.RotateToken, lambda context, request: rotate_token(context.node, request)),

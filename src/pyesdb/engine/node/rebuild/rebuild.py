@@ -36,7 +36,7 @@ from pyesdb.engine.node.rebuild.salvage import OldCatalog
 from pyesdb.engine.node.rebuild.survey import StoreFile, Survey, survey_stores
 from pyesdb.engine.node.registry import keep_closed
 from pyesdb.engine.sqlite import files, replace_directory
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import begin_after
@@ -126,7 +126,7 @@ def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old
 
 
 def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFolder) -> Rebuilt:
-    with typed_errors(layout.swap):
+    with map_errors(layout.swap):
         # else the survey misses a store
         for store_id in replace_directory.unfinished_ids(layout.base):
             replace_directory.finish(layout.folder(store_id))
@@ -279,7 +279,7 @@ def _merge_settings(
         default = table.BY_NAME[name].default
         value = store.settings.get(name, default)
         settings.pop(name, None)
-        if table.as_tuple(value) != table.as_tuple(inherited.get(name, default)):
+        if table.list_to_tuple(value) != table.list_to_tuple(inherited.get(name, default)):
             settings[name] = value
     return settings
 

@@ -15,7 +15,7 @@ from pyesdb.config import settings as table
 from pyesdb.engine.node.directory import Layout
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.sqlite import cipher
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.reader import Reader
@@ -75,7 +75,7 @@ class Survey:
             self.stores.append(file)
 
     def _examine(self, path: Path, store_id: str, keyring: Keyring, *, trashed: bool) -> StoreFile:
-        with typed_errors(path):
+        with map_errors(path):
             if not path.exists():
                 raise RequestError(f"It has no {path.name}")
             try_repair(path)
@@ -93,7 +93,7 @@ class Survey:
             bool(meta.get("frozen", 0)),
             cipher.read_check(path) is not None,
             meta.get("created") or (first[0][5] if first else now_us()),
-            table.from_machine(msgspec.msgpack.decode(meta.get("settings", b"\x80"))),
+            table.to_user_settings(msgspec.msgpack.decode(meta.get("settings", b"\x80"))),
         )
 
 
@@ -115,5 +115,5 @@ def survey_stores(layout: Layout, database: str, ring: Keyring) -> Survey:
 
 
 def _list_directory(folder: Path) -> list[Path]:
-    with typed_errors(folder):
+    with map_errors(folder):
         return sorted(folder.iterdir())

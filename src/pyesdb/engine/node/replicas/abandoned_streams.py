@@ -13,11 +13,11 @@ from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.node.replicas.files import (
-    idle_state,
     is_here,
     is_under_old_id,
     list_copies,
-    running_state,
+    read_idle_state,
+    read_live_state,
 )
 from pyesdb.model.calls.administration import AbandonSharedStream, AbandonStream, ListCopies
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
@@ -79,9 +79,9 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     if runtime is not None and runtime.incarnation == record.incarnation:
         is_idle = log_of(runtime).wait_for_delivery(_DELIVERY_S)
         last = log_of(runtime).last_offered()
-        state = running_state(node, runtime, request) if is_idle else None
+        state = read_live_state(node, runtime, request) if is_idle else None
     elif is_here(node, record):
-        state = idle_state(node, record, durable=True)
+        state = read_idle_state(node, record, durable=True)
     else:
         in_trash = list_copies(node, request)
         state = next((copy for copy in in_trash if copy.incarnation == record.incarnation), None)
@@ -89,7 +89,7 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
             return None
     if state is not None and state.chain:
         return state
-    if last is None and (cached := idle_state(node, record)):
+    if last is None and (cached := read_idle_state(node, record)):
         last = cached.entry
     if last is None:
         raise Unavailable(f"The copy of store {record.store_id!r} cannot be read, or is moving.")

@@ -28,17 +28,17 @@ from pyesdb.engine.node.locking import run_locked
 from pyesdb.engine.node.reconcile import trash_folder
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, read_owner
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.leftovers import local_cleaned_count
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading import answers, progress
 from pyesdb.engine.store.runtime import StoreRuntime
-from pyesdb.engine.store.writing.applier import last_close_in
+from pyesdb.engine.store.writing.applier import parse_last_close
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.commands import Seal, catalog_command
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import (
     Corrupt,
     Fault,
@@ -325,7 +325,7 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
 def list_copies(node: Context, request: ListCopies) -> list[CopyState]:
     """List this node's replicas, of some stores or of all. The reconciler fetches missing ones."""
     ids = request.store_ids if request.store_id is None else (request.store_id,)
-    states = [running_state(node, node.system, request)] if ids is None or SYSTEM in ids else []
+    states = [read_live_state(node, node.system, request)] if ids is None or SYSTEM in ids else []
     records = node.catalog.records().values() if ids is None else map(node.catalog.get, ids)
     local = [_replica_state(node, record, request) for record in records if record and record.ready]
     states += [_flag_chain_mismatch(node, copy) for copy in local if copy is not None]
@@ -350,14 +350,14 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
         if not request.durable:  # the status warns, even if the replica is open or not made yet
             return keyless
         if runtime is not None and runtime.applier.open and not runtime.health.is_halted:
-            state = running_state(node, runtime, request)  # so that its log can still be cut
+            state = read_live_state(node, runtime, request)  # so that its log can still be cut
             return state if state.chain else keyless
         return keyless if path.exists() else None
     is_idle = runtime is None or not (
         runtime.files.open or runtime.health.is_halted or runtime.health.problem
     )
     if is_idle and may_lack_runtime(node, record.incarnation):
-        state = idle_state(node, record, durable=request.durable)
+        state = read_idle_state(node, record, durable=request.durable)
         if state is not None:
             return replace(state, kept=_stays_on_node(node, record.incarnation))
     if not node.layout.file(record.store_id).exists():
@@ -366,7 +366,7 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
         return None
     try:
         with node.open_stores.visit(record.store_id):
-            return running_state(node, node.runtime(record.store_id, 0), request)
+            return read_live_state(node, node.runtime(record.store_id, 0), request)
     except PyesdbError as error:
         return _unreadable_state(record.store_id, record.incarnation, error)
 
@@ -385,7 +385,7 @@ def _keyless_state(node: Context, record: c.Record, path: Path) -> CopyState | N
     return CopyState(*names, entry, "", str(error), kept=is_assigned, cause=CopyState.NO_KEY)
 
 
-def idle_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
+def read_idle_state(node: Context, record: c.Record, *, durable: bool = False) -> CopyState | None:
     """The state of a replica without a runtime; None if it is missing or cannot be read."""
     try:
         return _cached_state(node, record, node.layout.file(record.store_id), durable=durable)
@@ -407,12 +407,12 @@ def _cached_state(
     return replica
 
 
-def remember_state(node: Context, runtime: StoreRuntime) -> None:
+def cache_state(node: Context, runtime: StoreRuntime) -> None:
     """Cache the state of a replica that was just closed, which saves opening it again."""
     applier, stamp = runtime.applier, content_stamp(runtime.path)
     entry = applier.newest
     is_clean = applier.known.cleaned_count == local_cleaned_count(runtime.path)
-    chain = applier.known.chain_after(entry)
+    chain = applier.known.get_chain_at(entry)
     # the file of another store, or a new copy, may have taken the place of this one
     is_same_file = applier.file.is_in_place() and runtime.end_error is None
     if chain and is_same_file and not (runtime.files.open or runtime.health.is_halted):
@@ -422,7 +422,7 @@ def remember_state(node: Context, runtime: StoreRuntime) -> None:
 @contextmanager
 def open_file(path: Path, keys: Keys | None = None) -> Generator[Reader]:
     """Open a replica's file without a runtime. Raises PyesdbError."""
-    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
         yield reader
 
 
@@ -495,7 +495,7 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     node.close_removed(record, error)  # a call may have opened the replica meanwhile
 
 
-def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> CopyState:
+def read_live_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> CopyState:
     """The state of a replica with a runtime. The chain is omitted if the file cannot be read."""
     try:
         state = runtime.peek(progress.read_last_state, is_brief=True)
@@ -506,7 +506,7 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
         return _unreadable_state(runtime.store_id, runtime.incarnation, error)
     names = runtime.store_id, runtime.incarnation
     kept = _stays_on_node(node, runtime.incarnation)
-    problem, _ = message_of(runtime.health.current_failure).split_advice()
+    problem, _ = to_message(runtime.health.current_failure).split_advice()
     cause = _failure_cause(runtime) if problem else ""
     closed = runtime.applier.known.end.entry if runtime is node.system else 0
     return CopyState(*names, state.seq, state.chain.hex(), problem, marks, kept, cause, closed)
@@ -514,7 +514,7 @@ def running_state(node: Context, runtime: StoreRuntime, request: ListCopies) -> 
 
 def _describe_problem(error: PyesdbError) -> str:
     """Return an error's message, without a fault's advice: the cluster status adds its own."""
-    return message_of(error).split_advice()[0] if isinstance(error, Fault) else str(error)
+    return to_message(error).split_advice()[0] if isinstance(error, Fault) else str(error)
 
 
 def _unreadable_state(store_id: str, incarnation: int, error: PyesdbError) -> CopyState:
@@ -538,13 +538,13 @@ def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
     for path in _replica_paths(node, store_id, incarnation):
         if (owner := read_owner(path)) and owner.incarnation != incarnation:
             continue  # the key of that store may be gone
-        with typed_errors(path):
+        with map_errors(path):
             if not path.exists():
                 continue
             with closing(Reader(path, read_only=False, keys=keys)) as reader, reader.transaction():
                 meta, state = files.identity_of(reader.connection), progress.state(reader)
         if meta.get("incarnation") == incarnation:
-            return Progress(state.seq, state.clock, last_close_in(meta).entry)
+            return Progress(state.seq, state.clock, parse_last_close(meta).entry)
     return Progress()
 
 

@@ -305,7 +305,7 @@ class Reconciler:
         """
         runtime = self._node.running(record.store_id)
         if runtime is None:
-            state = replica_files.idle_state(self._node, record)
+            state = replica_files.read_idle_state(self._node, record)
             return state.entry if state is not None and state.is_clean else None
         health = runtime.health
         if runtime.incarnation != record.incarnation or health.is_halted or health.problem:

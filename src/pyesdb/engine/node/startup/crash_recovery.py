@@ -23,7 +23,7 @@ def reconcile_stores(node: Context) -> None:
         except PyesdbError as error:  # only this store; the next open or call tries again
             logger.warning("Store %s could not be reconciled yet: %s", store_id, error)
     staging.delete_orphans(node)
-    staging.sweep_empty(node)
+    staging.delete_empty_stores(node)
 
 
 def _unreconciled_ids(node: Context) -> list[str]:

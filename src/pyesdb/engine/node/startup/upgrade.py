@@ -21,15 +21,15 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import (
     FORMAT,
+    describe_process,
     format_of,
     lock_database,
     locked_error,
     set_format,
-    this_process,
     wait_for_upgrade,
 )
 from pyesdb.engine.node.startup.system_store import catalog_lost_error
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.copied_directory import CopyCheck
 from pyesdb.engine.store.offline import commit
@@ -47,7 +47,7 @@ def lock_and_upgrade(node: Context, shared: LockFile | None, *, exclusive: bool)
     process has the directory open.
     """
     path = node.layout.lock("$database")
-    with typed_errors(path):
+    with map_errors(path):
         lock = shared or LockFile(path)
         lock.make_writable()
         try:
@@ -56,7 +56,7 @@ def lock_and_upgrade(node: Context, shared: LockFile | None, *, exclusive: bool)
                     _upgrade(node, lock)
                 finally:  # an exclusive lock must not keep its `upgrading` flag
                     if exclusive:
-                        lock.write(msgspec.json.encode(this_process()))
+                        lock.write(msgspec.json.encode(describe_process()))
                     else:
                         lock.share(lock)
                 return lock
@@ -87,7 +87,7 @@ def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
         return locked_error(node.base, lock)
     names = ", ".join(f"{pid} ({command_of(pid)})" for pid in pids)
     subject = f"process {names} has" if len(pids) == 1 else f"processes {names} have"
-    process = this_process()
+    process = describe_process()
     return DatabaseLocked(
         f"{node.base} was written by an older release and must be upgraded before this release can "
         f"write to it, but {subject} it open. Nothing was changed. Stop all processes that use the "
@@ -103,7 +103,7 @@ def _upgrade(node: Context, lock: LockFile) -> None:
     """Upgrade the machine version of `$system`, then the directory's format."""
     if format_of(node.base) == FORMAT:  # by another process, while this one waited
         return
-    lock.write(msgspec.json.encode(this_process(upgrading=True)))
+    lock.write(msgspec.json.encode(describe_process(upgrading=True)))
     path = node.layout.file(SYSTEM)
     if path.exists():
         keys = node.keys.of(SYSTEM)

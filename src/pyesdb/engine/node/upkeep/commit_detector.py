@@ -100,7 +100,7 @@ class CommitDetector(Generic[K]):
         self.busy: set[K] = set()
         """The stores that each call of `iter_changed` polls."""
 
-    def rest_while_alone(self, database_lock: LockFile) -> None:
+    def pause_while_alone(self, database_lock: LockFile) -> None:
         """Poll nothing while only this process has the database open. Its commits go unreported."""
         self._database_lock = database_lock
 

@@ -286,11 +286,11 @@ class OpenStores:
             due = _pop_stores(self._due, len(self._due))
             return [
                 (runtime, self._open[runtime])
-                for runtime in (self._postpone_light(due) if self._is_crowded() else self._open)
+                for runtime in (self._select_urgent(due) if self._is_crowded() else self._open)
                 if runtime in self._open and not self._is_open_for_visit(runtime)
             ]
 
-    def _postpone_light(self, due: list[StoreRuntime]) -> Iterable[StoreRuntime]:
+    def _select_urgent(self, due: list[StoreRuntime]) -> Iterable[StoreRuntime]:
         """Return the stores to examine now. Of thousands of active stores, most can wait."""
         urgent: dict[StoreRuntime, None] = {}
         for runtime in due:

@@ -112,8 +112,8 @@ class WorkerRegistry:
             return
         if identity.consumers and not may_write:
             store = replace(store, paused=tuple(range(len(identity.consumers))))
-        size, previous = _size_of(store), worker.stores.get(store.store_id)
-        growth = size - _size_of(previous) if previous else size
+        size, previous = _estimate_size(store), worker.stores.get(store.store_id)
+        growth = size - _estimate_size(previous) if previous else size
         if growth > 0:
             limit = BYTES_MAX if store.has_problem else BYTES_MAX * 3 // 4
             if not self._make_room(worker.token, growth, limit):
@@ -125,7 +125,7 @@ class WorkerRegistry:
 
     def _remove_store(self, worker: _Worker, store_id: str) -> None:
         if store := worker.stores.pop(store_id, None):
-            self._charge(worker, -_size_of(store))
+            self._charge(worker, -_estimate_size(store))
 
     def _charge(self, worker: _Worker, size: int) -> None:
         worker.bytes += size
@@ -137,13 +137,13 @@ class WorkerRegistry:
         while (is_own := self._token_bytes[token] + size > limit // 2) or (
             self._bytes + size > limit
         ):
-            ended = [worker for worker in self._ended() if worker.token == token or not is_own]
+            ended = [worker for worker in self._list_ended() if worker.token == token or not is_own]
             if not ended:
                 return False
             self._drop(ended[-1])
         return True
 
-    def _ended(self) -> list[_Worker]:
+    def _list_ended(self) -> list[_Worker]:
         """Return the ended workers, the latest first."""
         ended = [worker for worker in self._workers.values() if worker.feed is None]
         return sorted(ended, key=lambda worker: worker.since, reverse=True)
@@ -151,7 +151,7 @@ class WorkerRegistry:
     def _drop_old_workers(self) -> None:
         oldest, counts = _now() - timedelta(seconds=ENDED_S), Counter[object]()
         kept: dict[str, list[_Worker]] = {}
-        for worker in self._ended():
+        for worker in self._list_ended():
             identity = worker.identity
             key = worker.token, identity.name, identity.consumers, identity.projections
             counts[key] += 1
@@ -174,7 +174,7 @@ class WorkerRegistry:
         with self._mutex:
             self._drop_old_workers()
             records = [_to_record(worker, store_ids) for worker in self._workers.values()]
-        return NodeWorkers(self._started, list(map(_without_stale_texts, records)))
+        return NodeWorkers(self._started, list(map(_strip_stale_texts, records)))
 
 
 def _to_record(worker: _Worker, store_ids: Collection[str] | None) -> WorkerRecord:
@@ -187,11 +187,11 @@ def _to_record(worker: _Worker, store_ids: Collection[str] | None) -> WorkerReco
     return WorkerRecord(*fields, state, since, worker.is_partial, stores)
 
 
-def _without_stale_texts(record: WorkerRecord) -> WorkerRecord:
+def _strip_stale_texts(record: WorkerRecord) -> WorkerRecord:
     if record.state == "running":
         return record
     stores = [
-        replace(store, projections=tuple(map(_without_texts, store.projections)))
+        replace(store, projections=tuple(map(_strip_texts, store.projections)))
         if store.has_problem
         else store
         for store in record.stores
@@ -199,7 +199,7 @@ def _without_stale_texts(record: WorkerRecord) -> WorkerRecord:
     return replace(record, stores=stores)
 
 
-def _without_texts(progress: ProjectionProgress) -> ProjectionProgress:
+def _strip_texts(progress: ProjectionProgress) -> ProjectionProgress:
     """Keep only the error's type, and the position and type of its event."""
     if (failure := progress.failure) is None:
         return progress
@@ -208,7 +208,7 @@ def _without_texts(progress: ProjectionProgress) -> ProjectionProgress:
     return replace(progress, failure=failure)
 
 
-def _size_of(store: ServedStore) -> int:
+def _estimate_size(store: ServedStore) -> int:
     size = _STORE_BYTES + len(store.store_id) + 40 * len(store.paused)
     for projection in store.projections:
         size += _PROJECTION_BYTES

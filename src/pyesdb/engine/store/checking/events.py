@@ -180,7 +180,7 @@ class EventCheck:
         if digest is None:
             message = "the end of this append is missing"
             self.findings.add("no digest", self._format_location(group), message, RESTORE)
-        elif not _is_one_append(group) or expected_digest != _digest_of(group, records):
+        elif not _is_one_append(group) or expected_digest != _compute_digest(group, records):
             message = "the events are not what was appended: their digest differs"
             self.findings.add("digest", self._format_location(group), message, RESTORE)
         return original_count - len(group)
@@ -341,7 +341,7 @@ def _is_one_append(group: list[Row]) -> bool:
     )
 
 
-def _digest_of(group: list[Row], records: list[Record]) -> bytes:
+def _compute_digest(group: list[Row], records: list[Record]) -> bytes:
     head = group[0]
     content = events_digest(records)
     return stored_digest(

@@ -8,7 +8,7 @@ Invariants:
 from collections.abc import Callable
 from pathlib import Path
 
-from pyesdb.engine.sqlite.errors import remedy_for
+from pyesdb.engine.sqlite.errors import choose_remedy
 from pyesdb.model.results import Problem
 
 LISTED_MAX = 25
@@ -63,7 +63,7 @@ class Findings:
         count = self._counts[kind] = self._counts.get(kind, 0) + 1
         if count <= LISTED_MAX:
             if advice in (RESTORE, COPY, COUNTERS, IDENTITY):  # these would replace the store
-                advice = remedy_for(self.path, advice)
+                advice = choose_remedy(self.path, advice)
             self._advice[kind] = advice
             where = f"{self.path}: {place}" if place else str(self.path)
             self._problems.append(Problem(where, what, advice))

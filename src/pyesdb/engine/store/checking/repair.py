@@ -24,7 +24,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from pyesdb.engine.sqlite import files, other_programs, wal_tail
-from pyesdb.engine.sqlite.errors import PageVerdict, typed_errors
+from pyesdb.engine.sqlite.errors import PageVerdict, map_errors
 from pyesdb.engine.sqlite.other_programs import Mismatch
 from pyesdb.engine.store.checking.events import EventCheck
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
@@ -97,8 +97,8 @@ def _exclude_pages_in_wal(path: Path, mismatches: dict[int, Mismatch]) -> dict[i
 def _are_foreign_pages(path: Path, mismatches: dict[int, Mismatch], *, read_only: bool) -> bool:
     """Whether all of these pages belong to tables or indexes of another program."""
     open_file = files.open_without_wal if read_only else files.open_without_checkpoint
-    with suppress(PyesdbError), typed_errors(path), closing(open_file(path, checked=False)) as file:
-        return other_programs.added_pages(file).issuperset(mismatches)
+    with suppress(PyesdbError), map_errors(path), closing(open_file(path, checked=False)) as file:
+        return other_programs.find_foreign_pages(file).issuperset(mismatches)
     return False
 
 
@@ -148,7 +148,7 @@ def _verify_mismatches(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str
     """
     with (
         closing(files.open_without_checkpoint(path, checked=False)) as connection,
-        typed_errors(path),
+        map_errors(path),
     ):
         if not other_programs.has_store_schema(connection):
             return "its tables differ from the tables of a store", 0
@@ -157,7 +157,7 @@ def _verify_mismatches(path: Path, mismatches: dict[int, Mismatch]) -> tuple[str
                 return str(message), 0
         reader = Reader(path, read_only=False, connection=connection)
         proof = _PageVerifier(path, reader, mismatches, wal_tail.pages_in_wal(connection, path))
-        if evidence := proof.evidence_outside_store(other_programs.added_roots(connection)):
+        if evidence := proof.find_foreign_page(other_programs.find_foreign_roots(connection)):
             return "", evidence
         return proof.problem(), proof.evidence
 
@@ -187,7 +187,7 @@ class _PageVerifier:
         proven = (number for number, owner in self._owners.items() if owner in _PROVABLE)
         self.evidence = next((n for n in proven if not mismatches[n].is_single_byte_error()), 0)
 
-    def evidence_outside_store(self, added: dict[str, int]) -> int:
+    def find_foreign_page(self, added: dict[str, int]) -> int:
         """A page that another program wrote, if the store's own data is unchanged. Else 0.
 
         The caller has checked the schema, and the pages without an owner, such as the free list.

@@ -2,7 +2,7 @@
 
 import msgspec
 
-from pyesdb.engine.machine.state import State, decode_state, newest_state
+from pyesdb.engine.machine.state import State, decode_state, load_last_state
 from pyesdb.engine.sqlite.errors import FAILURES
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.checking.problems import RESTORE, Findings
@@ -30,13 +30,13 @@ def last_state(reader: Reader, findings: Findings) -> State:
             findings.add("state", "the last state", f"it cannot be read: {error}", RESTORE)
             return State()
 
-    return newest_state(lambda name: query_or_report(reader, findings, name), decode)
+    return load_last_state(lambda name: query_or_report(reader, findings, name), decode)
 
 
 def check_head(reader: Reader, state: State, findings: Findings) -> int:
     """Compare the last state with the head that readers see; returns the later of the two."""
     if any(
-        _position(value) != stored
+        _to_position(value) != stored
         for value, stored in query_or_report(reader, findings, "state_row")
     ):
         findings.add("head", "table state", "its head differs from the one in its value", RESTORE)
@@ -47,7 +47,7 @@ def check_head(reader: Reader, state: State, findings: Findings) -> int:
     return max(head, state.position)
 
 
-def _position(value: bytes) -> int:
+def _to_position(value: bytes) -> int:
     try:
         return decode_state(value).position
     except msgspec.MsgspecError:

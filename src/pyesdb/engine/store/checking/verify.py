@@ -20,8 +20,8 @@ from pyesdb.engine.machine.state import State
 from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.sqlite import formats, pages, wal_tail
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import FAILURES, advice_for, translate
-from pyesdb.engine.sqlite.files import closed_on_error
+from pyesdb.engine.sqlite.errors import FAILURES, format_remedy, translate
+from pyesdb.engine.sqlite.files import close_on_error
 from pyesdb.engine.sqlite.forking import yield_to_fork
 from pyesdb.engine.store.checking.events import EventCheck, EventTotals
 from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, RESTORE, Findings
@@ -49,7 +49,7 @@ def verify_file(
     reported in the result.
     """
     if not path.exists():
-        raise StoreFailed(f"{path} is missing" + advice_for(path, "restore it from a backup"))
+        raise StoreFailed(f"{path} is missing" + format_remedy(path, "restore it from a backup"))
     try:
         try_repair(path)
         reader = _open_checked(path, keys)
@@ -62,7 +62,7 @@ def verify_file(
 def _open_checked(path: Path, keys: Keys | None) -> Reader:
     """Open a reader; raises Corrupt if the WAL has unreadable commits."""
     reader = Reader(path, read_only=False, keys=keys)
-    with closed_on_error(reader.connection):
+    with close_on_error(reader.connection):
         wal_tail.check(reader.connection, path)
     return reader
 

@@ -10,13 +10,13 @@ from contextlib import closing
 from pathlib import Path
 
 from pyesdb.engine.log.periods import End
-from pyesdb.engine.machine.state import State, decode_state, newest_state
+from pyesdb.engine.machine.state import State, decode_state, load_last_state
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, read_owner
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.writing.applier import Applier, last_close_in
+from pyesdb.engine.store.writing.applier import Applier, parse_last_close
 from pyesdb.engine.store.writing.journal import JournalSwitch
 from pyesdb.model.calls.outcomes import Outcome, Refused
 from pyesdb.model.commands import Command
@@ -48,13 +48,13 @@ def last_entry(path: Path, keys: Keys | None) -> int:
 
 def last_state(path: Path, keys: Keys | None) -> State:
     """Read the latest machine state from a closed file."""
-    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
-        return newest_state(reader.all)
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
+        return load_last_state(reader.all)
 
 
 def read_last_close(path: Path) -> End:
     """Read the last `Close` from a replica whose file is not open."""
-    return last_close_in(_identity_of(path, None))
+    return parse_last_close(_read_identity(path, None))
 
 
 def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
@@ -66,8 +66,8 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
         last = _last_event_state(path, keys)
         if last is None:
             return False
-        with closing(Reader(other, read_only=False, keys=keys)) as reader, typed_errors(other):
-            newest = newest_state(reader.all)
+        with closing(Reader(other, read_only=False, keys=keys)) as reader, map_errors(other):
+            newest = load_last_state(reader.all)
             if newest.seq < last.seq:
                 return False
             states = [decode_state(row[0]) for row in reader.all("state_at", last.position)]
@@ -77,7 +77,7 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
 
 
 def _last_event_state(path: Path, keys: Keys | None) -> State | None:
-    with closing(Reader(path, read_only=False, keys=keys)) as reader, typed_errors(path):
+    with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
         rows = reader.all("recent_states", -1, 1)
         return decode_state(rows[0][0]) if rows else None
 
@@ -87,18 +87,18 @@ def find_refusals(outcomes: list[Outcome]) -> list[Refused]:
     return [outcome for outcome in outcomes if isinstance(outcome, Refused)]
 
 
-def _identity_of(path: Path, keys: Keys | None) -> dict[str, int | str]:
-    with closing(files.open_reader(path, keys=keys)) as reader, typed_errors(path):
+def _read_identity(path: Path, keys: Keys | None) -> dict[str, int | str]:
+    with closing(files.open_reader(path, keys=keys)) as reader, map_errors(path):
         return files.identity_of(reader)
 
 
 def _identity_after_repair(path: Path, keys: Keys | None) -> dict[str, int | str]:
     try:
-        return _identity_of(path, keys)
+        return _read_identity(path, keys)
     except Corrupt:
         if not try_repair(path):
             raise
-    return _identity_of(path, keys)
+    return _read_identity(path, keys)
 
 
 def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:

@@ -17,7 +17,7 @@ from msgspec.structs import astuple, replace
 from pyesdb.engine.machine import Tx
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import AllRead, OneConnection
@@ -73,7 +73,7 @@ def copy_selected(
 def _forget_commands(path: Path, keys: Keys | None) -> None:
     """Delete the records of the commands that built the copy. No caller knows their ids."""
     with (
-        typed_errors(path),
+        map_errors(path),
         closing(files.open_writer(path, durability="os", keys=keys)) as connection,
     ):
         tx = Tx(connection)

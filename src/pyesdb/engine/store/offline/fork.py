@@ -30,7 +30,7 @@ from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import compact
 from pyesdb.engine.sqlite.cipher import Keys, read_check
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
 from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_bytes, events_digest
@@ -45,7 +45,7 @@ _EVENTS = 64
 def truncate_events(path: Path, position: int, keys: Keys | None = None) -> None:
     """Remove all events of a staging file after `position`."""
     with (
-        typed_errors(path),
+        map_errors(path),
         closing(files.open_writer(path, durability="os", keys=keys)) as connection,
     ):
         connection.execute("BEGIN IMMEDIATE")

@@ -3,12 +3,12 @@
 from contextlib import closing
 from pathlib import Path
 
-from pyesdb.engine.machine.state import MACHINE_VERSION, newest_state
+from pyesdb.engine.machine.state import MACHINE_VERSION, load_last_state
 from pyesdb.engine.sqlite import backup, backup_format, cipher, other_programs
 from pyesdb.engine.sqlite.backup import FileSnapshot, Progress
 from pyesdb.engine.sqlite.backup_format import Manifest
 from pyesdb.engine.sqlite.cipher import Keys
-from pyesdb.engine.sqlite.errors import typed_errors
+from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.model.errors import Corrupt, NewerFormat
 from pyesdb.model.keys import Key
@@ -28,7 +28,7 @@ def unpack(
 
     backup.run_steps(backup_format.extract(source, manifest, target), None)
     if check is not None:
-        with typed_errors(target):
+        with map_errors(target):
             cipher.write_key_check(target, check)
             cipher.write_owner(target, cipher.Owner(manifest.database, manifest.incarnation))
     backup.enable_wal(target, keys)
@@ -54,7 +54,7 @@ def verify_backup(
                 f"{source} has triggers or virtual tables, which a store never has. Use another "
                 "backup."
             )
-        machine, state = snapshot.identity.get("machine", 0), newest_state(snapshot.all)
+        machine, state = snapshot.identity.get("machine", 0), load_last_state(snapshot.all)
     if int(machine) > MACHINE_VERSION:
         raise NewerFormat(
             f"{source} has machine version {machine}, but this pyesdb supports only up to "

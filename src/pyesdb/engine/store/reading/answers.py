@@ -38,7 +38,7 @@ from pyesdb.model.durations import to_datetime, to_us
 from pyesdb.model.errors import NewerFormat, SnapshotNotFound, StreamNotFound
 from pyesdb.model.formats.encoding import decode_json, original_if_lossy
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, snapshot_of
+from pyesdb.model.results import Snapshot, StoreStats, StreamInfo, build_snapshot
 from pyesdb.model.states import StreamVersion
 from pyesdb.model.subscriptions import ParkedEvent
 from pyesdb.model.versions import version_of
@@ -49,7 +49,7 @@ T = TypeVar("T")
 
 def answer(store: Source, clock: LogClock, query: q.Query[T], reader: Reader) -> T:
     """Answer a query with the result type that it declares. `clock` is the log's clock."""
-    handler = _ANSWERS.get(query.__class__) or _browsing_answers().get(query.__class__)
+    handler = _ANSWERS.get(query.__class__) or _browsing_handlers().get(query.__class__)
     if handler is None:
         raise NewerFormat(f"This pyesdb does not know the query {query!r:.80}: upgrade pyesdb.")
     return handler(reader, store, clock, query)
@@ -73,7 +73,7 @@ def stream_version(reader: Reader, stream: str) -> StreamVersion:
     return rows[0][3] - 1 if rows[0][4] is None else rows[0][4]
 
 
-def position_until(reader: Reader, as_of: int | datetime | None) -> int | None:
+def resolve_as_of(reader: Reader, as_of: int | datetime | None) -> int | None:
     """Resolve `as_of`, a position or a `created` timestamp, to the last position it includes."""
     if isinstance(as_of, datetime):
         return position_at(reader, to_us(as_of, "as_of"))
@@ -93,7 +93,7 @@ def list_streams(
 def stream_info(reader: Reader, stream: str) -> StreamInfo:
     """Describe a stream, even a deleted one; raises StreamNotFound."""
     with reader.transaction():
-        rows = reader.all("stream_info", stream) or reader.erased_rows("stream_info", stream)
+        rows = reader.all("stream_info", stream) or reader.query_erased("stream_info", stream)
         if not rows:
             raise StreamNotFound(f"There is no stream {stream!r}: check the name.")
         revision = _metadata_revision(reader, rows[0])
@@ -149,7 +149,7 @@ def tracked_position(reader: Reader, source: str) -> int | None:
 
 def _to_snapshot(row: Row) -> Snapshot:
     source, stream, version_, data, metadata, created = row
-    return snapshot_of(source, stream, version_, data, metadata, to_datetime(created))
+    return build_snapshot(source, stream, version_, data, metadata, to_datetime(created))
 
 
 def list_snapshots(reader: Reader, source: str | None, stream: str | None) -> list[Snapshot]:
@@ -245,7 +245,7 @@ def parked_events(
 _Answer = Callable[[Reader, Source, LogClock, Any], Any]
 
 
-def _as_query_handler(function: Callable[[Reader, Any], Any]) -> _Answer:
+def _to_query_handler(function: Callable[[Reader, Any], Any]) -> _Answer:
     return lambda reader, _, __, query: function(reader, query)
 
 
@@ -291,27 +291,27 @@ BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - 
 
 
 @cache
-def _browsing_answers() -> dict[type, _Answer]:
+def _browsing_handlers() -> dict[type, _Answer]:
     """The handlers of the console's queries, which few programs need."""
     with importing():
         from pyesdb.engine.store.reading.browsing import causes, deliveries, lists, previews
         from pyesdb.model.calls import browsing as b
 
     return {
-        b.Previews: _as_query_handler(previews.read_previews),
-        b.TextSearch: _as_query_handler(previews.text_search),
-        b.PositionOfId: _as_query_handler(previews.position_of_id),
-        b.PositionsAt: _as_query_handler(previews.positions_at),
-        b.Related: _as_query_handler(causes.find_related),
+        b.Previews: _to_query_handler(previews.read_previews),
+        b.TextSearch: _to_query_handler(previews.search_text),
+        b.PositionOfId: _to_query_handler(previews.find_event_by_id),
+        b.PositionsAt: _to_query_handler(previews.find_positions),
+        b.Related: _to_query_handler(causes.find_related),
         b.EventTypes: lambda reader, store, _, query: lists.event_types(reader, store.names, query),
-        b.StreamRows: _as_query_handler(lists.stream_rows),
+        b.StreamRows: _to_query_handler(lists.stream_rows),
         b.StreamSearch: lambda reader, _, __, query: lists.stream_rows(
             reader, query.within, query.text
         ),
-        b.SnapshotRows: _as_query_handler(lists.snapshot_rows),
-        b.SubscriptionStates: _as_query_handler(deliveries.subscription_states),
-        b.DeliveriesOf: _as_query_handler(deliveries.deliveries_of),
-        b.ParkedGroups: _as_query_handler(deliveries.parked_groups),
-        b.ParkedPositions: _as_query_handler(deliveries.parked_positions),
-        b.ParkedPreviews: _as_query_handler(deliveries.parked_previews),
+        b.SnapshotRows: _to_query_handler(lists.snapshot_rows),
+        b.SubscriptionStates: _to_query_handler(deliveries.subscription_states),
+        b.DeliveriesOf: _to_query_handler(deliveries.list_deliveries),
+        b.ParkedGroups: _to_query_handler(deliveries.parked_groups),
+        b.ParkedPositions: _to_query_handler(deliveries.parked_positions),
+        b.ParkedPreviews: _to_query_handler(deliveries.parked_previews),
     }

@@ -116,8 +116,8 @@ class SelectorPlan:
     def _add_clause(
         self, reader: Reader, clause: Clause, names: _SelectorIds, indexed: tuple[str, ...]
     ) -> None:
-        types = names.types_of(clause)
-        streams = names.streams_of(clause)
+        types = names.find_type_ids(clause)
+        streams = names.find_stream_ids(clause)
         tags = [names.tags.get(tag) for tag in clause.tags]
         if types == [] or streams == [] or None in tags:
             return
@@ -223,7 +223,7 @@ class _SelectorIds:
         if any(c.type_patterns for c in clauses):
             self.all_types = reader.all("type_names")
 
-    def streams_of(self, clause: Clause) -> list[int] | None:
+    def find_stream_ids(self, clause: Clause) -> list[int] | None:
         """The ids of a clause's streams; None for any stream."""
         if clause.streams is None:
             return None
@@ -234,7 +234,7 @@ class _SelectorIds:
         ]
         return sorted(self.streams[n] for n in matching if n in self.streams)
 
-    def types_of(self, clause: Clause) -> list[int] | None:
+    def find_type_ids(self, clause: Clause) -> list[int] | None:
         """Return the type ids that match a clause, including its patterns; None for any type."""
         if clause.types is None and not clause.type_patterns:
             return None
@@ -250,7 +250,7 @@ class _SelectorIds:
 
 def _stream_prefixes(clause: Clause) -> list[tuple[str, str]]:
     if clause.streams is not None:
-        return []  # `streams_of` applies the patterns to the names
+        return []  # `find_stream_ids` applies the patterns to the names
     return [(pattern, pattern.partition("*")[0]) for pattern in clause.stream_patterns]
 
 

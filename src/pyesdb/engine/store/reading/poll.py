@@ -69,7 +69,7 @@ def poll(reader: Reader, source: Source, clock: LogClock, query: q.Poll) -> q.Po
     if deferred is not None:
         times.append(min(deferred, now + _LONGEST_WAIT_US))
     return q.PollResult(
-        kept=rules.for_consumers(),
+        kept=rules.to_consumer_settings(),
         cursor=cursor,
         scanned=scanned,
         events=events,

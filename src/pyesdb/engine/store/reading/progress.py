@@ -1,6 +1,6 @@
 """The progress of a store: its last entry, its newest event, and the state after them."""
 
-from pyesdb.engine.machine.state import State, decode_state, newest_state
+from pyesdb.engine.machine.state import State, decode_state, load_last_state
 from pyesdb.engine.store.reader import Reader
 
 _RECENT_STATES, _RECENT_EVENTS = 16, 1_000
@@ -14,7 +14,7 @@ def head(reader: Reader) -> int:
 
 def state(reader: Reader) -> State:
     """The state after the last entry: its number, the head, counters. Call it in a transaction."""
-    return newest_state(reader.all)
+    return load_last_state(reader.all)
 
 
 def last_applied(reader: Reader) -> int:

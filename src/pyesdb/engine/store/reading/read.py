@@ -65,7 +65,7 @@ class Page:
         """The last row, which begins with the event's position, stream and version."""
 
 
-def bytes_of(rows: list[Row]) -> int:
+def count_bytes(rows: list[Row]) -> int:
     """Return the total size of the rows' data and metadata, in bytes."""
     return sum([len(row[8]) + len(row[9]) for row in rows])
 
@@ -76,10 +76,10 @@ def fetch_page(reader: Reader, name: str, *args: SqlValue) -> Page:
     try:
         results = cursor.execute(statement(name), args)
         rows = chunk = list(islice(results, STEP))  # in C, like fetchall: no Python code per row
-        size = bytes_of(chunk)
+        size = count_bytes(chunk)
         while len(chunk) == STEP and size <= BYTES:
             chunk = list(islice(results, STEP))
-            size += bytes_of(chunk)
+            size += count_bytes(chunk)
             rows += chunk
         return Page(rows, size, cut=size > BYTES)
     finally:
@@ -92,7 +92,7 @@ def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
     count = size = 0
     while count < len(positions) and size <= BYTES:
         chunk = reader.find("events_at", positions[count : count + STEP])
-        size += bytes_of(chunk)
+        size += count_bytes(chunk)
         rows += chunk
         count += STEP
     rows.sort(key=itemgetter(0), reverse=len(positions) > 1 and positions[0] > positions[1])
@@ -335,7 +335,7 @@ class Read(RetryableRead):
             self._remaining -= count
             self.is_done = self.is_done or self._remaining == 0
 
-    def suits_columns(self) -> bool:
+    def can_use_columns(self) -> bool:
         """Whether the next piece may have many events, none of which Python must examine."""
         rows_max = min(self._row_limit(), self._high - self._low)
         return rows_max >= _FIRST_PAGE_ROWS and not (self.is_done or self._filtered)
@@ -372,7 +372,7 @@ class Read(RetryableRead):
         raise AssertionError(reader, limit, fetcher)
 
 
-def last_position_of(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | None:
+def find_end_position(reader: Reader, query: q.ReadStream | q.ReadAll) -> int | None:
     """Return the last position for a point-in-time read; None for any other read."""
     if query.until_time is None:
         return query.until
@@ -448,7 +448,7 @@ class StreamRead(Read):
         self._start(reader)
         if self.is_done:
             return []
-        self._adapt_page_size(bytes_of(rows))
+        self._adapt_page_size(count_bytes(rows))
         rows = [row for row in rows if row[2] >= self._low]
         self._low = max(self._low, last + 1)
         self.is_done = self._low > self._high
@@ -468,10 +468,10 @@ class StreamRead(Read):
         if not rows:  # read the head first, so that a condition sees later appends
             self._head = int(reader.all("head")[0][0])
             rows = reader.all("stream_at", self._stream)
-            rows = rows or reader.erased_rows("stream_at", self._stream)
+            rows = rows or reader.query_erased("stream_at", self._stream)
         if rows:
             self._head = int(rows[0][6])
-        until = last_position_of(reader, self._query)
+        until = find_end_position(reader, self._query)
         if until is not None:  # a condition must see what was appended after that moment
             self._head = min(until, self._head)
         self._version = version_of(-1)
@@ -559,7 +559,7 @@ class AllRead(Read):
 
     def _start(self, reader: Reader) -> None:
         self._head = self.reach = int(reader.all("head")[0][0])
-        until = last_position_of(reader, self._query)
+        until = find_end_position(reader, self._query)
         if self._query.before is not None:
             self._head = min(self._head, max(0, self._query.before - 1))
         if until is not None:
@@ -670,7 +670,7 @@ def next_page(reader: Reader, source: Source, query: q.ContinueRead) -> q.Page |
         read._resume(reader, query.state)  # pyright: ignore[reportPrivateUsage]
         return read
 
-    if query.columns and (read := resume()).suits_columns():
+    if query.columns and (read := resume()).can_use_columns():
         with suppress(NoColumnsError):
             columns = read.columns(reader)
             return q.ColumnPage(columns, read.version, read.head, read.next_state())

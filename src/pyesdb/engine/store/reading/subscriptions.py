@@ -34,7 +34,7 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
 def to_consume(reader: Reader, name: str) -> q.SubscriptionRow:
     """A subscription's row as consumers get it; raises SubscriptionNotFound."""
     row = subscription_row(reader, name)
-    return row._replace(number=row.kept.number(row.number), kept=row.kept.for_consumers())
+    return row._replace(number=row.kept.number(row.number), kept=row.kept.to_consumer_settings())
 
 
 def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionInfo:

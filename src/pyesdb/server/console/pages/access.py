@@ -60,7 +60,7 @@ async def show_access(visit: Visit) -> View:
 # -- tokens
 
 
-async def _issue(
+async def _issue_token(
     visit: Visit, form: Form, change: a.AddToken | a.RotateToken, kept: datetime | None = None
 ) -> datetime | None:
     """Store a secret's digest with the form's expiry, and return the expiry that now applies."""
@@ -68,7 +68,7 @@ async def _issue(
     expires = parse_expiry(text, form.zone) if text else None
     if expires not in (None, "never"):  # so that the result shows exactly the stored time
         expires = token_expiry.expiry_time(expires, formats.now())
-    await visit.handle.administer(token_expiry.with_expiry(change, expires))
+    await visit.handle.administer(token_expiry.add_expiry(change, expires))
     return expires if isinstance(expires, datetime) else None if expires else kept
 
 
@@ -82,7 +82,7 @@ async def add_token(visit: Visit) -> ActionForm:
         stores, may = model.check_grant(patterns, form.choice("may", *_GRANTS).split(), rate)
         secret = model.new_secret()
         change = a.AddToken(name, model.digest_of(secret), stores, may, rate)
-        expires = await _issue(visit, form, change)
+        expires = await _issue_token(visit, form, change)
         return View("secret.html", name=name, secret=secret, expires=expires)
 
     fields = [
@@ -128,7 +128,7 @@ async def rotate_token(visit: Visit) -> ActionForm:
     async def submit(form: Form) -> View:
         secret = model.new_secret()
         change = a.RotateToken(name, model.digest_of(secret))
-        expires = await _issue(visit, form, change, token.expires)
+        expires = await _issue_token(visit, form, change, token.expires)
         return View("secret.html", name=name, secret=secret, expires=expires)
 
     is_expired = token_expiry.has_expired(token.expires, formats.now())

@@ -11,7 +11,7 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.events import RecordedEvent
 from pyesdb.model.formats.encoding import is_array
-from pyesdb.model.members import members_in
+from pyesdb.model.members import parse_member_list
 from pyesdb.server.console import audit_log, formats, setting_fields
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import View, page
@@ -85,7 +85,7 @@ def _to_entry(visit: Visit, event: RecordedEvent, target: tuple[str, str] | None
         details += [
             (name.replace("_", " "), f"{data[name]:,}") for name in audit_log.FIELDS if name in data
         ]
-    elif members := members_in(event):
+    elif members := parse_member_list(event):
         subject, details = members.cluster, [("nodes", members.summary()), *details]
     title = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", event.type).capitalize()
     actor = event.metadata.get("actor", {})

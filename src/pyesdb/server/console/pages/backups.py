@@ -71,7 +71,7 @@ async def restore_to_time(visit: Visit) -> ActionForm:
             raise RequestError(str(error)) from None
         return View("restored.html", restored=restored, is_frozen=kind.FROZEN)
 
-    now = f"{formats.in_zone(formats.now(), visit.zone):%Y-%m-%d %H:%M:%S}"
+    now = f"{formats.to_zone(formats.now(), visit.zone):%Y-%m-%d %H:%M:%S}"
     fields = [
         Field("at", "Time", hint=f"In {visit.zone}. Empty: the latest time.", placeholder=now),
         Field("id", "Id of the new store", f"{visit.store_id}-before", required=True),

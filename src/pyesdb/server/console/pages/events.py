@@ -74,7 +74,7 @@ async def show_events(visit: Visit) -> View:
         looser="" if isinstance(previews, PyesdbError) else _relax_filter(visit),
         hints=[]
         if isinstance(previews, PyesdbError)
-        else await find_hints(visit, _bounds(visit), has_matches=bool(positions)),
+        else await find_hints(visit, _base_query(visit), has_matches=bool(positions)),
         histogram=histogram,
         types=types,
         types_shown=b.ROWS_MAX if visit.text("types") == "all" else TYPES_SHOWN,
@@ -85,7 +85,7 @@ async def show_events(visit: Visit) -> View:
         store_work=store_work,
         parked=await panel.find_parked(visit, positions),
         panel=await panel.load_open_event(visit, positions),
-        first_steps=snippets.for_appending(visit),
+        first_steps=snippets.append_snippets(visit),
     )
 
 
@@ -104,10 +104,10 @@ async def _subscription_curves(visit: Visit) -> tuple[list[m.SubscriptionListRow
 
 
 async def _read_page(visit: Visit) -> b.PreviewPage:
-    return await visit.ask(filter_line.build_search(visit.trimmed("q"), _bounds(visit)))
+    return await visit.ask(filter_line.build_search(visit.trimmed("q"), _base_query(visit)))
 
 
-def _bounds(visit: Visit) -> b.Previews:
+def _base_query(visit: Visit) -> b.Previews:
     """The query without a filter. `before` is the cursor; `top` pins a page with an open event."""
     as_of, top = visit.position_or_time("as_of"), visit.number("top")
     ends = [visit.number("before"), *[last + 1 for last in (as_of, top) if isinstance(last, int)]]
@@ -153,7 +153,7 @@ async def _load_histogram(visit: Visit) -> Histogram:
     )
     period, last = PERIODS[name], to_us(end or now)
     step = period.step_s * _US
-    offset = (formats.in_zone(end or now, visit.zone).utcoffset() or timedelta()).total_seconds()
+    offset = (formats.to_zone(end or now, visit.zone).utcoffset() or timedelta()).total_seconds()
     local_us = int(offset) * _US
     first = last - (last + local_us) % step - (period.columns - 1) * step
     edges = range(first, last + 1, step)
@@ -161,7 +161,7 @@ async def _load_histogram(visit: Visit) -> Histogram:
     *positions, minute_ago = await visit.ask(b.PositionsAt(times))
     columns: list[Column] = []
     for edge, (before, after) in zip(edges, pairwise(positions), strict=True):
-        start = formats.in_zone(to_datetime(edge), visit.zone)
+        start = formats.to_zone(to_datetime(edge), visit.zone)
         day = f"{start.day} {start:%b}"
         is_labelled = (edge + local_us) // step % period.labelled == 0
         label = (day if name == "30d" else f"{start:%H:%M}") if is_labelled else ""
@@ -187,4 +187,4 @@ async def _choose_period(visit: Visit, end: datetime) -> str:
 async def show_snippets(visit: Visit) -> View:
     """Show code snippets that read the listed events."""
     has_words = any(term.kind == "word" for term in filter_line.parse(visit.trimmed("q")))
-    return View("code.html", snippets=snippets.for_reading(visit), has_words=has_words)
+    return View("code.html", snippets=snippets.read_snippets(visit), has_words=has_words)

@@ -9,7 +9,7 @@ from starlette.responses import RedirectResponse, Response
 
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.sql import VIEWS, SqlResult, csv_lines, json_rows
+from pyesdb.model.sql import VIEWS, SqlResult, to_csv_lines, to_json_rows
 from pyesdb.server.console import payloads
 from pyesdb.server.console.forms import check_started_here, decode_form
 from pyesdb.server.console.frame import store_view
@@ -95,9 +95,9 @@ async def download_result(visit: Visit) -> Response:
     suffix = visit.choice("format", "csv", "json")
     result = await _run_statement(visit, await _read_statement(visit))
     if suffix == "csv":
-        content = "".join(f"{line}\r\n" for line in csv_lines(result.columns, result.rows))
+        content = "".join(f"{line}\r\n" for line in to_csv_lines(result.columns, result.rows))
     else:
-        document = {"columns": result.columns, "rows": json_rows(result)}
+        document = {"columns": result.columns, "rows": to_json_rows(result)}
         content = msgspec.json.encode(document | {"truncated": result.truncated})
     headers = {"content-disposition": f'attachment; filename="{visit.store_id}.{suffix}"'}
     return Response(content, 200, headers, "text/csv" if suffix == "csv" else "application/json")

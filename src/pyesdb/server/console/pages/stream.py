@@ -59,7 +59,7 @@ async def show_stream(visit: Visit) -> View:
     remember_store(visit)
 
     def time_of(event: b.Preview) -> datetime:
-        return formats.in_zone(event.time if clock == "happened" else event.created, visit.zone)
+        return formats.to_zone(event.time if clock == "happened" else event.created, visit.zone)
 
     events = [] if isinstance(previews, PyesdbError) else previews.events
     is_newest = not visit.text("before") and (last is None or last >= info.version)
@@ -164,11 +164,11 @@ def _choose_ticks(start: int, length: int, zone: tzinfo) -> list[tuple[float, st
     min_step_s = length / 1e6 / TICKS_MAX
     days = int(min_step_s // _DAY_S) + 1
     step_s = next((step for step in _TICK_STEPS_S if step >= min_step_s), days * _DAY_S)
-    step, begin = step_s * 1_000_000, formats.in_zone(to_datetime(start), zone)
+    step, begin = step_s * 1_000_000, formats.to_zone(to_datetime(start), zone)
     offset = (begin.utcoffset() or timedelta()) // timedelta(microseconds=1)
     ticks: list[tuple[float, str]] = []
     for time in range(start + -(start + offset) % step, start + length, step):
-        local = formats.in_zone(to_datetime(time), zone)
+        local = formats.to_zone(to_datetime(time), zone)
         if step_s >= 60 * _DAY_S:
             label = f"{local:%b} {local.year}"
         elif step_s >= _DAY_S or (step_s >= 3600 and local.hour == 0):

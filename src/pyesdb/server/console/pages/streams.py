@@ -9,7 +9,7 @@ from pyesdb.config.text import parse_duration
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.states import StreamState
-from pyesdb.model.wording import describe_recovery, plural, recovery_losses
+from pyesdb.model.wording import describe_losses, describe_recovery, plural
 from pyesdb.server.console import audit_log, hiding
 from pyesdb.server.console.frame import store_view
 from pyesdb.server.console.routes import ActionForm, ActionResult, Field, Form, View, action, page
@@ -137,7 +137,7 @@ async def recover_stream(visit: Visit) -> ActionForm:
     async def submit(_: Form) -> ActionResult | View:
         result = await visit.store.recover_stream(info.stream)  # the node writes the audit entry
         message, back = describe_recovery(result), _stream_url(visit)
-        if losses := recovery_losses(result):
+        if losses := describe_losses(result):
             return View("recovered.html", name=info.stream, done=message, losses=losses, back=back)
         return ActionResult(message, back)
 

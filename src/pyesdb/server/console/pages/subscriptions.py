@@ -13,7 +13,7 @@ from pyesdb.config import text
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import PyesdbError
-from pyesdb.model.formats.encoding import encode, scalar_of_key
+from pyesdb.model.formats.encoding import encode, key_to_scalar
 from pyesdb.model.selectors import Clause, select
 from pyesdb.model.subscriptions import Rules
 from pyesdb.model.wording import plural
@@ -150,7 +150,7 @@ def _to_filter_terms(clause: Clause) -> list[list[str]]:
         return [filter_line.format_term(kind, name) for name in names[:_NAMES_SHOWN]] + rest
 
     def value(key: str) -> str:
-        return json.dumps(scalar_of_key(key), ensure_ascii=False)
+        return json.dumps(key_to_scalar(key), ensure_ascii=False)
 
     conditions = [
         any_of("type", clause.types or ()),

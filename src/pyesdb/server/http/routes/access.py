@@ -10,11 +10,11 @@ from pyesdb.model import errors as e
 from pyesdb.model.calls import administration as a
 from pyesdb.model.limits import TOKEN_LIFETIME_MAX_S
 from pyesdb.model.names import SYSTEM, check_store_id
-from pyesdb.model.token_expiry import Expiry, with_expiry
+from pyesdb.model.token_expiry import Expiry, add_expiry
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, to_api_event
 from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
-from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import Routes
 
@@ -152,7 +152,7 @@ class Rotation(Strict):
     permanent: Annotated[bool, doc("True removes the expiry.")] = False
 
 
-def _one_expiry(**fields: Expiry | None) -> Expiry | None:
+def _get_expiry(**fields: Expiry | None) -> Expiry | None:
     sent: dict[str, Expiry] = {name: value for name, value in fields.items() if value is not None}
     if len(sent) > 1:
         names = " and ".join(f"`{name}`" for name in sent)
@@ -171,11 +171,11 @@ async def _set_secret(
     request: Request, change: a.AddToken | a.RotateToken, expires: Expiry | None
 ) -> None:
     """Store a new secret's digest. A retry raises ConflictError: its secret is not stored."""
-    content = with_expiry(msgspec.structs.replace(change, digest=bytes(32)), expires)
+    content = add_expiry(msgspec.structs.replace(change, digest=bytes(32)), expires)
     try:
-        await request.administer(with_expiry(change, expires), content=content)
+        await request.administer(add_expiry(change, expires), content=content)
     except e.NewerFormat as error:  # a cluster has no expiring tokens before its upgrade
-        raise with_status(error, 409) from None
+        raise set_status(error, 409) from None
     if request.key is not None:
         catalog = await request.handle.administer(a.SummarizeCatalog(knows_expiry=True))
         if all(token.digest != change.digest for token in catalog.tokens or ()):
@@ -196,7 +196,7 @@ async def add_token(request: Request, query: OfToken, body: Grant) -> NewSecret:
         body.calls_per_second,
     )
     grant = model.check_grant(body.stores, body.may, rate)
-    expires = _one_expiry(expires=body.expires, expires_in=body.expires_in)
+    expires = _get_expiry(expires=body.expires, expires_in=body.expires_in)
     await _set_secret(request, a.AddToken(name, model.digest_of(secret), *grant, rate), expires)
     return NewSecret(name, str(secret))
 
@@ -225,7 +225,7 @@ async def rotate_token(request: Request, query: OfToken, body: Rotation | None) 
     """
     name, secret = _check_not_own_token(request, query.name), model.new_secret()
     body = body or Rotation()
-    expires = _one_expiry(
+    expires = _get_expiry(
         expires=body.expires,
         expires_in=body.expires_in,
         permanent="never" if body.permanent else None,

@@ -16,7 +16,7 @@ from pyesdb.model.commands import EventKeys, event_key
 from pyesdb.model.events import NewEvent
 from pyesdb.model.formats import cloudevents
 from pyesdb.model.formats.encoding import JsonDict
-from pyesdb.model.ids import derived_uuid
+from pyesdb.model.ids import derive_uuid
 from pyesdb.model.names import EVENTS
 from pyesdb.model.refusals import over_limit
 from pyesdb.model.results import AppendManyResult, AppendResult
@@ -171,7 +171,7 @@ class _EventConverter:
 
     def __init__(self, command_id: UUID, body: bytes) -> None:
         seed = blake2b(body, digest_size=16, key=command_id.bytes).digest()
-        self._ids = (derived_uuid(seed[:6], seed, str(index), version=8) for index in count())
+        self._ids = (derive_uuid(seed[:6], seed, str(index), version=8) for index in count())
 
     def __call__(self, events: list[EventToAppend]) -> list[NewEvent]:
         return [event.new_event(next(self._ids)) for event in in_steps(events)]
@@ -197,7 +197,7 @@ async def append_to_stream(request: Request, query: OfStream, headers: Condition
 
     events, expected_in_body, guards = await request.read(convert)
     expected = await headers.expected(request, expected_in_body)
-    with headers.conflict_as_412():
+    with headers.map_conflict_to_412():
         result = await request.store.append(
             query.stream,
             events,

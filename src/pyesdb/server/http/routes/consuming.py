@@ -22,7 +22,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Event, Time, to_api_event
 from pyesdb.server.http.fields import Position, Strict, doc
-from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.subscriptions import PATH, OfSubscription
 from pyesdb.server.http.routing import Failure, Routes
@@ -137,7 +137,7 @@ async def _settle(request: Request, name: str, settlement: Settlement) -> int:
     try:
         outcome = await store.submit(command, request.timeout)
     except e.NewerFormat as error:  # a cluster cannot defer events before its upgrade
-        raise with_status(error, 409 if c.defers_event(command) else 500) from None
+        raise set_status(error, 409 if c.defers_event(command) else 500) from None
     return outcome.value if isinstance(outcome, Done) else 0
 
 
@@ -205,7 +205,7 @@ async def _claim(request: Request, name: str, options: ClaimRequest) -> Claimed:
     settled = UNSET if options.settle is None else await _settle(request, name, options.settle)
     store = await request.handle.backend(request.store_id)
     wait_s = min(options.wait, request.timeout / 2) if request.timeout else options.wait
-    async with request.handle.health.until_outage():
+    async with request.handle.health.cancel_on_outage():
         claim = await batch.claim_batch(store, name, options.limit, wait_s, hidden=options.hidden)
     if claim is None:
         return Claimed([], None, None, settled)

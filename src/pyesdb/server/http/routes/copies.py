@@ -13,7 +13,7 @@ from pyesdb.server.gateway import backups
 from pyesdb.server.http import paging
 from pyesdb.server.http.events import Time
 from pyesdb.server.http.fields import Number, Parameters, StoreId, Strict, doc
-from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routes.stores import Store, describe_store
 from pyesdb.server.http.routing import STORE, Routes
@@ -153,5 +153,5 @@ async def restore_backup(request: Request, query: RestoreQuery) -> Store:
         key = None if request.key is None else request.command_id().bytes
         await backups.upload(request.scope, request.handle, store_id, key=key, frozen=query.frozen)
     except (e.Corrupt, e.NewerFormat) as error:
-        raise with_status(error, 422) from None
+        raise set_status(error, 422) from None
     return await describe_store(request, store_id)

@@ -19,14 +19,14 @@ from pyesdb.server.http.fields import EVENT_STREAM, CursorText, Hidden, Number, 
 from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.http.selectors import parse_filter, with_filter
+from pyesdb.server.http.selectors import add_filter_fields, parse_filter
 
 routes = Routes("Reading")
 PROGRESS_S = 15.0
 """The time between two `progress` messages. Proxies close a connection that is idle for long."""
 
 
-@with_filter
+@add_filter_fields
 class FollowQuery(Reading):
     """The query of a follower."""
 
@@ -76,7 +76,7 @@ async def follow(request: Request, query: FollowQuery, headers: FollowHeaders) -
         after = "end" if start == "end" else Cursor.parse(start)
     store = await request.handle.backend(request.store_id)
     if query.consistency == "linearizable":  # a follower's own queries are not linearizable
-        async with request.handle.health.until_outage():
+        async with request.handle.health.cancel_on_outage():
             await store.catch_up(query.timeout or store.timeout_s)
     await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
     follower = request.store.follow(parse_filter(query), after=after, hidden=query.hidden)
@@ -101,7 +101,7 @@ async def _stream_messages(
                     progress_at = now() + PROGRESS_S
                     yield _progress_message(b"progress", follower)
                 wait_s = progress_at - now() if has_caught_up else CATCHING_UP_S
-                async with request.handle.health.until_outage(began):
+                async with request.handle.health.cancel_on_outage(began):
                     await fetch_batch(
                         follower, wait_s, lambda event: unsent.append(_event_message(event, form))
                     )

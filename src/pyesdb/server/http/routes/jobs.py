@@ -14,7 +14,7 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.errors import InvalidConfig, LimitExceeded, RequestError, SnapshotConflict
 from pyesdb.model.formats.encoding import Json
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.server.gateway.exchange import exchange_of
+from pyesdb.server.gateway.exchange import get_exchange
 from pyesdb.server.gateway.streamed import StreamedResponse
 from pyesdb.server.http.events import data_fields, metadata_json, to_one_line
 from pyesdb.server.http.fields import (
@@ -54,7 +54,7 @@ class _Job(Generic[T]):
         self._updated = asyncio.Event()
         self._task = asyncio.ensure_future(run(self._on_progress))
         self._task.add_done_callback(self._on_done)
-        exchange_of(request.scope).at_end.append(self._task.cancel)
+        get_exchange(request.scope).at_end.append(self._task.cancel)
 
     def _on_progress(self, done: int, total: int) -> None:
         """From any thread: record the progress, and wake the response."""

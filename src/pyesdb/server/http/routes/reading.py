@@ -32,7 +32,7 @@ from pyesdb.server.http.fields import (
 from pyesdb.server.http.problems import Problem, to_problem
 from pyesdb.server.http.request import STEP_EVENTS, Request
 from pyesdb.server.http.routing import STORE, Routes
-from pyesdb.server.http.selectors import Select, parse_filter, to_selector, with_filter
+from pyesdb.server.http.selectors import Select, add_filter_fields, parse_filter, to_selector
 from pyesdb.server.http.versions import ETAG, set_etag
 
 routes = Routes("Reading")
@@ -284,7 +284,7 @@ class StoreRead(Paged, kw_only=True):
     hidden: Hidden = True
 
 
-@with_filter
+@add_filter_fields
 class FilteredRead(StoreRead):
     """The query of a read with a filter."""
 
@@ -301,7 +301,7 @@ async def _read_store(request: Request, query: StoreRead, select: Selector | Non
     if isinstance(after, str):
         await request.ask(q.Head())  # a cursor must not be compared with an outdated cached store
         incarnation = await request.incarnation()
-        after = requests.position_after(Cursor.parse(after), request.store_id, incarnation)
+        after = requests.resolve_start(Cursor.parse(after), request.store_id, incarnation)
     full_read = requests.read_all(
         after,
         query.before,

@@ -8,9 +8,9 @@ from msgspec import Meta
 from pyesdb.model import limits
 from pyesdb.model.calls import queries as q
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql
-from pyesdb.model.sql import check_statement, json_rows
+from pyesdb.model.sql import check_statement, to_json_rows
 from pyesdb.server.http.fields import Reading, Strict, doc
-from pyesdb.server.http.problems import with_status
+from pyesdb.server.http.problems import set_status
 from pyesdb.server.http.request import Request
 from pyesdb.server.http.routing import STORE, Routes
 
@@ -60,6 +60,6 @@ async def run_sql(request: Request, query: Reading, body: SqlStatement) -> SqlRo
         result = await request.ask(q.Sql(*check_statement(body.sql, body.parameters)))
     except DeadlineExceeded as error:
         if not error.retryable:
-            with_status(error, 422)
+            set_status(error, 422)
         raise
-    return SqlRows(result.columns, json_rows(result), result.truncated, result.head)
+    return SqlRows(result.columns, to_json_rows(result), result.truncated, result.head)

@@ -11,7 +11,7 @@ from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.config import Origin, StoreConfig
 from pyesdb.model.durations import SECONDS_MAX
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import InvalidConfig, StoreAlreadyExists
 from pyesdb.model.results import StoreInfo, StoreStatus
 from pyesdb.server.http import paging
@@ -215,7 +215,7 @@ async def create_store(request: Request, body: NewStore | None) -> Store:
         try:
             await request.administer(msgspec.structs.replace(creation, exist_ok=True), step=1)
         except InvalidConfig as error:  # the first call found the settings valid, so they differ
-            raise StoreAlreadyExists(message_of(error)) from None
+            raise StoreAlreadyExists(to_message(error)) from None
     return await describe_store(request, request.store_id)
 
 

@@ -82,7 +82,7 @@ def to_api_stream(info: StreamInfo) -> Stream:
 async def _describe_stream(request: Request, stream: str, outcome: Outcome | None = None) -> Stream:
     info = await request.store.stream_info(stream)
     if outcome is not None:
-        info = requests.with_revision(info, outcome)
+        info = requests.apply_revision(info, outcome)
     await set_etag(request, info.version if info.state == "active" else None)
     return to_api_stream(info)
 
@@ -167,7 +167,7 @@ async def delete_stream(request: Request, query: DeleteQuery, headers: Condition
     command = requests.delete_stream(
         query.stream, expected, tombstone=query.tombstone, missing_ok=query.missing_ok
     )
-    with headers.conflict_as_412():
+    with headers.map_conflict_to_412():
         await request.submit(command)
     return to_api_stream(await request.store.stream_info(query.stream))
 

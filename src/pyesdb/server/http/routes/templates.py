@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 
 from pyesdb.model.calls import administration as a
-from pyesdb.model.error_text import message_of
+from pyesdb.model.error_text import to_message
 from pyesdb.model.errors import InvalidConfig, NotFound
 from pyesdb.model.names import check_template_name
 from pyesdb.server.http import paging
@@ -67,4 +67,4 @@ async def delete_template(request: Request, query: OfTemplate) -> None:
     try:
         await request.administer(a.RemoveTemplate(name))
     except InvalidConfig as error:  # the name is valid, so the template is missing
-        raise NotFound(message_of(error)) from None
+        raise NotFound(to_message(error)) from None

@@ -52,7 +52,7 @@ def _parse_event(position: int, id_: bytes, metadata: bytes) -> _Event:
     return _Event(position, UUID(bytes=id_), cause, correlation)
 
 
-def _event_at(reader: Reader, position: int) -> _Event | None:
+def _read_event(reader: Reader, position: int) -> _Event | None:
     rows = reader.all("event_ids", check_int(position, "position"))
     return _parse_event(*rows[0]) if rows else None
 
@@ -62,7 +62,7 @@ def find_related(reader: Reader, query: b.Related) -> b.Chain:
     position = query.position
     check_int(len(query.known), "The number of known events", most=2 * LINKS_MAX + 1)
     with reader.transaction():
-        event = _event_at(reader, position)
+        event = _read_event(reader, position)
         if event is None:
             return b.Chain([], position, position, more=False)
         last = head(reader)
@@ -70,7 +70,7 @@ def find_related(reader: Reader, query: b.Related) -> b.Chain:
         high = max(position, min(last, check_int(query.high or 0, "high")))
         causes, effects = [event], [event]
         known_events = [
-            loaded for other in sorted(set(query.known)) if (loaded := _event_at(reader, other))
+            loaded for other in sorted(set(query.known)) if (loaded := _read_event(reader, other))
         ]
         for other in reversed(known_events):
             if other.position < position and other.id == causes[-1].cause:
@@ -98,7 +98,7 @@ def _add_causes(reader: Reader, causes: list[_Event], low: int) -> int:
         with scan(reader, "ids_backwards", end, low, cause_id.bytes) as rows:
             for position, is_cause in rows:
                 low = position
-                if is_cause and (cause := _event_at(reader, position)):
+                if is_cause and (cause := _read_event(reader, position)):
                     causes.append(cause)
                     break
                 if deadline.has_passed:

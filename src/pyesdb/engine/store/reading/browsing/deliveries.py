@@ -51,12 +51,12 @@ def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datet
     if info.in_flight and reader.all("delivery_reason", number, first) == [(deferring.REASON,)]:
         first = None
         times.append(info.oldest_unacked)
-    if position := first or _next_selected(reader, info):
+    if position := first or _find_next_selected(reader, info):
         times += [to_datetime(row[0]) for row in reader.all("created_from", position)]
     return min(filter(None, times), default=None)
 
 
-def _next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
+def _find_next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
     """Return the position of the next selected event, or else where the search ran out of time."""
     last, deadline = head(reader), Deadline(WAITING_S)
     if info.position >= last:
@@ -85,7 +85,7 @@ def subscription_states(reader: Reader, query: b.SubscriptionStates) -> b.Subscr
     return b.SubscriptionPage(states, None)
 
 
-def deliveries_of(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
+def list_deliveries(reader: Reader, query: b.DeliveriesOf) -> list[b.Delivery]:
     """Answer `DeliveriesOf`."""
     check_int(len(query.positions), "The number of positions", most=b.ROWS_MAX)
     positions = sorted({check_int(position, "position") for position in query.positions})

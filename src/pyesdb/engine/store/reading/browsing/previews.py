@@ -106,7 +106,7 @@ def _narrow_to_stream(
 ) -> tuple[int, int]:
     """Narrow a range of positions to the visible versions that the query asks for."""
     first, last = check_optional_int(query.first, "first"), check_optional_int(query.last, "last")
-    rows = reader.all("stream_at", stream) or reader.erased_rows("stream_at", stream)
+    rows = reader.all("stream_at", stream) or reader.query_erased("stream_at", stream)
     if not rows or rows[0][1] != ACTIVE:
         raise missing_stream_error(stream, rows[0][1] if rows else None)
     number, _, visible, _, _, last_position, _ = rows[0]
@@ -171,14 +171,14 @@ def _decode_tags(encoded: bytes) -> tuple[str, ...]:
     return tuple(decode_json(encoded, "tags")) if encoded else ()
 
 
-def positions_at(reader: Reader, query: b.PositionsAt) -> list[int]:
+def find_positions(reader: Reader, query: b.PositionsAt) -> list[int]:
     """Answer `PositionsAt`."""
     check_int(len(query.times), "The number of times", most=b.TIMES_MAX)
     with reader.transaction():
         return [position_at(reader, time) for time in query.times]
 
 
-def text_search(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
+def search_text(reader: Reader, query: b.TextSearch) -> b.PreviewPage:
     """Answer `TextSearch`."""
     check_int(len(query.words), "The number of words of a search", most=b.WORDS_MAX)
     words = [
@@ -211,7 +211,7 @@ def _searchable_text(content: bytes) -> str:
     return content.decode(errors="replace")
 
 
-def position_of_id(reader: Reader, query: b.PositionOfId) -> int:
+def find_event_by_id(reader: Reader, query: b.PositionOfId) -> int:
     """Answer `PositionOfId`."""
     deadline = Deadline()
     with (
