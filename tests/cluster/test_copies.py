@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pyesdb import Corrupt, LimitExceeded, NewEvent, Unavailable
+from pyesdb import Corrupt, LimitExceeded, NewEvent, StoreStarting, Unavailable
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep import truncation
@@ -313,6 +313,24 @@ def test_repairing_a_replica_does_not_overwrite_a_new_store_with_the_same_id(
     monkeypatch.setattr(nodes, "fetch", fetch)
     renew_replica(node, record, time.monotonic() + LONGEST_S)
     assert [event.json() for event in nodes.databases[1].store("shop").read("s")] == ["second"]
+
+
+def test_a_call_is_retryable_while_a_replica_is_swapped_for_a_copy(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(nodes, 3)
+    until(lambda: are_equal(nodes, "shop"))
+    node, delete_replica = node_of(nodes.databases[1]), reconcile.delete_replica
+    errors: list[Exception] = []
+
+    def delete_and_call(*args: Any) -> None:
+        runtime = node.runtime("shop", LONGEST_S)
+        delete_replica(*args)
+        errors.append(node._moved_error(runtime))
+
+    monkeypatch.setattr(reconcile, "delete_replica", delete_and_call)
+    renew_replica(node, node.catalog.records()["shop"], time.monotonic() + LONGEST_S)
+    assert [type(error) for error in errors] == [StoreStarting]
 
 
 def test_a_read_during_the_replacement_of_a_replica_does_not_keep_the_old_file_in_use(

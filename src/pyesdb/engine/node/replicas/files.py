@@ -247,9 +247,13 @@ def _fetch_replica(node: Context, record: c.Record, deadline: float, *, again: b
             if _is_live_incarnation(node, record) if again else _vacate_if_missing(node, record):
                 reconcile.install_replica(node, store_id, draft.folder)
 
-        run_locked(node, store_id, deadline, place)
-        if again:  # a call may have opened the old replica meanwhile, and would keep using it
-            node.close_removed(record, error)
+        node.replacing.append(record.incarnation)
+        try:
+            run_locked(node, store_id, deadline, place)
+            if again:  # a call may have opened the old replica meanwhile, and would keep using it
+                node.close_removed(record, error)
+        finally:
+            node.replacing.remove(record.incarnation)
 
 
 def _check_no_gap(node: Context, record: c.Record, first: int, draft: staging.Draft) -> None:
