@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -331,7 +330,7 @@ def test_the_cluster_recovers_after_two_of_three_nodes_lose_their_logs(
     else:
         shop.lose_one_log_after_the_other()
     doubtful = shop.append_in_vain()
-    time.sleep(3)
+    until(lambda: recover(cluster.url("a"))[0] != 6)  # "unavailable", until the nodes are connected
     code, planned = recover(cluster.url("a"))
     assert code == 1
     assert planned["shop"]["node"] == "a"
