@@ -2,8 +2,8 @@
 
 Invariants:
 - A token's workers report only the stores that the token may read.
-- All reports take at most `BYTES_MAX`, and the reports of one token half of that. Ended workers
-  give up their memory first, and the last quarter is reserved for stores with a problem.
+- All reports take at most `BYTES_MAX`, and the reports of one token half of that. The reports of
+  ended workers are evicted first. The last quarter is reserved for stores with a problem.
 - An error's text is returned only while its worker runs, because it may quote an event. After a
   redaction, only the worker's next attempt replaces the text.
 """
@@ -35,7 +35,7 @@ ENDED_S = 3600.0
 ENDED_MAX, ENDED_PER_NAME = 200, 10
 """How many ended workers stay listed: in all, and for each token, name and declaration."""
 SILENT_S = 10.0
-"""A worker is silent if it has not fetched its news for this long."""
+"""A worker counts as silent if it has not pulled for this long after a notification."""
 BYTES_MAX = 64 << 20
 _STORE_BYTES, _PROJECTION_BYTES, _FAILURE_BYTES, _CHARACTER_BYTES = 250, 150, 400, 4
 """The estimated memory of the parts of a report."""
@@ -46,7 +46,7 @@ class _Worker(Struct, eq=False):
     token: str
     identity: WorkerIdentity
     feed: Feed | None
-    """None after the worker's end."""
+    """None once the worker has ended."""
     since: datetime
     has_left: bool = False
     bytes: int = 0
@@ -65,7 +65,7 @@ class WorkerRegistry:
         self._token_bytes: Counter[str] = Counter()
 
     def on_opened(self, feed: Feed, report: WorkerReport | None) -> None:
-        """List the worker of a new feed. It reports all its stores again."""
+        """Register the worker of a new feed. The worker then reports all its stores again."""
         if report is None or report.identity is None:
             return
         token, identity = feed.rights.name, report.identity
@@ -84,7 +84,7 @@ class WorkerRegistry:
             self._workers[token, worker.id] = worker
 
     def on_ended(self, feed: Feed) -> None:
-        """Record the end of a feed. This never waits, because commits share the caller's mutex."""
+        """Record that a feed has ended. Must not block, because commits need the caller's mutex."""
         if worker := self._find(feed):
             worker.since, worker.feed = _now(), None
 
@@ -93,7 +93,7 @@ class WorkerRegistry:
         return worker if worker is not None and worker.feed is feed else None
 
     def record(self, feed: Feed, report: WorkerReport | None, *, leaves: bool) -> None:
-        """Apply the report of a `Pull`. With `leaves`, the worker is stopping in good order."""
+        """Apply the report of a `Pull`. With `leaves`, the worker is shutting down cleanly."""
         if report is None and not leaves:
             return
         with self._mutex:
@@ -117,7 +117,7 @@ class WorkerRegistry:
         if growth > 0:
             limit = BYTES_MAX if store.has_problem else BYTES_MAX * 3 // 4
             if not self._make_room(worker.token, growth, limit):
-                self._remove_store(worker, store.store_id)  # its previous state would mislead
+                self._remove_store(worker, store.store_id)  # a stale state would mislead
                 worker.is_partial = True
                 return
         worker.stores[store.store_id] = store
@@ -159,7 +159,7 @@ class WorkerRegistry:
                 self._drop(worker)
             else:
                 kept.setdefault(worker.token, []).append(worker)
-        # The token with the most workers loses one, so that it cannot hide another token's crash.
+        # Evict from the token with the most workers, so that it cannot hide another token's crash.
         for _ in range(sum(map(len, kept.values())) - ENDED_MAX):
             self._drop(max(reversed(kept.values()), key=len).pop())
 
