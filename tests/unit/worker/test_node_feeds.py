@@ -115,7 +115,7 @@ def test_acks_are_delayed_only_on_a_busy_node_and_only_briefly(
     for store_id in STORES[: feeds.BUSY_STORES - (not is_busy)]:
         hub.claims_for(store_id, [append])
     hub.check(now - 5)
-    assert len(hub.feeds[0].waiting) == is_busy
+    assert len(hub.feeds[0].pending) == is_busy
     hub._busy_until = now + 3600
     hub.check(now + 5)
     until(lambda: worker.pull().stored)
@@ -179,7 +179,7 @@ def test_a_token_gets_and_claims_only_the_stores_that_it_may_access(db: pyesdb.D
     for store_id in STORES[:3]:
         write(db, store_id, "E", "P")
     pulled = worker.pull(settlements=[Settlement(id_, 0, 1, 0, (1,)) for id_ in STORES[:2]])
-    assert (claimed(pulled), node_of(db).feeds.feeds[0].waiting) == ([("t-3", 1)], {})
+    assert (claimed(pulled), node_of(db).feeds.feeds[0].pending) == ([("t-3", 1)], {})
     assert "t-1" not in repr((worker.first_report, pulled))
     assert len(other.pull().commits) == 3  # another token does not share the stores
 

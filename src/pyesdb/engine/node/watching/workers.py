@@ -59,7 +59,7 @@ class WorkerRegistry:
 
     def __init__(self) -> None:
         self._mutex = new_lock()
-        self._started = _now()
+        self._started_at = _now()
         self._workers: dict[tuple[str, bytes], _Worker] = {}
         self._bytes = 0
         self._token_bytes: Counter[str] = Counter()
@@ -134,10 +134,12 @@ class WorkerRegistry:
 
     def _make_room(self, token: str, size: int, limit: int) -> bool:
         """Drop ended workers, the oldest first, until `size` more bytes fit."""
-        while (is_own := self._token_bytes[token] + size > limit // 2) or (
+        while (over_share := self._token_bytes[token] + size > limit // 2) or (
             self._bytes + size > limit
         ):
-            ended = [worker for worker in self._list_ended() if worker.token == token or not is_own]
+            ended = [
+                worker for worker in self._list_ended() if worker.token == token or not over_share
+            ]
             if not ended:
                 return False
             self._drop(ended[-1])
@@ -149,19 +151,19 @@ class WorkerRegistry:
         return sorted(ended, key=lambda worker: worker.since, reverse=True)
 
     def _drop_old_workers(self) -> None:
-        oldest, counts = _now() - timedelta(seconds=ENDED_S), Counter[object]()
-        kept: dict[str, list[_Worker]] = {}
+        cutoff, counts = _now() - timedelta(seconds=ENDED_S), Counter[object]()
+        by_token: dict[str, list[_Worker]] = {}
         for worker in self._list_ended():
             identity = worker.identity
             key = worker.token, identity.name, identity.consumers, identity.projections
             counts[key] += 1
-            if worker.since < oldest or counts[key] > ENDED_PER_NAME:
+            if worker.since < cutoff or counts[key] > ENDED_PER_NAME:
                 self._drop(worker)
             else:
-                kept.setdefault(worker.token, []).append(worker)
+                by_token.setdefault(worker.token, []).append(worker)
         # Evict from the token with the most workers, so that it cannot hide another token's crash.
-        for _ in range(sum(map(len, kept.values())) - ENDED_MAX):
-            self._drop(max(reversed(kept.values()), key=len).pop())
+        for _ in range(sum(map(len, by_token.values())) - ENDED_MAX):
+            self._drop(max(reversed(by_token.values()), key=len).pop())
 
     def _drop(self, worker: _Worker) -> None:
         del self._workers[worker.token, worker.id]
@@ -174,7 +176,7 @@ class WorkerRegistry:
         with self._mutex:
             self._drop_old_workers()
             records = [_to_record(worker, store_ids) for worker in self._workers.values()]
-        return NodeWorkers(self._started, list(map(_strip_stale_texts, records)))
+        return NodeWorkers(self._started_at, list(map(_strip_stale_texts, records)))
 
 
 def _to_record(worker: _Worker, store_ids: Collection[str] | None) -> WorkerRecord:
