@@ -1,4 +1,4 @@
-"""Appending: all checks first, then the write. After the first write nothing can be refused.
+"""Appends events. All checks come first, because nothing can be refused after the first write.
 
 Most appends add one event to an active stream without retention. `append_one` is a fast path for
 those appends, with the same results as `append`. A test compares the two.
@@ -57,7 +57,7 @@ _NESTED_MAX = 200
 _ID = 1
 """The index of the event's id in a `Record`."""
 _DIGEST = -2
-"""The digest's column, which only the last row of an append has. The next is for an outcome."""
+"""The digest's column, which only an append's last row fills. The state's column follows."""
 _PLACE = Layout(">qqqqq")
 
 
@@ -75,7 +75,7 @@ class _Content(NamedTuple):
 def stored_digest(
     content: bytes, stream: int, version: int, position: int, created: int, count: int
 ) -> bytes:
-    """The digest of an append as stored; `version` and `position` are its first event's."""
+    """Compute the stored digest of an append. `version` and `position` are its first event's."""
     place = _PLACE.pack(stream, version, position, created, count)
     return blake2b(content + place, digest_size=16).digest()
 
@@ -120,7 +120,7 @@ def append_one(tx: Tx, command: AppendEvents, known: RecordMap) -> tuple[Appende
             tx.new_event_tags += (tag_id, position)
             tx.newest[tag_id] = position
     digest = stored_digest(part.digest, stream_id, version, position, now, 1)
-    # the row of `_write_events`; sharing its loop would make concurrent appends 4 % slower
+    # the same row as in `_write_events`; sharing its loop makes concurrent appends 4 % slower
     tx.new_events += (
         position, stream_id, version, type_, event_id, now,
         time, content_type, data, metadata, encoded_tags, digest, None,
@@ -138,7 +138,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     """Check and write an append to one or more streams, all or nothing."""
     parts, begins = command.appends, set(command.begins or ())
     has_context = bool(command.context)
-    command = apply_context(command)  # `parts` stay without it, to recognise duplicates
+    command = apply_context(command)  # `parts` lack the context, to recognise duplicates
     refusal = _check_limits(tx, command)
     if refusal:
         return refusal
@@ -301,9 +301,9 @@ def _check_later_parts(tx: Tx, parts: tuple[StreamAppend, ...], begins: set[str]
 def _find_duplicate(
     tx: Tx, part: StreamAppend, stream: Stream, start: int, *, has_context: bool
 ) -> list[Result] | None:
-    """The result of the append that stored identical events, starting at version `start`.
+    """Return the original result if identical events are stored from version `start` on.
 
-    Equal ids are not enough: an id may come from a business key and be given to several events.
+    Equal ids are not enough: an id may be derived from a business key that several events share.
     """
     count = len(part.events)
     if start < 0 or start + count - 1 > stream.last:
@@ -323,7 +323,7 @@ def _find_duplicate(
 
 
 def _use_stored_context(tx: Tx, event: Record, stored: _Content) -> Record:
-    """Give an event the stored metadata, if that may differ only by the context of another call."""
+    """Copy the stored metadata into an event, if they may differ only by another call's context."""
     kind, id_, time, content_type, data, metadata, tags = event
     is_redacted = REDACTED_AT in tx.meta and redacted_paths(stored.metadata)
     if is_redacted or ends_with_own_keys(stored.metadata, metadata):
@@ -347,7 +347,7 @@ def _has_content(tx: Tx, event: Record, stored: _Content) -> bool:
     """Whether an event has the stored content.
 
     Values that were redacted in the stored event count as equal, so a repetition stores nothing.
-    Any writer can set the mark, so the mark counts only in a store that has had a redaction.
+    Any writer can set the redaction mark, so it counts only in a store that has had a redaction.
     """
     kind, _, time, content_type, data, metadata, tags = event
     values = stored.data, stored.metadata
@@ -444,7 +444,7 @@ def _write_events(tx: Tx, part: StreamAppend) -> Result:
 
 
 def _record_revival(tx: Tx, stream: Stream, position: int) -> None:
-    """Record where a deleted stream begins again. `first` does not show why events are hidden."""
+    """Record the position at which a deleted stream is revived. `first` does not show that."""
     has_deleted_events = stream.state == DELETED and stream.first > stream.swept
     if has_deleted_events and tx.meta["machine"] >= ERASING_PAST_DEFERRED_SINCE:
         tx.run("set_revival", stream.id, position)
@@ -467,7 +467,7 @@ def _update_visibility(tx: Tx, name: str, stream: Stream, max_count: int | None)
 
 
 def payload_rows(paths: tuple[str, ...], data: bytes, position: int) -> list[tuple[str, str, int]]:
-    """The index rows of an event's JSON data. Deeply nested data is never indexed."""
+    """Return the index rows for an event's JSON data. Deeply nested data is never indexed."""
     if data.count(b"[") + data.count(b"{") > _NESTED_MAX and is_deeper_than(data, _NESTED_MAX):
         return []
     try:

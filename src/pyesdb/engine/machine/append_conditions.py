@@ -1,4 +1,4 @@
-"""Append conditions (DCB): is there a matching event after a position? Uses indexes only.
+"""Append conditions (DCB): searches the indexes for a matching event past a position.
 
 Invariant: the number of rows that a condition examines is bounded, and the bound depends only on
 the file. This limits how long an append can block the store.
@@ -49,7 +49,7 @@ def find_matching_position(tx: Tx, condition: Condition) -> int | Refused | None
 
 
 def _may_match(tx: Tx, clause: Clause, after: int) -> bool:
-    """Whether every tag of a clause has an event after a position. Reads nothing."""
+    """Whether every tag of a clause has an event past a position. Uses only the cache."""
     for tag in clause.tags:
         id_ = tx.tags.get(tag)
         if id_ is None or tx.newest[id_] <= after:
@@ -60,7 +60,7 @@ def _may_match(tx: Tx, clause: Clause, after: int) -> bool:
 def _may_match_buffered(tx: Tx, clause: Clause) -> bool:
     """Whether a buffered event has every tag of the clause, and so may match the clause.
 
-    Commands of one entry seldom share tags, so their rows can usually stay in one buffer.
+    The commands of one entry rarely share tags, so the buffer usually needs no flush.
     """
     if not tx.new_events:
         return False
@@ -75,7 +75,7 @@ def _find_match(tx: Tx, clause: Clause, after: int, budget: _ScanBudget) -> int 
     if clause.types is not None:
         types = [i for i in map(tx.types.get, clause.types) if i is not None]
     if streams == [] or types == []:
-        return None  # a name that no event has
+        return None  # no event has any of these names
     if clause.tags:
         tags = [tx.tags[tag] for tag in clause.tags]
         return _find_by_tags(tx, tags, types, streams, after, budget)

@@ -1,7 +1,7 @@
 """`ClaimNew`: claims a store's newest events in the entry that appends them.
 
-The machine selects the events itself, so the claim needs no entry of its own. It takes all selected
-events past the cursor, or none: anything unusual is left to a consumer that polls.
+The machine selects the events itself, so the claim needs no entry of its own. It claims all
+selected events past the cursor, or none. Any unusual case is left to a polling consumer.
 
 Invariants:
 - The command takes effect after the rest of its entry, and changes only the subscription.
@@ -30,7 +30,7 @@ _STREAM_ID, _FIRST_VISIBLE = 11, 12
 
 
 class NewestEvents:
-    """Reads the end of a store after an entry, once for all of its subscriptions."""
+    """Reads a store's newest events after an entry, and caches them for all subscriptions."""
 
     def __init__(self, tx: Tx) -> None:
         self._tx = tx

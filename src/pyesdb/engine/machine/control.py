@@ -19,7 +19,7 @@ from pyesdb.model.sql import SqlValue
 PREVIOUS = "lives"
 """The key of `previous_incarnations` in the table `meta`."""
 SEALING = "sealing"
-"""The key of the revision of the last `Seal`."""
+"""The `meta` key for the revision of the last `Seal`."""
 
 
 def configure(tx: Tx, command: Configure) -> Done:
@@ -57,7 +57,7 @@ def initial_meta_rows(
     settings: Mapping[str, object],
     frozen: bool,  # noqa: FBT001  (as in `Configure`)
 ) -> dict[str, int | bytes]:
-    """The settings of a new store, as rows of the table `meta` in a file without entries."""
+    """Return the `meta` rows that hold the settings of a new store."""
     return _settings_rows(revision, _parse_settings(settings), frozen=frozen)
 
 
@@ -93,7 +93,7 @@ def store_in(meta: Mapping[str, SqlValue]) -> tuple[object, object]:
 
 
 def previous_incarnations(meta: Mapping[str, SqlValue]) -> tuple[int, ...]:
-    """Previous incarnations of a restored store, whose history this store continues."""
+    """Return the previous incarnations whose history a restored store continues."""
     return tuple(map(int, str(meta.get(PREVIOUS, "")).split()))
 
 
@@ -107,7 +107,7 @@ def _format_previous(meta: Meta, identity: Mapping[str, int | str]) -> str:
 
 
 def raise_machine(tx: Tx, command: RaiseMachine) -> Done:
-    """Switch to newer rules from the next command on, never to older ones; raises NewerFormat."""
+    """Raise the machine version from the next command on; never lower it. Raises NewerFormat."""
     if command.version > MACHINE_VERSION:
         raise newer_machine_error(command.version)
     if command.version > tx.meta["machine"]:

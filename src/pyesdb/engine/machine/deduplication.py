@@ -24,7 +24,7 @@ _END = b"\xff" * 17, b""
 
 
 def load_outcomes(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> RecordMap:
-    """Read the recorded outcomes of commands. `recent`: also search the recent events."""
+    """Read the recorded outcomes of commands. With `recent`, also search the recent events."""
     records: RecordMap = {}
     for id_, digest, outcome in tx.find("records" if recent else "indexed_records", ids):
         records.setdefault(id_, []).append((digest, outcome))
@@ -32,7 +32,7 @@ def load_outcomes(tx: Tx, ids: Sequence[bytes], *, recent: bool = True) -> Recor
 
 
 def find_outcome(records: RecordMap, command: Command) -> Outcome | None:
-    """The recorded outcome of a command, or None if the command is new."""
+    """Return the recorded outcome of a command, or None if the command is new."""
     rows = records.get(command.id)
     if not rows:
         return None
@@ -71,7 +71,7 @@ def record_outcome(tx: Tx, records: RecordMap, command: Command, outcome: Outcom
 
 
 def prune_outcomes(tx: Tx) -> None:
-    """Delete old records among the next 2000 by id, to avoid a time index and long pauses."""
+    """Delete old records among the next 2000 ids. This needs no time index and no long pause."""
     cursor = tx.meta.get("prune_after", b"")
     last = tx.all("later_record", cursor, _PRUNE_ROWS - 1)
     oldest = tx.now - tx.settings.dedup_window

@@ -1,7 +1,7 @@
 """Deferred events: a consumer asks to get an event again at a later time.
 
-A DEFERRED delivery is outside the queue of its stream. When its time has come, a claim makes it
-OVERDUE, and `Subscription.set_heads` puts it into the queue after the events that were there first.
+A DEFERRED delivery is outside the queue of its stream. When it is due, a claim makes it OVERDUE,
+and `Subscription.set_heads` queues it after the events that are already queued.
 
 Invariants: a deferred event blocks no other event. The work of a command does not grow with the
 number of deferred events.
@@ -24,7 +24,7 @@ def defer(subscription: Subscription, position: int, stream: int, until: int) ->
     if tx.all("stream_state", stream)[0][0] == ACTIVE and not _precedes_revival(
         tx, stream, position
     ):
-        until = max(tx.now, min(until, LAST_US))  # it is shown as a time, and as lag since then
+        until = max(tx.now, min(until, LAST_US))  # statistics show it as a datetime, and as lag
         tx.run("defer_delivery", until, REASON, subscription.id, position)
     else:
         tx.find("drop_owed", [position], subscription.id)

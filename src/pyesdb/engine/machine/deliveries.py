@@ -1,4 +1,4 @@
-"""Deliveries of persistent subscriptions: log entries alone assign events to consumers.
+"""Deliveries of persistent subscriptions. Only log entries assign events to consumers.
 
 A consumer claims events that it selected itself. Only committed claims are delivered, so an attempt
 is counted even if it crashes the consumer. With order "stream", an event goes only to the consumer
@@ -7,8 +7,8 @@ that holds earlier events of its stream, and never overtakes a waiting event.
 An event whose consumer was lost is redelivered alone, so that a poison event does not use up the
 retries of other events.
 
-Invariants: every event up to the cursor is either acknowledged or has a row here. The work of a
-command does not grow with the number of parked or waiting events.
+Invariants: every event up to the cursor is either acknowledged or has a row in `delivery`. The work
+of a command does not grow with the number of parked or waiting events.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Deliveries:
 
     @property
     def requeued_state(self) -> int:
-        """The state of an event that is tried again, before `set_heads` runs for its stream."""
+        """The state of a requeued event, before `set_heads` runs for its stream."""
         return WAITING if self.rules.in_order else DUE
 
     def find_blocked_streams(self, streams: set[int]) -> set[int]:
@@ -108,12 +108,12 @@ class Deliveries:
         return settled_count
 
     def settle_late(self, consumer: bytes, acks: list[int]) -> None:
-        """Apply acks of events whose lease had ended, parked or not.
+        """Apply acks for events whose lease has expired, even if they are parked.
 
         If another consumer holds such an event now, the event is marked `DONE`. It stays in flight,
-        and blocks its stream, until that consumer settles or loses it. An ack of a consumer that
-        never held the event is ignored: another consumer holds it for the first time. A deferred
-        event stays deferred, because a later delivery has asked for that.
+        and blocks its stream, until that consumer settles or loses it. An ack is ignored if the
+        event is in its first attempt with another consumer, because the sender never held it. A
+        deferred event stays deferred, because a later delivery has deferred it.
         """
         done: list[int] = []
         streams: list[int] = []
@@ -157,7 +157,7 @@ class Deliveries:
         self.requeue_following({stream: nack.position})
 
     def _is_redacted(self, position: int) -> bool:
-        """False in a store without redactions, so machines before version 4 get the same result."""
+        """Always False without redactions, so machines before version 4 get the same result."""
         return bool(self.tx.meta.get(REDACTED_AT)) and any(
             redacted_paths(metadata) for (metadata,) in self.tx.all("event_metadata", position)
         )
@@ -181,10 +181,10 @@ class Deliveries:
             del self.in_flight[position]
 
     def release(self, rows: list[tuple[int, int, int]], reason: str | None, *, alone: bool) -> None:
-        """Requeue the events of a consumer that left. If it was lost (`reason`), attempts count.
+        """Requeue a departed consumer's events. With a `reason`, it was lost and attempts count.
 
-        A consumer that was lost with several events may not have started all of them. So these are
-        not parked before each was tried once more, alone.
+        A consumer that was lost with several events may not have started all of them. So each of
+        these events is retried alone before it can be parked.
         """
         done = [position for position, _, attempt in rows if attempt == DONE]
         self.run_for_positions("drop_owed", done)
@@ -224,14 +224,14 @@ class ClaimHandler(Deliveries):
                 self.holders[stream] = _SEVERAL_CONSUMERS
         self.redeliveries: list[list[int | str]] = []
         self.alone = False
-        """Whether the next due event must be delivered alone, but the consumer holds others."""
+        """Whether the next due event must be delivered alone, but the consumer holds events."""
 
     def may_receive(self, stream: int) -> bool:
         """Whether no other consumer holds events of a stream."""
         return self.holders.get(stream, self.consumer) == self.consumer
 
     def deliver_due(self) -> bool:
-        """Deliver due events. Returns whether new ones may be delivered, too."""
+        """Deliver due events. Return whether new events may be delivered, too."""
         limit = self.free + len(self.in_flight)
         rows = self.tx.all("due_deliveries", self.subscription.id, self.tx.now, limit)
         rows = [row for row in rows if self.may_receive(row[1])]
@@ -266,7 +266,7 @@ class ClaimHandler(Deliveries):
         self.free -= len(rows)
 
     def _deliver_following(self, stream: int) -> None:
-        """Deliver the events that wait for the event just delivered, up to the first obstacle."""
+        """Deliver a stream's waiting events, up to the first one that is blocked or not due."""
         if not self.free:
             return
         barrier = earliest(*self.subscription.queue(stream)[2:])
@@ -284,7 +284,7 @@ class ClaimHandler(Deliveries):
         self._redeliver_rows(run)
 
     def deliver_new(self) -> tuple[int, list[int]]:
-        """Deliver new events. Returns the number of accepted positions, and those not delivered."""
+        """Deliver new events. Return how many positions were accepted, and the undelivered ones."""
         command, id_ = self.command, self.subscription.id
         positions = [
             p for p in command.positions if self.subscription.cursor < p <= command.scanned_to
@@ -317,7 +317,7 @@ class ClaimHandler(Deliveries):
         return taken_count, waiting
 
     def cursor(self, taken: int) -> int:
-        """The new cursor after `taken` selected events were accepted."""
+        """Return the new cursor after `taken` of the selected events were accepted."""
         command = self.command
         reached = command.scanned_to
         if taken < len(command.positions):
@@ -326,7 +326,7 @@ class ClaimHandler(Deliveries):
 
 
 def claim(tx: Tx, command: c.Claim) -> Done | Refused:
-    """Settle events of the consumer, then deliver to it: due events first, then new ones.
+    """Settle the consumer's events, then deliver due events and new events to it.
 
     New events are accepted only if the consumer selected them from the current cursor.
 

@@ -1,6 +1,6 @@
 """Erases a stream's name from the file by replacing it with a keyed digest.
 
-A stream without events still has a number, versions that are never reused, and perhaps a tombstone.
+A stream without events still has an id, versions that are never reused, and perhaps a tombstone.
 Its name may identify a person. A caller that knows the name finds the stream by the digest, but the
 name cannot be read from the file. The prefix `MARK` cannot occur in a user's stream name.
 """
@@ -14,7 +14,7 @@ KEY = "erased_names"
 
 
 def erased_name(name: str, meta: Mapping[str, object]) -> str | None:
-    """The digest that replaces an erased name; None if the store has erased none."""
+    """Return the digest that replaces an erased name; None if the store has erased no name."""
     key = meta.get(KEY)
     if not isinstance(key, bytes):
         return None

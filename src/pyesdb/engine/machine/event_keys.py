@@ -41,7 +41,7 @@ class _Location(NamedTuple):
 
 
 class _Event(msgspec.Struct, gc=False):
-    """An event of the command. It has a `place` if it is stored already."""
+    """An event of the command, with its location if it is already stored."""
 
     record: Record
     key: bytes
@@ -188,7 +188,7 @@ def _deduplicate_stream(
 
 
 def _mark_after_expected(tx: Tx, events: Sequence[_Event], stream: Stream, expected: int) -> None:
-    """Set each `place` if the events are stored right after version `expected`, at any age."""
+    """Locate the events if they directly follow version `expected`, however old they are."""
     starts = {expected + 1}
     if expected == NO_STREAM:  # a deleted stream begins again after its hidden events
         starts = {stream.first} if stream.state == DELETED else {0, stream.first}
@@ -255,7 +255,7 @@ def _record_keys(tx: Tx, parts: Sequence[Sequence[_Event]], results: Sequence[Re
 
 
 def prune_keys(tx: Tx, position_before: int) -> None:
-    """Delete old keys after an entry. Two are examined for each new event, so pruning keeps up.
+    """Delete old keys after an entry. It examines two keys per new event, so that it keeps up.
 
     Lookups ignore old keys, so pruning affects outcomes only after `dedup_window` is raised.
     """

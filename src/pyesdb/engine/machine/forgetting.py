@@ -1,8 +1,8 @@
-"""Forget: erase the names and texts that removed events have left behind.
+"""`Forget`: erases the names and texts that remain after their events were removed.
 
-A scavenge removes events. Related data stays: unused names of streams, types and tags, custom
-metadata, and recorded outcomes that quote a name or a reason. The proposer of the command looked
-these items up; each is checked again here, because it may be in use by now.
+A scavenge removes events, but related data remains: unused names of streams, types and tags, custom
+metadata, and recorded outcomes that quote a name or a reason. The proposer of the command has
+listed these items. Each item is checked again here, because it may be in use by now.
 
 Invariant: an id of a stream, type or tag is never reused, because readers in every process cache
 the names of ids. The row with the highest id is therefore kept, and only its name is erased.
@@ -110,7 +110,7 @@ def _erase_record(tx: Tx, id_: bytes, digest: bytes) -> bool:
 
 
 def quotes_text(encoded: bytes) -> bool:
-    """Whether a recorded outcome quotes a text."""
+    """Whether a recorded outcome contains a name or another text."""
     return encode_outcome(_strip_texts(decode_outcome(encoded))) != encoded
 
 

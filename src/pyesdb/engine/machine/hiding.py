@@ -1,6 +1,6 @@
 """Records the last deletion or truncation of each stream, so that `stream_recovery` can undo it.
 
-Invariant: the record has no names, so an erasure need not visit it.
+Invariant: the record contains no names, so an erasure need not change it.
 """
 
 from typing import NamedTuple
@@ -13,7 +13,7 @@ _DIGEST_BYTES = 16
 
 
 class Hiding(NamedTuple):
-    """A row of `stream_hiding`: the versions from `first` to below `until` were hidden."""
+    """A row of `stream_hiding`: the versions in `range(first, until)` were hidden."""
 
     deleted: int
     first: int
@@ -34,13 +34,13 @@ def _is_recorded(tx: Tx) -> bool:
 
 
 def find_last_hiding(tx: Tx, stream: Stream) -> Hiding | None:
-    """The last deletion or truncation of a stream, unless it is unknown or was undone."""
+    """Return a stream's last deletion or truncation, unless it is unknown or was undone."""
     rows = tx.all("hiding", stream.id) if _is_recorded(tx) else None
     return Hiding(*rows[0]) if rows else None
 
 
 def record_deletion(tx: Tx, name: str, stream: Stream) -> None:
-    """Call this before the deletion changes the stream, its snapshots and its deferred events."""
+    """Record a deletion, before it changes the stream, its snapshots and its deferred events."""
     if _is_recorded(tx):
         snapshots = len(tx.all("snapshots_since", name, 0))
         deadlines = len(tx.all("deferred_of_stream", stream.id, 1))
@@ -49,7 +49,7 @@ def record_deletion(tx: Tx, name: str, stream: Stream) -> None:
 
 
 def record_truncation(tx: Tx, name: str, stream: Stream, until: int) -> None:
-    """Call this before the truncation changes the stream."""
+    """Record a truncation, before it changes the stream."""
     if _is_recorded(tx):
         sources = dict.fromkeys(row[0] for row in tx.all("snapshots_since", name, until - 1))
         hiding = Hiding(0, stream.first, until, tx.now, sources=b"".join(map(digest_of, sources)))

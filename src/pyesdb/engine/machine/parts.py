@@ -36,7 +36,7 @@ def join_by_stream(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
 def split_results(
     tx: Tx, parts: Sequence[StreamAppend], joined: Sequence[StreamAppend], stored: Sequence[Result]
 ) -> list[Result]:
-    """Return the result of each part of a repeated call. `stored` is for the joined parts."""
+    """Return the result of each part of a repeated call, given the results of the joined parts."""
     latest: dict[str, Result] = {}
     for joined_part, (stream, count, version, position) in zip(joined, stored, strict=True):
         before = _stream_result(tx, stream, 0, version - count) if count else None

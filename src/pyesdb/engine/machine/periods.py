@@ -1,4 +1,4 @@
-"""The periods of a shared log: their end in the store's file, and their records in the catalog."""
+"""Records the periods of a shared log: their end in the store, and their logs in the catalog."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -14,7 +14,7 @@ PERIODS_SINCE = 3
 _CLOSED, _SUCCESSOR, _CLOSED_AS = "closed", "successor", "closed as"
 """The `meta` keys for the last `Close`: its entry number, next stream and store identity."""
 LOG_RECORDS = "log records"
-"""The key in `meta` of the newest version in the table `log_record`, if that table exists."""
+"""The `meta` key for the newest version in the table `log_record`, if that table exists."""
 
 
 def close_period(tx: Tx, command: Close) -> Done:
@@ -26,10 +26,11 @@ def close_period(tx: Tx, command: Close) -> Done:
 
 
 def last_close(meta: Mapping[str, Any]) -> tuple[int, str]:
-    """The number and the successor of a file's last `Close`; 0 if its log has had none.
+    """Return the entry number and successor of a file's last `Close`; 0 if its log had none.
 
-    A restored or copied store begins another log. `Adopt` cannot drop these rows instead, because
-    an earlier release may restore a file of machine version 2 that has the rows.
+    A restored or copied store starts a new log, so rows of another store are ignored. `Adopt`
+    cannot drop them instead, because an earlier release may restore a file of machine version 2
+    with these rows.
     """
     is_own = meta.get(_CLOSED_AS) == _store_identity(meta)
     return (meta[_CLOSED], meta[_SUCCESSOR]) if is_own else (0, "")

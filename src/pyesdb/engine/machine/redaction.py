@@ -2,7 +2,7 @@
 
 Invariants:
 - A snapshot is dropped only if its stream can still be read from its first event.
-- A command has only positions and new values, so it adds no old value to a log.
+- A command contains only positions and new values, so it adds no old value to a log.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class _RedactedAppend(NamedTuple):
 
 
 def redact_events(tx: Tx, command: RedactEvents) -> Done | Refused:
-    """Run one step. The outcome: changed events, dropped snapshots, the last position examined."""
+    """Run one step. The outcome is [changed events, dropped snapshots, last position examined]."""
     tx.flush()
     try:
         changes, reached = _plan_step(tx, command)
@@ -123,7 +123,7 @@ def _write_redacted(tx: Tx, change: _RedactedAppend) -> int:
 
 
 def redact_catalog(tx: Tx, command: Redact) -> Done:
-    """Replace the data of events. The length must match. The outcome is the number replaced.
+    """Overwrite the data of events with data of equal length. The outcome is their number.
 
     SQLite writes a row of the same length over the old one, so the catalog needs no scavenge.
     """

@@ -1,4 +1,4 @@
-"""Scavenge: reclaim hidden events in small logged steps, and keep the other events verifiable.
+"""`Scavenge`: reclaims hidden events in small steps, and keeps the other events verifiable.
 
 Positions and versions of removed events are never reused. If an append loses events, its digest
 stays in the table `pruned`, with a digest of the remaining events. Events that persistent
@@ -102,7 +102,7 @@ class _SweepPlan(NamedTuple):
 
 
 def reclaim_step(tx: Tx, command: Scavenge) -> Done:
-    """Reclaim up to `limit` events. The outcome: events, bytes, id to continue after or None.
+    """Reclaim up to `limit` events. The outcome is [events, bytes, next `after` or None].
 
     If the step has ended past a deferred event, a fourth value is the next command's `resume`.
     """

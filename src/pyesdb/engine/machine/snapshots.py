@@ -18,7 +18,7 @@ def record(tx: Tx, command: RecordSnapshot) -> Done | Refused:
             "request_error", stream=command.stream, version=command.version, last=stream.last
         )
     if command.loaded_at and command.loaded_at <= tx.meta.get(RECOVERED_AT, 0):
-        return Done(0)  # skip the snapshot for good: the load may have missed truncated events
+        return Done(0)  # skip the snapshot, without a retry: it may lack truncated events
     if command.loaded_at and command.loaded_at <= tx.meta.get(REDACTED_AT, 0):
         return Done()  # skip the snapshot: it may hold values redacted since the load
     key = (command.stream, command.source, command.version)

@@ -20,9 +20,9 @@ cluster, and to the cluster's version inside one.
 DEFERS_SINCE = 3
 """The first version with deferred events."""
 REDACTED_AT = "redacted_at"
-"""The row of `meta` with the store's position at the time of its last redaction."""
+"""The `meta` key for the store's position at its last redaction."""
 RECOVERED_AT = "recovered_at"
-"""The row of `meta` with the store's position when a truncation was last undone."""
+"""The `meta` key for the store's position when a truncation was last undone."""
 REVISIONS_SINCE = 3
 """The first version that counts the changes of a stream's metadata."""
 TRANSIENT_LIMITS_SINCE = 4
@@ -38,7 +38,7 @@ ACTIVE, DELETED, TOMBSTONED = 0, 1, 2
 
 
 class State(msgspec.Struct, array_like=True, gc=False):
-    """The last entry: its number, the log's clock (us), the chain; the last position; counters."""
+    """The last entry's number, time (us) and hash chain, with the last position and counters."""
 
     seq: int = 0
     clock: int = 0
@@ -72,7 +72,7 @@ class Stream(msgspec.Struct, gc=False):
 
 
 class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Settings that can change an outcome; set by `Configure`. None and 0: no limit."""
+    """The settings that can change an outcome. `Configure` sets them. None and 0 mean no limit."""
 
     max_events: int | None = None
     max_bytes: int | None = None
@@ -99,7 +99,7 @@ def decode_state(data: Any) -> State:
 def load_last_state(
     ask: Callable[[str], Iterable[Row]], decode: Callable[[bytes], State] = decode_state
 ) -> State:
-    """The state after the last entry of a store; `ask` returns the rows of a named statement.
+    """Load the state after a store's last entry. `ask` returns the rows of a named statement.
 
     An entry stores its state in the row of its last event. An entry without events uses a table.
     """

@@ -18,7 +18,7 @@ def append_around(tx: Tx, stream: int, version: int) -> list[Row]:
 
 
 def append_from(tx: Tx, stream: int, version: int) -> list[Row]:
-    """The events from a version to the end of their append."""
+    """Return the events from `version` to the end of their append."""
     count, next_version = 0, version
     while places := tx.all("places_to_sweep", stream, next_version, max(4, count)):
         ends = [number for number, place in enumerate(places, 1) if place[2] is not None]
@@ -30,7 +30,7 @@ def append_from(tx: Tx, stream: int, version: int) -> list[Row]:
 
 
 def hash_rows(stream: int, rows: list[Row]) -> bytes:
-    """The stored digest of an append that consists of these events."""
+    """Compute the stored digest of an append that consists of these events."""
     content = events_digest([record_of(row) for row in rows])
     return stored_digest(content, stream, rows[0][0], rows[0][1], rows[0][10], len(rows))
 
@@ -48,7 +48,7 @@ def record_of(row: Row) -> Record:
 
 
 def array_header_bytes(count: int) -> int:
-    """The size of msgpack's array header. Counted for each append, even after a scavenge."""
+    """Return the size of msgpack's array header. Each append counts it, even after a scavenge."""
     return 1 if count < 16 else 3 if count < 1 << 16 else 5
 
 

@@ -2,8 +2,9 @@
 
 No event is written, so positions, counts, indexes, conditions and subscriptions stay as they are.
 
-Invariants: the visible events of a stream have no gap. Nothing returns that a scavenge has erased,
-not even a name, or that retention or an earlier deletion or truncation has hidden.
+Invariants: the visible events of a stream have no gap. A recovery never restores events or names
+that a scavenge has erased, or events that retention or an earlier deletion or truncation has
+hidden.
 """
 
 from pyesdb.engine.machine.hiding import Hiding, find_last_hiding
@@ -16,7 +17,7 @@ from pyesdb.model.commands import RecoverStream
 
 
 def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
-    """The outcome: the position of the last event, then the numbers of `RecoveryResult`."""
+    """Recover a stream. The outcome is its last position, then the fields of `RecoveryResult`."""
     name, stream = command.stream, tx.stream(command.stream)
     if stream is None or stream.is_unused:
         return not_found(name)
@@ -40,7 +41,7 @@ def recover(tx: Tx, command: RecoverStream) -> Done | Refused:
 
 
 def _find_obstacle(stream: Stream, hiding: Hiding, intact: int, retained: int) -> str:
-    """The reason why a recorded deletion or truncation cannot be undone, or ""."""
+    """Return why a recorded deletion or truncation cannot be undone, or "" if it can."""
     has_hidden_events = hiding.first < hiding.until
     if hiding.deleted and stream.state == ACTIVE:
         return "written"
@@ -57,7 +58,7 @@ def _refuse_recovery(reason: str) -> Refused:
 
 
 def _find_first_intact(tx: Tx, stream: Stream, start: int) -> int:
-    """The lowest version, at least `start`, from which all events are still in the file.
+    """Return the lowest version, at least `start`, from which no event is missing.
 
     A scavenge skips deferred events, so `swept` may precede a gap. But every gap is a prefix of an
     append in `pruned`, and the last such append has the last gap.
@@ -68,7 +69,7 @@ def _find_first_intact(tx: Tx, stream: Stream, start: int) -> int:
 
 
 def _find_first_retained(tx: Tx, stream: Stream, start: int, now: int) -> int:
-    """The lowest version, at least `start`, that max_count and max_age leave visible."""
+    """Return the lowest version, at least `start`, that max_count and max_age leave visible."""
     count = tx.settings.max_count if stream.max_count is None else stream.max_count
     age = tx.settings.max_age if stream.max_age is None else stream.max_age
     first = start if count is None else max(start, stream.last + 1 - count)
@@ -76,10 +77,10 @@ def _find_first_retained(tx: Tx, stream: Stream, start: int, now: int) -> int:
 
 
 def _drop_snapshots(tx: Tx, name: str, first: int, hiding: Hiding) -> int:
-    """Drop the snapshots that may have been computed without the truncated events; count them.
+    """Drop the snapshots that may lack the truncated events, and return their number.
 
-    If a source had a snapshot of those events, its later snapshots most likely build on that one.
-    They stay unless they can be rebuilt, because they may be the only state of earlier events.
+    If a source had a snapshot of those events, its later snapshots probably build on that snapshot.
+    They are kept unless they can be rebuilt, because they may be the only record of earlier events.
     """
     rows = tx.all("snapshots_since", name, hiding.until - 1)
     covering = {row[0] for row in rows if row[1] < hiding.until or hiding.was_covered_by(row[0])}

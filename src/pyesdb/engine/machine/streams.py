@@ -142,7 +142,7 @@ def _metadata_target(tx: Tx, command: SetStreamMetadata) -> Stream | Refused:
 def set_metadata(tx: Tx, command: SetStreamMetadata) -> Done | Refused:
     """Change retention and custom metadata. max_count takes effect at once.
 
-    The outcome is the new revision, unless the command is one that machine version 2 knows.
+    The outcome is the new revision, or None if the command is valid in machine version 2.
     """
     stream = _metadata_target(tx, command)
     if isinstance(stream, Refused):
@@ -191,7 +191,7 @@ def _hide_before(tx: Tx, name: str, stream: Stream, created: int) -> None:
 
 
 def first_created_since(tx: Tx, stream: Stream, start: int, created: int) -> int:
-    """The first version from `start` on whose event is not older than `created`."""
+    """Return the first version, at least `start`, whose event is not older than `created`."""
     low, high = start, stream.last + 1
     while low < high:  # `created` never decreases along a stream
         middle = (low + high) // 2

@@ -69,7 +69,7 @@ def _create(tx: Tx, command: c.SaveSubscription, rules: Rules) -> Done | Refused
         if command.exclusive:
             return refuse("subscription_already_exists", name=command.name, exclusive=True)
         is_same = set(decode_clauses(subscription.clauses)) == set(command.clauses)
-        # A program that does not know custom metadata must still start after some was added.
+        # A program that sets no custom metadata must still start after another has added some.
         is_same = is_same and command.custom in (msgspec.UNSET, subscription.rules.custom)
         if command.exist_ok or (is_same and subscription.rules.rules == rules):
             return Done(subscription.id)

@@ -1,8 +1,8 @@
 """Persistent subscriptions: selector, settings and cursor.
 
 A command identifies a subscription by its number, which is never reused, and by its epoch, which
-each reset raises. So acks of a claim from before a reset, or from an older subscription of the same
-name, have no effect. Undelivered and unacknowledged events are in `machine.deliveries`.
+each reset increments. So acks for a claim from before a reset, or for an older subscription of the
+same name, have no effect. `machine.deliveries` tracks the undelivered and unacknowledged events.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _clauses_decoder = msgspec.msgpack.Decoder(tuple[Clause, ...])
 _rules_decoder = msgspec.msgpack.Decoder(Kept)
 _encode = msgspec.msgpack.Encoder().encode
 RETIRED = "retired subscription "
-"""Prefix of the rows of `meta` that map a retired name to the id of the subscription that replaced
-it, so that a program of an earlier deploy does not create the name again. Invariants: that
-subscription exists, and no subscription has a retired name."""
+"""The prefix of the `meta` keys that map a retired name to the id of its successor, so that an
+earlier deploy does not create the name again. Invariants: the successor exists, and no
+subscription has a retired name."""
 _CONFLICT = "subscription_already_exists"
 
 
@@ -55,7 +55,8 @@ class Subscription:
         """Return four positions of a stream's queue, each None if there is no such event.
 
         They are the first DUE event, the first WAITING event, the first parked event that blocks
-        the stream, and the turn of the first OVERDUE event: the cursor when its time had come.
+        the stream, and the *turn* of the first OVERDUE event, which is the cursor when it became
+        due.
         """
         due, parked, waiting, turn = self.tx.all("stream_queue", self.id, stream)[0]
         return due, waiting, parked if self.rules.parks_streams else None, turn
@@ -63,10 +64,10 @@ class Subscription:
     def set_heads(self, streams: Iterable[int]) -> None:
         """Make the first queued event of each stream due, unless it must wait.
 
-        Invariant after every command: of the DUE and WAITING events of a stream the first is DUE
-        and the others are WAITING. All are WAITING after a parked event, and past the turn of an
-        OVERDUE event. An event is OVERDUE only while its stream has an event that is in flight,
-        parked, or queued up to its turn.
+        After every command, the first queued event of a stream is DUE, and the other events are
+        WAITING. All events past a parked event, or past the turn of an OVERDUE event, are WAITING.
+        An event is OVERDUE only while its stream has an event that is in flight, parked, or queued
+        up to its turn.
         """
         if not self.rules.in_order or not (ordered := sorted(set(streams))):
             return

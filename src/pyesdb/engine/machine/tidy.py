@@ -1,8 +1,8 @@
 """Splits long-running work into small steps, so that every entry is quick to apply.
 
-An entry that would index all events, or change all deliveries of a subscription, records a task as
-a row of the table `meta`, and does the first step itself. So small work is done at once. `Tidy`
-entries do the rest.
+An entry that would index all events, or change all deliveries of a subscription, records a task in
+the table `meta`, and runs the first step itself. So a small task finishes at once. `Tidy` entries
+run the remaining steps.
 
     tidy index <path>            index the values of a path, or drop its index
     tidy deliveries <number>     delete the deliveries of a subscription that was removed or reset
@@ -38,7 +38,7 @@ _DEFERRED = f"{TIDY}deferred "
 
 
 class IndexWork(msgspec.Struct, array_like=True):
-    """A task that deletes a path's index rows and, if the path is wanted, reindexes to `until`."""
+    """A task that deletes a path's index rows, and rebuilds them if the path is still indexed."""
 
     wanted: bool
     old: bool

@@ -38,7 +38,7 @@ class FileSnapshot:
     def __init__(self, path: Path, *, read_only: bool, keys: cipher.Keys | None = None) -> None:
         self.path = path
         self._is_unlocked = read_only and files.is_unwritten(path)
-        """The file is read without a lock, so a checkpoint may replace pages during the read."""
+        """Whether the file is read without a lock, so that a checkpoint may replace its pages."""
         self.key: Key | None = None
         """The key of the file, and of all copies of it."""
 

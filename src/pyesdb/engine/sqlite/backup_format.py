@@ -29,7 +29,7 @@ from pyesdb.platform.files import CREATE_NEW, flush
 VERSION = 2
 """History: 1, the first; 2, written by releases that follow machine version 2.
 
-So an older release refuses such a backup at once, even if its store was not yet upgraded.
+An older release therefore refuses a version 2 backup at once, even of a store that is not upgraded.
 """
 MAGIC = b"\x00PyESDB\n"
 _TRAILER = Layout(">8sIQ32s")
@@ -70,8 +70,8 @@ class Manifest(msgspec.Struct, frozen=True):
     lives: tuple[int, ...] = ()
     """Earlier incarnations of this history, if the store was restored before."""
     replicas: dict[str, int] = {}
-    """The values of the setting `replicas`, keyed by the name of the field above that each belongs
-    to. They are kept apart, because older releases refuse to restore an unknown setting."""
+    """The values of the setting `replicas`, keyed by the field above that each belongs to. They are
+    stored separately, because older releases refuse to restore an unknown setting."""
     raft_group: dict[str, str] = {}
     """Like `replicas`. Each cluster-only setting has such a field."""
     source: str = ""
@@ -127,7 +127,7 @@ def _trailer_hash(version: int, manifest: bytes) -> bytes:
 
 
 def read_manifest(path: Path) -> Manifest:
-    """The verified manifest of a backup; raises RequestError, Corrupt, NewerFormat."""
+    """Read and verify a backup's manifest. Raises RequestError, Corrupt, NewerFormat."""
     if path.is_dir():
         raise RequestError(f"{path} is a directory. Specify the backup file.")
     if not path.exists():

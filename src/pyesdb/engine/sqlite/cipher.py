@@ -1,10 +1,10 @@
 """Encrypted files: SQLite3 Multiple Ciphers, one 32-byte key per file, a key check beside the file.
 
 Each page, in the file and in the write-ahead log, is encrypted with ChaCha20 under its own nonce
-and authenticated with Poly1305. So a damaged page is found when it is read, as the checksum VFS
-does for plain files. The two VFS cannot be stacked: over another VFS `PRAGMA key` answers "ok" and
-encrypts nothing. So these files are opened with the cipher VFS itself, and each connection checks
-that.
+and authenticated with Poly1305. So a read detects a damaged page, as the checksum VFS does for
+plain files. The two VFS cannot be stacked: on another VFS, `PRAGMA key` returns "ok" but encrypts
+nothing. So encrypted files are opened with the cipher VFS itself, and each connection checks its
+VFS.
 
 `key.json` marks the file beside it as encrypted. Its keyed hash distinguishes a wrong key from a
 damaged file.
@@ -41,7 +41,7 @@ CIPHER = "chacha20"
 VFS = "multipleciphers-" + ("win32" if IS_WINDOWS else "unix")
 T = TypeVar("T")
 Keys = Callable[[], Sequence[Key]]
-"""The keys that may open a store's file, the current one first; called when a file is opened."""
+"""Returns the keys that may open a store's file, the current key first. Called at each open."""
 
 
 class KeyCheck(msgspec.Struct, frozen=True):
@@ -76,7 +76,7 @@ def key_check_path(path: Path) -> Path:
 
 
 def read_check(path: Path) -> KeyCheck | None:
-    """The key check of a store file; None if the file is not encrypted."""
+    """Read the key check of a store file; None if the file is not encrypted."""
     check_file = key_check_path(path)
     try:
         content = check_file.read_bytes()
@@ -101,14 +101,15 @@ def read_check(path: Path) -> KeyCheck | None:
 
 
 def write_key_check(path: Path, check: KeyCheck) -> None:
-    """Write the key check beside a new store file. Durable."""
+    """Durably write the key check beside a new store file."""
     write_synced(key_check_path(path), msgspec.json.encode(check), OVERWRITE)
 
 
 class Owner(msgspec.Struct, frozen=True):
     """The content of owner.json, which identifies an encrypted replica without its key.
 
-    A node that has missed a removal must distinguish the old store from a new one with its id.
+    A node that has missed a removal must distinguish the old store from a new store with the same
+    id.
     """
 
     database: str
@@ -116,7 +117,7 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 def write_owner(path: Path, owner: Owner) -> None:
-    """Name the store of an encrypted replica, beside its file. The caller syncs the directory."""
+    """Record which store an encrypted replica belongs to. The caller syncs the directory."""
     write_synced(path.with_name(OWNER), msgspec.json.encode(owner), OVERWRITE)
 
 
@@ -134,7 +135,7 @@ def available() -> bool:
 
 
 def remedy() -> str:
-    """The command that installs an apsw with encryption for this Python."""
+    """Return the shell command that installs an apsw with encryption for this Python."""
     python = quote_program(sys.executable or "python")
     return f"{python} -m pip install --force-reinstall --no-deps apsw-sqlite3mc"
 

@@ -88,7 +88,7 @@ class Compactor:
                 connection.vacuum_into(aside, self._vacuum_target(aside))
                 with (
                     closing(self._open_copy(aside)) as source,
-                    in_sqlite(),  # a child that was forked between two steps could not open it
+                    in_sqlite(),  # a child forked between two steps could not open the file
                     closing(connection.backup("main", source, "main")) as backup,
                 ):
                     while not backup.done:
@@ -127,7 +127,7 @@ class Compactor:
             return not busy
 
     def truncate_wal_tail(self) -> bool:
-        """Truncate the WAL after its last commit, where writes that ran out of space leave frames.
+        """Truncate the frames that failed writes have left after the WAL's last commit.
 
         The caller must exclude all writers. This needs no disk space.
         """

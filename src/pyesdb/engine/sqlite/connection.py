@@ -23,8 +23,8 @@ from pyesdb.platform.forks import leak
 BUSY_MS = 5000
 """How long a statement waits for a SQLite lock."""
 _FORK_CHECK_STEPS, _RARE_FORK_CHECK_STEPS = 20_000, 1_000_000
-"""Number of SQLite's steps after which a statement checks whether a fork waits. The second value is
-for connections with short statements, because each check needs the GIL."""
+"""A statement checks for a waiting fork after this many of SQLite's steps. The second value is for
+connections with short statements, because each check needs the GIL."""
 _VACUUM_RESTARTS = 3
 _BACKUP_STEP_PAGES = 1000
 
@@ -35,8 +35,8 @@ _unusable_files: set[tuple[int, int]] = set()
 def is_open(path: Path) -> bool:
     """Whether this process has a connection to a file.
 
-    Then the file must not be opened in another way: closing any descriptor of a file drops all
-    locks of the process on that file.
+    If so, the file must not be opened outside SQLite: closing any descriptor of a file drops all of
+    the process's locks on that file.
     """
     stat = os.stat(path)
     return descriptor_locks.in_use((stat.st_dev, stat.st_ino))
@@ -85,7 +85,7 @@ class Cursor(AdaptingCursor):
 
 
 class OnlineBackup:
-    """SQLite's online backup into a connection, in steps between which a fork can happen."""
+    """SQLite's online backup into a connection. A fork can happen between its steps."""
 
     def __init__(self, copy: apsw.Backup) -> None:
         self._copy = copy
@@ -152,9 +152,9 @@ class Connection(apsw.Connection):
         )
 
     def use_caller_lock(self, *, adapting: bool = False) -> None:
-        """Require the caller to hold `in_sqlite`, so that cursors need not take the lock.
+        """Make the caller responsible for holding `in_sqlite`, so that cursors skip the lock.
 
-        Without `adapting`, the caller calls `formats.adapt_views` if the format may have changed.
+        Without `adapting`, the caller must also call `formats.adapt_views` after a format change.
         """
         self.cursor_factory = AdaptingCursor if adapting and self.may_migrate else apsw.Cursor
         self.set_progress_handler(forking.pause_for_fork, _RARE_FORK_CHECK_STEPS)
@@ -177,7 +177,7 @@ class Connection(apsw.Connection):
         self.set_busy_timeout(BUSY_MS)
 
     def hold(self) -> bool:
-        """Mark the file as in use by a store, with locks that other closes cannot drop.
+        """Lock the file with descriptor locks, which closing another descriptor cannot drop.
 
         Returns False if the system has no such locks, or the file has no WAL.
         """
@@ -234,8 +234,8 @@ class Connection(apsw.Connection):
     def empty_wal(self) -> None:
         """Checkpoint and truncate the WAL, as the last connection does when it closes.
 
-        apsw closes with the interpreter lock held, so all threads would wait for the two syncs.
-        This does not wait for readers, which may therefore keep the WAL from being truncated.
+        apsw holds the GIL during a close, so all threads would wait for the two syncs. This method
+        does not wait for readers, so a reader may prevent the truncation.
         """
         with in_sqlite():
             if not self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, -1):
@@ -248,7 +248,7 @@ class Connection(apsw.Connection):
     def measure_statements(self, *, always: bool) -> None:
         """Update `statement_bytes` if statements were compiled. The caller holds `in_sqlite`.
 
-        `always` is for statements that may keep large parameters.
+        With `always`, measure in any case, because cached statements may retain large parameters.
         """
         compile_count = self.cache_stats()["misses"]
         if always or compile_count != self._compile_count:
@@ -305,5 +305,5 @@ def _skip_close() -> None:
 
 
 def _refuse_statement(*_: object) -> bool:
-    """Rejects statements when a child continues an operation of its parent."""
+    """Reject a statement when a child continues an operation of its parent."""
     raise Forked

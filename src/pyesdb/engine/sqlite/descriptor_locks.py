@@ -1,4 +1,4 @@
-"""Locks on the files of an open store that nothing else in the process can drop.
+"""Locks on an open store's files that other code in the process cannot drop.
 
 SQLite's locks belong to the process. If other code of the process opens and closes a store's file
 (the `sqlite3` module, a plain `open()`), all of them are dropped. Another program's connection then
@@ -35,7 +35,7 @@ class _OpenFile:
         self.descriptors: dict[str, int] = {}
         """Descriptors by file name. The files may be unlocked: see `unregister`."""
         self.held = False
-        """Whether `lock_files` was called since the last `unregister` that released the locks."""
+        """Whether `lock_files` was called since the locks were last released."""
         self.locked = False
         """Whether both locks are held."""
 
@@ -71,8 +71,8 @@ def lock_files(key: Key, path: str) -> bool:
         with suppress(OSError):
             index = _get_descriptor(file, f"{path}-shm")
             file.held = True
-            # A read-only connection reads an index without a lock if no process uses it, because a
-            # crash may have left it. A lock held here would make SQLite treat the index as valid.
+            # If no process uses the index, a read-only connection distrusts it, because a crash may
+            # have left it. A lock held here would make SQLite treat the index as valid.
             index_in_use = is_byte_locked(index, _INDEX_IN_USE_BYTE)
             if index_in_use:
                 lock_range(index, _INDEX_IN_USE_BYTE, 1)

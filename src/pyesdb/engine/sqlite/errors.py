@@ -37,7 +37,7 @@ FOR_REPLICA = (
 
 
 class MovedError(Exception):
-    """The file at a store's path is not the one that was opened. The catalog knows why."""
+    """The file at a store's path is not the file that was opened. The catalog has the reason."""
 
 
 @contextmanager
@@ -56,7 +56,7 @@ def map_errors(path: Path | str) -> Generator[None]:
 
 
 def system_errno(connection: apsw.Connection) -> int:
-    """The last system error of a connection; 0 if it is closed, as in a forked child."""
+    """Return a connection's last system error; 0 if it is closed, as in a forked child."""
     try:
         return connection.system_errno
     except apsw.ConnectionClosedError:
@@ -111,7 +111,7 @@ def is_index_unready(error: BaseException | None) -> bool:
 
 
 def starting_writer_error(path: Path | str) -> Unavailable:
-    """The error of a read-only connection while a writer starts, or after it crashed then."""
+    """Build the error for a read-only connection whose writer is starting, or crashed then."""
     return Unavailable(
         f"{path} is being opened for writing by another process: try again. If the error "
         "persists, open the database once without read_only."
@@ -119,7 +119,7 @@ def starting_writer_error(path: Path | str) -> Unavailable:
 
 
 def _find_unreadable_file(path: Path | str) -> str:
-    """The first file of a store that this user may not read; "" if there is none."""
+    """Return the first file of a store that this user may not read; "" if there is none."""
     for name in (f"{path}", f"{path}-wal", f"{path}-shm"):
         if os.path.exists(name) and not os.access(name, os.R_OK):
             return name
@@ -173,15 +173,15 @@ def _describe_failure(error: BaseException, path: Path | str) -> str:
 
 
 def format_remedy(path: Path | str, standalone: str) -> Message:
-    """Return `choose_remedy` as the end of an error's message."""
+    """Format the result of `choose_remedy` as the end of an error message."""
     return advice(f": {choose_remedy(path, standalone)}")
 
 
 def choose_remedy(path: Path | str, standalone: str) -> str:
     """Return `standalone`, unless `path` is a store's file in the directory of a cluster node.
 
-    There the file is one of several replicas. Restoring a backup in its place would discard the
-    newer events on all nodes, and only the cluster's status can compare the replicas.
+    On a node, the file is one of several replicas. Restoring a backup in its place would discard
+    the newer events on all nodes, and only the cluster's status can compare the replicas.
     """
     stores = Path(path).parent.parent
     is_replica = stores.name in ("stores", "trash") and os.path.exists(stores.parent / NODE_FILE)

@@ -1,7 +1,7 @@
-"""Store files: created from a template, opened for writing or reading, with page checksums.
+"""Creates store files from a template, and opens them with page checksums.
 
-Encrypted files (`cipher.py`) are created by a connection of their own; the cipher authenticates
-their pages.
+Encrypted files (`cipher.py`) are created without the template, and the cipher authenticates their
+pages.
 
 Invariants: opening a missing file never creates it; no connection deletes the write-ahead log of
 another file (`_persist_wal`).
@@ -79,7 +79,7 @@ def load_vfs() -> None:
 
 
 def _persist_wal(connection: Connection) -> None:
-    """Keep the WAL on close. SQLite deletes it by path, which may now be another file's."""
+    """Keep the WAL on close. SQLite deletes it by path, which may now belong to another file."""
     keep = ctypes.c_int(1)
     connection.file_control("main", apsw.SQLITE_FCNTL_PERSIST_WAL, ctypes.addressof(keep))
 
@@ -91,7 +91,7 @@ def _stabilize_plans(connection: Connection) -> None:
 
 @contextmanager
 def close_on_error(connection: Connection) -> Generator[None]:
-    """Close a connection on an error; otherwise a kept traceback would keep the file open."""
+    """Close a connection on an error. Otherwise the error's traceback would keep the file open."""
     try:
         yield
     except BaseException:
@@ -102,7 +102,7 @@ def close_on_error(connection: Connection) -> Generator[None]:
 def open_writer(path: Path, *, durability: str, keys: cipher.Keys | None = None) -> Connection:
     """Open a store's write connection; the file must exist. With "fsync", a COMMIT is durable.
 
-    `keys` open an encrypted file; raises AccessDenied if none of them fits.
+    An encrypted file is opened with one of `keys`. Raises AccessDenied if no key matches.
     """
     return cipher.open_with_key(path, keys, lambda key: _connect_writer(path, key, durability))
 
@@ -143,8 +143,8 @@ def _connect_writer(path: Path, key: Key | None, durability: str) -> Connection:
 def ensure_wal_mode(connection: Connection, path: Path) -> None:
     """Restore the write-ahead log mode of a file, if another program has changed it.
 
-    Without that mode, readers and the writer wait for each other. If the file is in use, this is
-    tried again later.
+    Without that mode, readers and the writer block each other. If the file is in use, the next open
+    tries again.
     """
     if connection.execute("PRAGMA journal_mode").get == "wal":
         return
@@ -167,7 +167,7 @@ def open_reader(
 ) -> Connection:
     """Open a read connection; with `read_only` no file is created or changed, not even -shm.
 
-    `keys` open an encrypted file; raises AccessDenied if none of them fits.
+    An encrypted file is opened with one of `keys`. Raises AccessDenied if no key matches.
     """
     return cipher.open_with_key(path, keys, lambda key: reader_with(path, key, read_only=read_only))
 
@@ -175,9 +175,8 @@ def open_reader(
 def is_unwritten(path: Path) -> bool:
     """Whether a file was never opened for writing since its creation: its WAL has no index.
 
-    If SQLite may not create the index, it reads such a file as one that never changes. SQLite then
-    takes no lock, does not see later writes, and may read inconsistent pages when a checkpoint
-    replaces them.
+    If SQLite may not create the index, it treats such a file as immutable. It then takes no lock,
+    does not see later writes, and may read inconsistent pages during a checkpoint.
     """
     return not Path(f"{path}-shm").exists()
 
@@ -274,9 +273,8 @@ def _connect_reader(path: Path, key: Key | None, mode: str, *, checked: bool = T
 def truncate_wal_on_close(connection: Connection) -> None:
     """Let a reader that closes last truncate the WAL, after SQLite has checkpointed it.
 
-    Otherwise each read of an idle store would repeat that checkpoint. Use only for a WAL that was
-    checked (`tail.check`): commits after a damaged frame are skipped, and truncation would lose
-    them.
+    Otherwise each read of an idle store would repeat that checkpoint. Call `wal_tail.check` first:
+    SQLite skips the commits after a damaged frame, and truncation would lose them.
     """
     connection.execute(f"PRAGMA journal_size_limit={LOG_KEPT}").fetchall()
 
@@ -315,14 +313,14 @@ def open_new(path: Path) -> Connection:
 
 @lru_cache(maxsize=1)
 def template() -> bytes:
-    """The content of an empty store file. Copying it is faster than creating tables.
+    """Return the content of an empty store file. Copying it is faster than creating tables.
 
     The template has no write-ahead log yet: writes to a copy go directly into the file.
     """
     with temporary_directory("pyesdb-template-") as folder:
         path = folder / "template.db"
         connection = open_new(path)
-        # allows returning free pages in small steps later (sqlite.compacting)
+        # lets `sqlite.compacting` release free pages in small steps
         connection.execute("PRAGMA auto_vacuum=INCREMENTAL").fetchall()
         _make_tables(connection)
         connection.close()
@@ -385,7 +383,7 @@ def _write_new(path: Path, content: bytes) -> None:
 def create_staging(
     path: Path, identity: Mapping[str, int | str | bytes], key: Key | None = None
 ) -> Connection:
-    """Write a new store file with its identity; after filling it call `finish_staging` and `sync`.
+    """Create a store file with its identity. Fill it, then call `finish_staging` and `sync`.
 
     The file has the format of the machine version `identity["machine"]`, by default `MACHINE`.
     """
@@ -414,7 +412,7 @@ def create_staging(
 
 
 def finish_staging(connection: Connection) -> None:
-    """Move everything into the staging file, so that no WAL is left when the file is closed."""
+    """Checkpoint the staging file and put it in WAL mode, so that its close leaves no WAL."""
     if connection.execute("PRAGMA journal_mode").get == "wal":
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     else:
@@ -432,7 +430,7 @@ def _make_encrypted(path: Path, key: Key) -> None:
 
 
 def identity_of(connection: Connection) -> dict[str, int | str]:
-    """The identity that `create` has written into the file."""
+    """Read a file's `meta` table, which contains the store's identity."""
     rows: list[Row] = connection.execute(statement("meta")).fetchall()
     return dict(rows)
 

@@ -40,12 +40,12 @@ from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.backoff import Backoff
 
 WAIT_S = 10.0
-"""How long a fork waits for threads that are inside SQLite. It is long, because an fsync can take
-seconds, and after a timeout the child can never use SQLite. Long statements pause after a twentieth
-of this time."""
+"""How long a fork waits for threads that are inside SQLite. The wait is long, because an fsync can
+take seconds, and after a timeout the child can never use SQLite. Long statements pause after a
+twentieth of this time."""
 _FIRST_WAIT_S = 0.01
-"""A fork lets the threads continue after this time, then after twice as long, and so on, because a
-thread inside SQLite may wait for another thread that the fork blocks."""
+"""A waiting fork unblocks the threads after this time, and then at doubling intervals, because a
+thread inside SQLite may be waiting for a thread that the fork blocks."""
 
 _NO_HOOKS = (
     "Python's fork hooks were not called: configure the server to call them (uWSGI: "
@@ -55,7 +55,7 @@ _NO_HOOKS = (
 
 _mark = fork_mark()
 _thread_state = threading.local()
-"""`lock`: the lock of this thread. `member`: removes it from `_locks` when the thread ends."""
+"""`lock` is this thread's lock. `member` removes the lock from `_locks` when the thread ends."""
 _locks: set[threading.RLock] = set()
 _entry_lock = new_rlock()
 """Held by a fork, so that no further thread begins to use SQLite."""
@@ -100,7 +100,7 @@ class _LockRegistration:
 
 
 def in_sqlite() -> threading.RLock:
-    """The lock that this thread holds while it calls SQLite, for a `with` block.
+    """Return the lock that this thread must hold while it calls SQLite. Use it in a `with` block.
 
     Inside the block, never wait for another thread. Raises Forked in a child that cannot use
     SQLite.
@@ -204,9 +204,9 @@ def is_fork_waiting() -> bool:
 
 
 def pause_for_fork() -> bool:
-    """Progress handler of long statements: pause for a fork that has waited long.
+    """The progress handler of long statements. It pauses for a fork that has waited too long.
 
-    Returns False, so that SQLite continues. A child cannot close such a connection.
+    Returns False, so that SQLite continues. A child cannot close the paused connection.
     """
     since = _fork_requested_at
     if since is not None and time.monotonic() - since >= WAIT_S / 20:
@@ -215,7 +215,7 @@ def pause_for_fork() -> bool:
 
 
 def yield_to_fork() -> None:
-    """Called between the statements of long work: pause for a waiting fork."""
+    """Pause for a waiting fork. Long work calls this between its statements."""
     if _fork_requested_at is not None:
         _wait_for_fork()
 
@@ -235,7 +235,7 @@ def _wait_for_fork() -> None:
 
 
 def detect_fork() -> None:
-    """In a child: do what the fork hook would have done, if the fork did not call the hook."""
+    """In a child, run the fork hook if the fork has skipped it."""
     if not _mark[0]:
         with _detection_lock:
             if not _mark[0] and not _is_resetting:
@@ -256,7 +256,7 @@ def _after_fork_in_child() -> None:
 
 
 def _reset_in_child(reason: str, error: Forked) -> None:
-    """Reset all state of this module, so that the child can use SQLite from the beginning."""
+    """Reset all state of this module, so that the child can open new connections."""
     global \
         _locks, \
         _entry_lock, \

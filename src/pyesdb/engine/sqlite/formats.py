@@ -1,9 +1,9 @@
 """The formats of a store's file, and the views that let the same statements read all of them.
 
-Format 1 is what directories of formats 1 and 2 contain; no file has format 2. Format 3 has recent
+Directories of formats 1 and 2 contain files of format 1; no file has format 2. Format 3 has recent
 events, which enter the large indexes later (`machine.transaction`).
 
-Invariant: a view of format 1 never answers from a file of a later format, where it would miss rows.
+Invariant: a view of format 1 is never used on a file of a later format, where it would miss rows.
 """
 
 import apsw
@@ -26,7 +26,7 @@ def format_of(connection: apsw.Connection) -> int:
 
 
 def format_for(machine: int) -> int:
-    """The format of a file that follows a machine version."""
+    """Return the file format for a machine version."""
     return max(number for number in FORMATS if number <= machine)
 
 
@@ -43,7 +43,7 @@ def migrate(connection: apsw.Connection, target: int) -> None:
 
 
 def adapt_views(connection: apsw.Connection) -> bool:
-    """Create or drop the temporary views of format 1, as the file needs; returns whether it did."""
+    """Create or drop the temporary views of format 1 as needed. Return whether they changed."""
     needed = format_of(connection) == FIRST_FORMAT
     if needed == bool(_query_int(connection, statement("format_1_views_exist"))):
         return False

@@ -1,9 +1,10 @@
-"""Lock files: which process may write to a store (record locks, `platform.locks`).
+"""Lock files decide which process may write to a store. They use `platform.locks`.
 
-A lock file has two bytes. Byte 1 is the lock, and byte 0 a gate in front of it. A process that
-waits holds the gate, and every process must pass the gate to lock again, so a busy process cannot
-starve the others. The kernel releases both when a process ends. Record locks belong to the process:
-there is one `LockFile` per path and process, and nothing else may open and close the file.
+A lock file has two bytes. Byte 1 is the lock, and byte 0 is a gate in front of it. A waiting
+process holds the gate, and every process must pass the gate before it locks, so a busy process
+cannot starve other processes. The kernel releases both bytes when a process ends. Record locks
+belong to the process, so there is one `LockFile` per path and process, and no other code may open
+and close the file.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _POLL_S = 0.05
 
 
 class LockFile:
-    """A lock file, opened on use (which may raise PyesdbError), closed when its store is idle."""
+    """A lock file. It opens on first use, which may raise PyesdbError, and closes when idle."""
 
     def __init__(self, path: Path, *, writable: bool = True) -> None:
         self.path = path
@@ -79,7 +80,7 @@ class LockFile:
     def try_acquire(self, owner: object) -> bool:
         """Take the lock for `owner` if no process or thread holds it or waits for it.
 
-        A signal handler may raise an exception in here, which leaves the lock taken or not.
+        If a signal handler interrupts this method, the lock may or may not be held.
         `release(owner)` is correct in both cases.
         """
         with self._mutex:
@@ -93,7 +94,7 @@ class LockFile:
         return False
 
     def acquire(self, owner: object) -> None:
-        """Wait for the lock in order of arrival. Not for event loops or the main thread."""
+        """Wait for the lock in order of arrival. Event loops and the main thread must not wait."""
         ticket = object()
         with self._mutex:
             self._queue.append(ticket)
@@ -131,7 +132,7 @@ class LockFile:
         return self._owner is owner
 
     def release(self, owner: object) -> None:
-        """Release the lock, and the gate if it is still held; no effect for another owner."""
+        """Release the lock and the gate. Does nothing if the lock has another owner."""
         if self._owner is owner:
             try:
                 if self._fd >= 0:
@@ -144,8 +145,8 @@ class LockFile:
     def close_if_unused(self) -> None:
         """Close the descriptor unless a thread of this process holds the lock or waits for it.
 
-        The thread that holds the lock or waits for another process is the owner, so closing drops
-        no lock.
+        A thread that holds the lock, or waits for another process, is recorded as the owner. So
+        this close drops no lock.
         """
         with self._mutex:
             if self._owner is None:
@@ -187,17 +188,17 @@ class LockFile:
             self.try_shared()
 
     def holder(self) -> int | None:
-        """The pid that holds the lock, if another process does."""
+        """Return the pid of another process that holds the lock, if there is one."""
         with self._mutex:  # so that the file is not closed meanwhile
             return locks.find_holder(self._open(), _LOCK)
 
     def exclusive_holder(self) -> int | None:
-        """The pid of another process that holds the lock exclusively; 0 if the pid is unknown."""
+        """Like `holder`, for an exclusive lock only. Returns 0 if the pid is unknown."""
         with self._mutex:
             return locks.find_holder(self._open(), _LOCK, exclusive_only=True)
 
     def holders(self) -> list[int]:
-        """The pids of all other processes that hold the lock, as far as the system lists them."""
+        """Return the pids of the other processes that hold the lock, if the system lists them."""
         first = self.holder()
         if first is None:
             return []
@@ -205,7 +206,7 @@ class LockFile:
 
     def read(self) -> bytes:
         """Return the file's content, a human-readable description of the lock holder."""
-        with self._mutex:  # if it were closed meanwhile, its number might be another file's
+        with self._mutex:  # after a concurrent close, another file could reuse the descriptor
             return read_at(self._open(), 4096, 0).rstrip(b" ")
 
     def write(self, content: bytes) -> None:
@@ -227,7 +228,7 @@ class LockFile:
         remove_file(self.path, missing_ok=True)
 
     def _close_descriptor(self) -> None:
-        descriptor, self._fd = self._fd, -1  # first: another file may get the number at once
+        descriptor, self._fd = self._fd, -1  # first, as another file may reuse the descriptor
         if descriptor >= 0:
             locks.close(descriptor)
 

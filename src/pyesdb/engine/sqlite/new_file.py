@@ -40,10 +40,10 @@ def check_new(target: Path) -> None:
 
 
 def rename_into_place(part: Path, target: Path) -> None:
-    """Rename a complete file to its final name, unless that is taken."""
+    """Rename a complete file to its final name, unless that name is taken."""
     with map_errors(target):
         try:
-            publish(part, target)  # never overwrites, as a rename would
+            publish(part, target)  # unlike a rename, this never overwrites
         except FileExistsError:
             raise exists_error(target) from None
         except OSError as error:
@@ -56,5 +56,5 @@ def rename_into_place(part: Path, target: Path) -> None:
 
 
 def exists_error(target: Path) -> RequestError:
-    """The error for a path that exists."""
+    """Build the error for a target path that already exists."""
     return RequestError(f"{target} exists, and a backup overwrites nothing. Use another path.")

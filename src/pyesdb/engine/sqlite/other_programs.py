@@ -1,10 +1,10 @@
 """Distinguishes pages that another SQLite program wrote from damage, and repairs their checksums.
 
-Such a program does not know page checksums. It writes pages into the file at a commit, at a
+Such a program does not support page checksums. It writes pages into the file at a commit, at a
 checkpoint or when it closes last, and each page keeps the checksum of its previous content, or has
-none. `store.checking.repair` proves that the content is valid. This module changes only the last
-eight bytes of a page, which SQLite does not use. So a write that is torn, repeated or concurrent
-with a checkpoint leaves at worst a wrong checksum, as before.
+no checksum. `store.checking.repair` proves that the content is valid. This module changes only the
+last eight bytes of a page, which SQLite does not use. So a write that is torn, repeated or
+concurrent with a checkpoint leaves at worst a wrong checksum, as before.
 
 Invariant: no plain `open()` of a file in use, because its close would drop SQLite's locks on the
 file in this process.
@@ -43,7 +43,7 @@ class Mismatch(NamedTuple):
     """A page whose checksum does not match its content."""
 
     digest: bytes
-    """Digest of the content, to recognize it later."""
+    """The digest of the content, which shows whether the page has changed since."""
     sums: tuple[int, int]
     """The correct checksum."""
     stored: tuple[int, int]
@@ -57,7 +57,7 @@ class Mismatch(NamedTuple):
 
 
 def find_mismatches(path: Path) -> dict[int, Mismatch]:
-    """All pages of a file (from 1) with a wrong checksum; empty for an encrypted file."""
+    """Find all pages (numbered from 1) with a wrong checksum. An encrypted file has none."""
     if cipher.key_check_path(path).exists():
         return {}
     load_vfs()
@@ -83,7 +83,7 @@ def has_checksums(path: Path) -> bool:
 
 
 def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
-    """Write correct checksums into pages that are unchanged since `find_mismatches`. Durable."""
+    """Durably write the checksums of the pages that are unchanged since `find_mismatches`."""
     with map_errors(path), _open_raw_file(path, "", _WRITE) as file:
         size, _ = pages.read_sizes(file)
         for number, page in mismatches.items():
@@ -95,7 +95,7 @@ def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
 
 
 def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
-    """The first and last rowid of each page that is a leaf of a table."""
+    """Return the first and last rowid of each of these pages that is a table's leaf."""
     ranges: list[tuple[int, int]] = []
     with map_errors(path), _open_raw_file(path, "", _READ) as file:
         size, _ = pages.read_sizes(file)
@@ -123,7 +123,7 @@ def _read_page(file: apsw.VFSFile, size: int, number: int) -> bytes:
 def has_store_schema(connection: Connection) -> bool:
     """Whether the tables, indexes and views match a store's schema, and there are no triggers.
 
-    An index, a table or statistics that a person has added do not affect the store.
+    Indexes, tables and statistics that a user has added do not affect the store.
     """
     with in_sqlite(), closing(apsw.Connection(":memory:")) as reference:
         reference.execute(statement("schema")).fetchall()
@@ -134,7 +134,7 @@ def has_store_schema(connection: Connection) -> bool:
 
 
 def find_foreign_roots(connection: Connection) -> dict[str, int]:
-    """The root page of each table and index that another program has added."""
+    """Return the root page of each table and index that another program has added."""
     # Scan all statements, not just the schema, because some tables are created on first use.
     own_names = {name for text in texts().values() for name in _CREATED_NAME.findall(text)}
     rows = connection.execute(
@@ -146,7 +146,7 @@ def find_foreign_roots(connection: Connection) -> dict[str, int]:
 
 
 def find_foreign_pages(connection: Connection) -> set[object]:
-    """The numbers of the pages of the tables and indexes that another program has added."""
+    """Return the page numbers of the tables and indexes that another program has added."""
     names = find_foreign_roots(connection)
     rows = connection.execute(statement("repair_pages")).fetchall() if names else []
     return {number for name, _, number in rows if name in names}
@@ -155,8 +155,8 @@ def find_foreign_pages(connection: Connection) -> set[object]:
 def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bool:
     """Whether a page would match its checksum with one or two pointers reset to `roots`.
 
-    SQLite keeps root pages at the start of the file. So for a new table, it moves a page of the
-    store away, and changes the pointer to that page.
+    SQLite keeps root pages at the start of the file. So to add a table, it relocates a page of the
+    store, and updates the pointer to that page.
     """
     with map_errors(path), _open_raw_file(path, "", _READ) as file:
         size, total = pages.read_sizes(file)
@@ -189,7 +189,8 @@ def has_header_of_other_sqlite(path: Path) -> bool:
 def has_no_executable_schema(connection: Connection) -> bool:
     """Whether a file has no triggers and no virtual tables, which no store has.
 
-    They would run in the process that opens it, and the file may come from an untrusted source.
+    Their code would run in the process that opens the file, which may come from an untrusted
+    source.
     """
     schema = _read_schema(connection)
     return not any(
@@ -217,7 +218,7 @@ def _digest(content: bytes) -> bytes:
 
 
 def _parse_rowid(page: bytes, cell: int) -> int:
-    """The rowid of a cell. The rowid follows the size of the content; both are SQLite varints."""
+    """Parse a cell's rowid, which follows the size of its content. Both are SQLite varints."""
     offset = int.from_bytes(page[8 + 2 * cell : 10 + 2 * cell])
     while page[offset] & 0x80:
         offset += 1
@@ -234,7 +235,7 @@ def _parse_rowid(page: bytes, cell: int) -> int:
 
 @lru_cache(maxsize=1)
 def _word_weights(count: int) -> tuple[list[int], list[int]]:
-    """The factor of each word in the two sums."""
+    """Return the weight of each word in each of the two sums."""
     first, second = [0] * count, [0] * count
     odd, even = (0, 1), (1, 1)
     for word in range(count - 2, -1, -2):

@@ -83,7 +83,7 @@ def _recheck(
 
 
 def read_sizes(file: apsw.VFSFile) -> tuple[int, int]:
-    """Page size and number of pages from the file's header; a default if the header is damaged."""
+    """Read the page size and page count from the header. Guess them if the header is damaged."""
     try:
         with in_sqlite():
             header = file.xRead(4096, 0)
@@ -112,5 +112,5 @@ def page_problem(file: apsw.VFSFile, number: int, size: int) -> str:
 
 
 def has_checksums_enabled(first_page: bytes) -> bool:
-    """Whether the header is SQLite's, with room for checksums. Else the VFS checks no page."""
+    """Whether the header is valid and reserves checksum bytes. If not, the VFS checks no page."""
     return first_page.startswith(_MAGIC) and first_page[20] == CHECKSUM_BYTES

@@ -1,9 +1,8 @@
 """Re-encrypts a store's file with a new key.
 
-`PRAGMA rekey` would change pages in place under the open connections of others, and after a crash a
-rollback journal would have to restore a mixture. So a complete, durable file is written beside the
-old one, and replaces it afterwards. Invariants: the source is not changed; the new file is
-encrypted.
+`PRAGMA rekey` would change pages in place while other connections are open, and a crash would leave
+pages under both keys. So a complete, durable file is written beside the old file, and then replaces
+it. Invariants: the source is not changed; the new file is encrypted.
 """
 
 import os
@@ -21,9 +20,9 @@ _CHECK = "PRAGMA quick_check"
 
 
 def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> None:
-    """Write a store's file (plain, or under one of `keys`) into a new one under `key`. Durable.
+    """Durably copy a store's file, plain or under one of `keys`, to a new file under `key`.
 
-    The key check is written beside it. Raises AccessDenied, DiskFull, Corrupt (the source).
+    Also writes the key check. Raises AccessDenied, DiskFull, and Corrupt for a damaged source.
     """
     with closing(files.open_reader(source, keys=keys)) as connection, map_errors(target):
         os.close(os.open(target, CREATE_NEW, 0o600))

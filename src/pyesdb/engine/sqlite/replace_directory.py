@@ -7,7 +7,7 @@ The write-ahead log and its index move with the directory, so a connection to th
 sees the WAL of the new one. The process that replaces a directory holds the store's lock file.
 A reader that arrives between the two renames waits.
 
-Invariant: except after a crash, one of the two directories is always back in place within a moment.
+Invariant: unless the process crashes, the store's path is empty only for a moment.
 """
 
 import os
@@ -23,7 +23,7 @@ _POLL_S = 0.002
 _TIMEOUT_S = 1.0
 
 
-@lru_cache(maxsize=256)  # building a path takes longer than looking it up
+@lru_cache(maxsize=256)  # a cache lookup is faster than building the path
 def _swap_path(folder: Path, state: str) -> Path:
     return folder.parent.parent / "swap" / f"{folder.name}.{state}"
 
@@ -57,7 +57,7 @@ def is_pending(folder: Path) -> bool:
 
 
 def finish(folder: Path) -> None:
-    """Finish an interrupted replacement: put one directory in place and delete the other one."""
+    """Finish an interrupted replacement: put one directory in place, and delete the other."""
     new, old = _swap_path(folder, "new"), _swap_path(folder, "old")
     if old.exists() and not folder.exists():
         rename(new if new.exists() else old, folder)
@@ -69,7 +69,7 @@ def finish(folder: Path) -> None:
 
 
 def unfinished_ids(base: Path) -> list[str]:
-    """Ids of stores with an unfinished replacement."""
+    """Return the ids of the stores with an unfinished replacement."""
     try:
         names = os.listdir(base / "swap")
     except FileNotFoundError:

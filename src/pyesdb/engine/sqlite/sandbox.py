@@ -26,7 +26,7 @@ from pyesdb.model.sql import VIEWS, Parameters, SqlResult
 from pyesdb.platform.processes import limit_cpu_time, limit_memory
 
 _REPLY_START = b"\0pyesdb reply\0"
-"""Other code may print before or after the reply, such as a `sitecustomize` module."""
+"""Marks the reply, because other code, such as `sitecustomize`, may also print to stdout."""
 _TABLE_FUNCTIONS = ["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
 _UNSAFE_FUNCTIONS = {"load_extension", "sqlite_log"}
 _NO_STATEMENT = re.compile(r"(?:[\s;]|--[^\n]*+|/\*(?>.*?(?:\*/|\Z)))*+", re.DOTALL)
@@ -61,8 +61,8 @@ def main(request_bytes: int) -> None:
     request = msgspec.msgpack.decode(sys.stdin.buffer.read(request_bytes), type=Request)
     apsw.hard_heap_limit(limits.SQL_MEMORY_BYTES_MAX)  # works on every system
     limit_memory(2 * limits.SQL_MEMORY_BYTES_MAX)  # SQLite's heap, and Python's copy of a row
-    # SQLite's progress handler could not end a single slow function call. Neither Python's start
-    # nor a busy machine uses up CPU time.
+    # SQLite's progress handler could not stop one slow function call. The limit is on CPU time, so
+    # neither Python's start nor a busy machine counts towards it.
     with limit_cpu_time(request.cpu_s):
         try:
             reply = Reply(run(request))
@@ -105,7 +105,7 @@ def run(request: Request) -> SqlResult:
 
 
 def _check(sql: str, parameters: Parameters) -> tuple[str, ...]:
-    """Compile the statement in a database that has nothing but two empty views.
+    """Compile the statement in a database that contains only two empty views.
 
     A statement that compiles there names no internal table. SQLite's authorizer cannot ensure that,
     because the authorizer is not asked about the columns of USING or NATURAL JOIN, and a common

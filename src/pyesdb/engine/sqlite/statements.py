@@ -5,7 +5,7 @@ from importlib.resources import files
 from typing import Any
 
 Row = tuple[Any, ...]
-"""A row as SQLite returns it. Only the statement says which types its columns have."""
+"""A row as SQLite returns it. The types of its columns depend on the statement."""
 Meta = dict[str, Any]
 """The rows of the table `meta`, by key."""
 
@@ -22,8 +22,8 @@ FILES = (
     "sandbox",
 )
 ROWS = 64
-"""Rows per repeated statement. Each execution releases the interpreter lock, so few are better;
-more than 64 rows are no faster alone, and slower beside a busy thread (measured)."""
+"""The number of rows per repeated statement. Each execution releases the GIL, so fewer executions
+are better. But more than 64 rows were no faster, and were slower beside a busy thread."""
 
 
 @lru_cache(maxsize=1)

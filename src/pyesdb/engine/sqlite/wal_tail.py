@@ -42,7 +42,7 @@ PAGES_WRITTEN = apsw.SQLITE_DBSTATUS_CACHE_WRITE
 
 
 class _Wal(NamedTuple):
-    """An open WAL: its byte order, the size of a frame, and values of its header."""
+    """An open WAL, with its byte order, its frame size and the values of its header."""
 
     descriptor: int
     order: str
@@ -51,7 +51,7 @@ class _Wal(NamedTuple):
     checksum: bytes
 
     def frame(self, number: int) -> bytes:
-        """A frame, numbered from 0; incomplete or empty at the end of the file."""
+        """Read a frame, numbered from 0. At the end of the file, it is incomplete or empty."""
         return read_at(self.descriptor, self.size, _HEADER + number * self.size)
 
     def is_current(self, frame: bytes) -> bool:
@@ -91,7 +91,7 @@ def check_unused(path: Path) -> None:
 def _check(path: Path, log: Path, end_of_wal: Callable[[], int]) -> None:
     while True:
         before = _read_header(log), end_of_wal()
-        if not before[0]:  # without a header, a WAL that was written and emptied seems unchanged
+        if not before[0]:  # an empty WAL may have been written and emptied meanwhile
             return
         if before[1] < 0 or not _is_damaged(log, before[1]):
             return
@@ -104,7 +104,7 @@ def _check(path: Path, log: Path, end_of_wal: Callable[[], int]) -> None:
 
 
 def _read_header(log: Path) -> bytes:
-    """The WAL's header, which differs each time the WAL restarts."""
+    """Read the WAL's header, which changes each time the WAL restarts."""
     try:
         with log.open("rb") as file:
             return file.read(_HEADER)
@@ -116,12 +116,12 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
     """Rewrite and sync the frames that SQLite has read, which may never have reached the disk.
 
     After a failed fsync, Linux marks the pages as clean: they are readable but never written, and
-    the next fsync succeeds. So the next process finds a COMMIT that failed, and appends to it;
-    after a power cut the new commits follow a hole. Writing the same bytes again marks the pages as
-    dirty. A checkpoint would not help: over a WAL with such a hole it leaves new pages in the file,
-    which older frames of the WAL hide. One case remains: a process that only reads the store and
-    closes it last makes such a checkpoint. (Rebello et al., "Can Applications Recover from fsync
-    Failures?", 2020.) For a store whose COMMITs are synced; raises PyesdbError.
+    the next fsync succeeds. So the next process finds the failed COMMIT, and appends to it. After a
+    power cut, the new commits would follow a hole. Writing the same bytes again marks the pages as
+    dirty. A checkpoint would not help: it would put new pages in the file, which the frames before
+    the hole would then hide. One case remains: a process that only reads the store, and closes it
+    last, runs such a checkpoint. (Rebello et al., "Can Applications Recover from fsync Failures?",
+    2020.) Call this only if the store's COMMITs are synced. Raises PyesdbError.
     """
     with map_errors(path):
         end = _frame_count(connection)
@@ -149,9 +149,10 @@ def _copy_in_place(path: Path, frames: int) -> None:
 def write_zeros(log: str, size: int) -> int:
     """Write zeros past the end of a WAL of `size` bytes; returns its new size.
 
-    A file that grows is synced twice: its content, then its size. After this, COMMITs overwrite
-    zeros until the zeros are used up. SQLite treats the zeros as the end of the WAL. Call this only
-    within a write transaction, because otherwise another program may write at the same offset.
+    A growing file needs two syncs: one for its content, and one for its size. After this call,
+    COMMITs only overwrite zeros, until the zeros are used up. SQLite treats the zeros as the end of
+    the WAL. Call this only within a write transaction, because otherwise another program may write
+    at the same offset.
     """
     descriptor = os.open(log, READ_WRITE)
     try:
@@ -165,7 +166,7 @@ def write_zeros(log: str, size: int) -> int:
 
 
 def _frame_count(connection: apsw.Connection) -> int:
-    """Number of frames that SQLite accepts; -1 without a WAL, or without write access to it."""
+    """Count the frames that SQLite accepts; -1 without a WAL, or without write access to it."""
     try:
         _, frames, _ = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
     except apsw.ReadOnlyError:
@@ -174,7 +175,7 @@ def _frame_count(connection: apsw.Connection) -> int:
 
 
 def _recovered_end(path: Path) -> int:
-    """Number of frames that SQLite will accept when it recovers a WAL; -1 without a WAL."""
+    """Count the frames that SQLite will accept when it recovers a WAL; -1 without a WAL."""
     try:
         descriptor = os.open(path, READ)
     except FileNotFoundError:
@@ -196,7 +197,7 @@ def _recovered_end(path: Path) -> int:
 
 
 def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
-    """Pages that SQLite reads from the WAL, so that their content in the file does not matter."""
+    """Return the pages that SQLite reads from the WAL instead of the file."""
     with map_errors(path):
         _, frames, copied = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
         if not isinstance(frames, int) or not isinstance(copied, int) or frames <= copied:
@@ -231,7 +232,7 @@ def _commit_follows(log: _Wal, end: int) -> bool:
     last, bad = log.frame(end - 1)[16:24] if end else log.checksum, end
     while log.follows(frame := log.frame(bad), last):
         if any(frame[4:8]):
-            return False  # SQLite could accept this COMMIT and does not: the WAL is restarting
+            return False  # SQLite ignores this valid COMMIT, so the WAL is restarting
         last, bad = frame[16:24], bad + 1
     nearby = ((n, log.frame(n)) for n in range(bad, bad + _MAX_GAP_FRAMES))
     number, frame = next(((n, data) for n, data in nearby if log.is_current(data)), (bad, b""))
@@ -254,10 +255,10 @@ def _open_wal(descriptor: int) -> _Wal | None:
 
 
 def _correct_header(header: bytes) -> bytes | None:
-    """A header that matches its checksum, possibly after correcting one bit; else None.
+    """Return the header if it matches its checksum after correcting at most one bit, else None.
 
-    Its sequence number (bytes 12-15) is not corrected: there a partially written header differs
-    from the previous header.
+    The sequence number (bytes 12-15) is not corrected, because a partially written header differs
+    from the previous header in these bytes.
     """
     if len(header) < _HEADER or _is_valid_header(header):
         return header if len(header) == _HEADER else None

@@ -1,8 +1,8 @@
 """A set that holds weak references to connections.
 
-`WeakSet` cannot be used for connections of apsw: it gives its references a callback. The destructor
+`WeakSet` cannot hold apsw's connections, because it gives its references a callback. The destructor
 of a connection calls the callbacks while the garbage collector can still find the connection. If
-the collector runs then, as it can since Python 3.12, the collector destroys the connection a second
+the collector runs then, which is possible since Python 3.12, it destroys the connection a second
 time, and the process crashes. The references here have no callback.
 """
 

@@ -15,7 +15,7 @@ class BarrierRun:
     def __init__(self) -> None:
         self._entries = range(0)
         self.backed_up: tuple[int, str] | None = None
-        """The entry and the chain of this replica's last backup."""
+        """The entry number and the hash chain of this replica's last backup."""
 
     def on_applied(self, entry: Entry) -> None:
         """Extend or start the run if the entry has only barriers. Any other entry ends the run."""

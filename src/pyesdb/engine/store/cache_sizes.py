@@ -14,7 +14,7 @@ class CacheSizes(NamedTuple):
     """The page cache of the write connection, and of each read connection."""
     idle_readers: int
     names: int
-    """At most this many streams, types and tags are cached, separately for writes and reads."""
+    """The limit on cached streams, types and tags. Writes and reads have separate caches."""
     parameters: int
     """A cached statement may retain at most this many bytes of event data."""
     log_pages: int
@@ -32,11 +32,11 @@ LARGE = CacheSizes(
     files.LOG_PAGES,
     files.LOG_KEPT,
 )
-"""For a busy store, and for all stores while few are open."""
+"""The sizes for a busy store, and for all stores while few are open."""
 SMALL = CacheSizes(128, 128, 1, 128, 32 << 10, 160, 900_000)
-"""For a quiet store among many. The cache has room for the pages that an append needs."""
+"""The sizes for a quiet store if many are open. The pages of one append fit in the cache."""
 
-# These estimates include what the allocator wastes when stores keep opening and closing.
+# These estimates include the fragmentation caused by stores that keep opening and closing.
 STORE_BYTES = 128 << 10
 """Estimated memory for an open store's Python objects and WAL index."""
 CONNECTION_BYTES = 160 << 10

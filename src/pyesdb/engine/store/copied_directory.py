@@ -24,7 +24,7 @@ from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _COPIED = b"copied"
-"""Recorded instead of the inodes while a copy is not verified, or if it is inconsistent."""
+"""Recorded instead of the inodes if a copy is unverified or inconsistent."""
 _HEADER = 32
 """The size of the WAL header, in bytes."""
 
@@ -37,7 +37,7 @@ class CopyCheck:
         self._lock = lock
         self._keys = keys
         self._last_result: tuple[int, Corrupt | None] = 0, None
-        """The inode of the file that was examined last, and its error if it is refused."""
+        """The inode of the last examined file, and the error if that file was refused."""
 
     def check(self) -> None:
         """Raise Corrupt for an inconsistent copy. Called before a connection is opened."""
@@ -79,7 +79,7 @@ class CopyCheck:
             lock.write(content)
 
     def _encode_inodes(self, inode: int, lock: LockFile) -> bytes:
-        """Inodes of the file, its directory and its lock; one alone could match by chance."""
+        """Encode the inodes of the file, its directory and its lock. One could match by chance."""
         others = os.stat(self._path.parent).st_ino, os.stat(lock.path).st_ino
         return b"files %d %d %d" % (inode, *others)
 
@@ -106,14 +106,14 @@ class CopyCheck:
         return "" if result.ok else result.problems[0].what
 
     def _last_entry_without_wal(self) -> int:
-        """The last entry without the WAL; 0 if unreadable, as when a power cut tore a page."""
+        """Read the last entry number, ignoring the WAL. Return 0 if a page is torn or damaged."""
         try:
             return self._last_entry(files.open_without_wal)
         except Corrupt:
             return 0
 
     def _last_entry(self, connect: Callable[[Path, Keys | None], files.Connection]) -> int:
-        """The number of the last entry that a connection made by `connect` sees."""
+        """Open the file with `connect`, and read its last entry number."""
         from pyesdb.engine.store.checking.problems import Findings
         from pyesdb.engine.store.checking.state import last_state
 

@@ -1,8 +1,8 @@
-"""Damage in a store's file: starts its repair, and reports it through a note next to the file.
+"""Starts the repair of a damaged store file, and records the damage in a note beside it.
 
-Only a process that reads a damaged page notices the damage. The note has the inode of the file, so
-it does not apply to a file that replaces the damaged one. The note is information for people: no
-call depends on it.
+Only a process that reads a damaged page notices the damage. The note contains the file's inode, so
+it does not apply to a replacement of the file. The note only informs operators: no call depends on
+it.
 """
 
 import os
@@ -24,7 +24,7 @@ class _DamageRecord(msgspec.Struct):
 
 
 def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
-    """See `checking.repair.try_repair`, which is imported now, because few processes need it."""
+    """Call `checking.repair.try_repair`. The import is lazy, because few processes need it."""
     with importing():
         from pyesdb.engine.store.checking import repair
 
@@ -32,7 +32,7 @@ def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
 
 
 def record(path: Path, reason: str) -> None:
-    """Record why the file at a path is damaged."""
+    """Write the damage note for a store's file."""
     with suppress(OSError):  # on a full or read-only disk only this process reports the damage
         note_path = path.parent / NAME
         temp_path = note_path.with_suffix(f".{os.getpid()}")
@@ -41,7 +41,7 @@ def record(path: Path, reason: str) -> None:
 
 
 def read_reason(path: Path) -> str:
-    """The recorded damage of the file at a path; "" if there is none."""
+    """Return the reason in a file's damage note, or "" if there is no note."""
     try:
         note = msgspec.json.decode((path.parent / NAME).read_bytes(), type=_DamageRecord)
         return note.reason if note.inode == path.stat().st_ino else ""

@@ -27,7 +27,7 @@ FILE_ERRORS = Corrupt, NewerFormat, StoreFailed
 
 
 class Health:
-    """Whether one store works. `follower` is None for a store without a shared log."""
+    """Tracks the errors of one store. `follower` is None for a store without a shared log."""
 
     __slots__ = ("_changes", "_follower", "_path", "_readers", "damaged", "failure", "on_failure")
 
@@ -43,7 +43,7 @@ class Health:
         """Called on any thread after an error in the store's file or log."""
 
     def on_error(self, error: BaseException) -> None:
-        """Report an error. An error of the file is remembered, and damage is logged once."""
+        """Handle an error. Errors of the file are recorded, and damage is logged once."""
         if isinstance(error, FILE_ERRORS) and self.failure != str(error):
             self.failure = to_message(error)
             if self._follower is not None:  # later events may be visible only on another node
@@ -69,7 +69,7 @@ class Health:
     def current_failure(self) -> str:
         """Why the store cannot be used now; "" if it can.
 
-        A replicated store retries by itself, so only damage outlasts its cause.
+        A replicated store retries by itself, so only damage is reported after its cause is gone.
         """
         if self.damaged or self._follower is None:
             return self.failure
@@ -78,7 +78,7 @@ class Health:
 
     @property
     def problem(self) -> PyesdbError | None:
-        """Why a replica does not apply the entries of its log at the moment."""
+        """The error that currently keeps a replica from applying its log, if any."""
         if self._follower is None:
             return None
         state = self._follower.state
@@ -86,7 +86,7 @@ class Health:
 
     @property
     def stop_error(self) -> PyesdbError | None:
-        """Why a replica applies no more entries until the process starts again."""
+        """The error that has stopped a replica until the process restarts, if any."""
         return None if self._follower is None else self._follower.stop_error
 
     @property
@@ -109,7 +109,7 @@ class Health:
 
     @property
     def is_halted(self) -> bool:
-        """Whether this replica has stopped following its log, so that others may be ahead."""
+        """Whether this replica has stopped following its log, so other replicas may be ahead."""
         if (follower := self._follower) is None:
             return False
         state, _, log_error = follower.log.status

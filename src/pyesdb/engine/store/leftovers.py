@@ -1,5 +1,5 @@
-"""Finds what a scavenge leaves: unused names, texts in recorded answers, and events that a
-subscription still needs.
+"""Finds the data that remains after a scavenge: unused names, texts in recorded outcomes, and
+events that a subscription still needs.
 
 This module only reads. The machine checks each item again before erasing the item.
 """
@@ -26,7 +26,7 @@ Ids = tuple[int, int, int]
 
 
 def next_name_erasure(reader: Reader, after: Ids) -> tuple[Forget | None, Ids]:
-    """The command that erases the next unused names (None at the end), and where to continue."""
+    """Return a command that erases the next unused names (None at the end), and a cursor."""
     streams, types, tags = (
         tuple(row[0] for row in reader.all(name, id_, _NAMES))
         for name, id_ in zip(("unused_streams", "unused_types", "unused_tags"), after, strict=True)
@@ -45,9 +45,9 @@ def _resume_after(ids: tuple[int, ...]) -> int:
 def next_redaction(
     reader: Reader, after: Key, *, gone_only: bool
 ) -> tuple[Forget | None, Key | None]:
-    """The command that erases texts in the next recorded answers, and where to continue.
+    """Return a command that erases the texts in the next recorded outcomes, and a cursor.
 
-    `gone_only`: only in answers that name a removed stream.
+    With `gone_only`, only outcomes that name a deleted stream are affected.
     """
     rows = reader.all("verify_commands", *after, _RECORDS)
     quotes = mentions_deleted_stream if gone_only else quotes_text
@@ -75,9 +75,9 @@ def local_cleaned_count(path: Path) -> int:
 
 
 def removal_state(reader: Reader) -> tuple[int, bool]:
-    """How much was ever removed from a store, and whether its file was rewritten since then.
+    """Return a store's removal count, and whether its file was rewritten after the last removal.
 
-    This is read from the streams, because the first release removed events without a counter.
+    The count is read from the streams, because the first release did not count removed events.
     """
     with reader.transaction():
         meta = dict(reader.all("meta"))
@@ -86,7 +86,7 @@ def removal_state(reader: Reader) -> tuple[int, bool]:
 
 
 def blocking_subscriptions(reader: Reader) -> tuple[str, ...]:
-    """The subscriptions that still need hidden events, so that a scavenge keeps the events."""
+    """Return the subscriptions that keep a scavenge from removing hidden events."""
     names: dict[str, None] = {}
     with reader.transaction():
         needed = NeededEvents(reader.all)

@@ -1,4 +1,4 @@
-"""The files and caches that a store holds open: what they cost, and how they shrink and close."""
+"""The open files and caches of a store: measures their cost, and shrinks or closes them."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _READER_KEPT_S = 10.0
-"""How long a quiet store keeps its read connection after a read found the write connection busy."""
+"""How long a quiet store keeps a read connection after its write connection was busy."""
 
 
 class OpenFiles:
-    """The connections and caches of one store. The leader calls `before_close()` to close them."""
+    """The connections and caches of one store. `before_close()` is called before each close."""
 
     def __init__(
         self,
@@ -90,20 +90,20 @@ class OpenFiles:
         self._applier.file.must_resize = True
 
     def on_long_read(self) -> None:
-        """Note that a read has used a connection of its own; see `shrink`."""
+        """Record that a read has opened a separate connection; see `shrink`."""
         self._must_close = self.sizes is SMALL
 
     def apply_sizes(self) -> bool:
-        """Limit and measure the writer's caches if that is due; returns whether that was done."""
+        """Apply changed sizes to the writer's caches. Return whether they were applied."""
         file = self._applier.file
         return file.must_resize and self._applier.open and self._queue.run_if_idle(file.resize)
 
     def shrink(self) -> bool:
         """Shrink the caches to `sizes`. Returns False if this must be repeated later.
 
-        A store that was large is closed, because only that frees its statements and descriptors. A
-        store is also closed after long work such as a backup, because SQLite keeps that work's
-        descriptors until then.
+        A store that was large is closed, because only a close frees its statements and descriptors.
+        A store is also closed after long work such as a backup, because SQLite keeps the
+        descriptors of that work until the close.
         """
         if self.sizes is LARGE:
             return True
@@ -124,7 +124,7 @@ class OpenFiles:
         return not self.open
 
     def close(self) -> None:
-        """As the leader: close the files until the next call, unless a read uses them."""
+        """Close the files until the next call, unless a read uses them. Only for the leader."""
         self._before_close()
         if self._readers.close_if_idle():
             self.configured = self._must_close = False
@@ -137,10 +137,10 @@ class OpenFiles:
             self.names = NameCache()
 
     def _empty_wal(self) -> None:
-        """As the leader: do the syncs of a close first, without holding the interpreter lock.
+        """Checkpoint the WAL before the close, which would hold the GIL during its syncs.
 
-        Only replicas and small stores do this. Others leave the checkpoint to the close, which
-        skips that step if another process has the file open.
+        Only the leader of a replica or a small store does this. Other stores leave the checkpoint
+        to the close, which skips it if another process has the file open.
         """
         lock = self._lock or NoLockFile()
         try:
@@ -155,7 +155,7 @@ class OpenFiles:
         return [] if self._is_replica else self.read_with_writer(question)
 
     def read_with_writer(self, question: Callable[[Reader], T]) -> list[T]:
-        """Return [answer], or [] if the write connection is in use. Commands wait for the answer.
+        """Return [answer], or [] if the write connection is busy. Writes wait for the read.
 
         A second connection would nearly double a store's memory, and lose its cache at each commit.
         The read runs as the write queue's leader, so no transaction is open before or after it.
@@ -170,7 +170,7 @@ class OpenFiles:
             with in_sqlite():
                 if (reader := file.borrow_reader()) is None:
                     return
-                file.must_reopen = True  # stays set after a signal or a defect
+                file.must_reopen = True  # stays set after a signal or a bug
                 try:
                     results.append(question(reader))
                 except (*FAILURES, PyesdbError) as error:  # raising here would start a new leader

@@ -32,7 +32,7 @@ class Reader:
         held: bool = False,
         connection: files.Connection | None = None,
     ) -> None:
-        """`held`: callers are always `in_sqlite`. `connection`: use one that is already open."""
+        """With `held`, callers must hold `in_sqlite`. A given `connection` is used as it is."""
         # checked before opening, because another process may open the file meanwhile
         self.immutable = read_only and files.is_unwritten(path)
         """Whether SQLite treats the file as immutable. Then this connection never sees a change."""
@@ -48,11 +48,11 @@ class Reader:
         self.reusable = not self.immutable and (read_only or not self.connection.readonly("main"))
         """Whether the connection may be kept open.
 
-        A connection to a file that can only be read keeps the index of the write-ahead log
-        read-only for all connections of this process, the writer's too, until it is closed."""
+        A connection to an unwritable file makes the WAL index read-only for all connections of
+        this process, including the writer, until that connection is closed."""
 
     def may_be_torn(self, path: Path) -> bool:
-        """Whether another process may have written meanwhile, so that a read was torn."""
+        """Whether a read may be inconsistent, because another process began to write."""
         return self.immutable and not files.is_unwritten(path)
 
     def run_nowait(self, question: Callable[[Reader], T], value_bytes: int) -> T:
@@ -64,7 +64,7 @@ class Reader:
             self.connection.set_blocking(previous_limit)
 
     def all(self, name: str, *args: SqlValue) -> list[Row]:
-        """All rows of a named statement with these parameters."""
+        """Run a named statement, and return all rows."""
         return self.execute(self._texts[name], args).fetchall()
 
     def close(self) -> None:
@@ -72,7 +72,7 @@ class Reader:
         self.connection.close()
 
     def find(self, name: str, keys: Sequence[SqlValue]) -> list[Row]:
-        """All rows of a named statement that ends in `IN (?)`, for any number of keys."""
+        """Run a named statement that ends in `IN (?)` for any number of keys."""
         result: list[Row] = []
         for start in range(0, len(keys), ROWS):
             chunk = keys[start : start + ROWS]
@@ -80,12 +80,12 @@ class Reader:
         return result
 
     def query_erased(self, name: str, stream: str) -> list[Row]:
-        """Run a named statement for a stream whose name was erased. The id and the end remain."""
+        """Run a named statement for a stream whose name was erased, but whose row remains."""
         placeholder = erased_name(stream, dict(self.all("meta")))
         return [] if placeholder is None else self.all(name, placeholder)
 
     def stream_name(self, id_: int) -> str:
-        """A stream's name for a message, or its number when the name cannot be read."""
+        """Format a stream's name for a message, or its id if the name is unreadable."""
         try:
             return repr(self.find("stream_names", [id_])[0][1])
         except (*FAILURES, IndexError):
@@ -98,7 +98,7 @@ class Reader:
         try:
             yield
         finally:
-            with suppress(ClosedError):  # closed because a signal handler raised in here
+            with suppress(ClosedError):  # an exception from a signal handler may have closed it
                 if self.connection.in_transaction:
                     self.execute("ROLLBACK").fetchall()
 
@@ -110,7 +110,7 @@ class NameCache:
         self.streams: dict[int, str] = {}
         self.types: dict[int, str] = {}
         self.type_counts: dict[int, tuple[int, int, int]] = {}
-        """By type: the events that were scavenged, a position, and the type's events up to it."""
+        """By type id: the store's scavenged events, a position, and the count up to there."""
 
     @property
     def count(self) -> int:

@@ -17,7 +17,7 @@ def run_in_background(
 ) -> Generator[None]:
     """Run `work` on a thread of its own until the end of the block, which sets `stop`.
 
-    `work` must then return. The end of the block waits for the thread, at most `wait_s` seconds.
+    `work` must return once `stop` is set. The block waits up to `wait_s` seconds for the thread.
     """
     thread = spawn_thread(name, work)
     try:

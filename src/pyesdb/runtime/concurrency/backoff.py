@@ -21,9 +21,9 @@ class Backoff:
         return pause_s
 
     def reset(self) -> None:
-        """Begin again with the first pause."""
+        """Restart with the first pause."""
         self.pause_s = self._first_s
 
     def after(self, failures: int) -> float:
-        """Return the pause after a number of failures in a row, for callers that count them."""
+        """Return the pause after `failures` consecutive failures, for callers that count them."""
         return min(self._max_s, self._first_s * 2 ** min(failures - 1, 20))

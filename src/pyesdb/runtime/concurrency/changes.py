@@ -1,7 +1,7 @@
-"""What a process waits for in one store: new events, and changes of its subscriptions.
+"""The signals of one store: for new events, and for changes of its subscriptions.
 
 A notification carries no data: the waiter reads the store again. So a spurious notification costs
-only a read, and none has to be repeated.
+only a read, and no notification has to be repeated.
 """
 
 from collections.abc import Callable, Iterable
@@ -23,11 +23,11 @@ class StoreSignals:
         self.groups = ConsumerGroups()
         """The subscriptions that have consumers in this process."""
         self.failures = 0
-        """How many checks for changes failed. After each, all waiters read the store again."""
+        """The number of failed checks for changes. After each one, all waiters read again."""
 
     @property
     def is_watched(self) -> bool:
-        """Whether anything waits for new events or entries."""
+        """Whether any thread or task waits for new events or entries."""
         return bool(self.head.waiting or self.external.waiting)
 
     def notify_all(self) -> None:
@@ -43,7 +43,7 @@ class StoreSignals:
 
 
 def notify_consumers(groups: ConsumerGroups, commands: Iterable[c.Command]) -> None:
-    """Notify the consumers that these committed commands may concern."""
+    """Notify the consumers that these committed commands may affect."""
     for command in commands:
         match command:
             case c.Claim() | c.Settle() if not (command.acks or command.nacks):

@@ -1,8 +1,8 @@
 """Lets other threads run while an event loop that is never idle waits for them.
 
-A thread that needs the GIL asks for it only after 5 ms in which the holder has not released it. A
-busy loop releases the GIL in each iteration, and takes it back before the thread has woken. The
-thread may then never run, and a commit or a read would wait until its deadline.
+A thread that needs the GIL requests it only after the holder has kept it for 5 ms. A busy loop
+releases the GIL in each iteration, and takes it back before the thread has woken. The thread may
+then never run, and a commit or a read would wait until its deadline.
 """
 
 from __future__ import annotations
@@ -19,31 +19,31 @@ if TYPE_CHECKING:  # a program without an event loop does not load asyncio
 T = TypeVar("T")
 
 CHECK_S = 0.005
-"""The interval of the checks. A thread that computes gives up the GIL equally often."""
+"""The interval between checks. It equals the interval at which Python switches threads."""
 _PAUSE_S = 0.00005
 """Long enough for a waiting thread to wake and take the GIL."""
 
 
 class ThreadWaits:
-    """The futures of one loop that other threads will resolve. Used on that loop only.
+    """The futures of one loop that other threads will resolve. Only that loop uses this object.
 
-    The loop pauses only if it was busy for an interval in which none of them was resolved.
+    The loop pauses only if it was busy for an interval in which no such future was resolved.
     """
 
     def __init__(self) -> None:
         self._future_ids: set[int] = set()
-        """Not the futures, because they would keep their loop in `_waits_by_loop` for ever."""
+        """Only ids, because the futures would keep their loop in `_waits_by_loop` forever."""
         self._is_checking = False
         self._has_progressed = False
 
     def add(self, loop: AbstractEventLoop, future: Future[T]) -> None:
-        """Begin to wait for a future."""
+        """Start tracking a future."""
         self._future_ids.add(id(future))
         if not self._is_checking:
             self._check_later(loop)
 
     def discard(self, future: Future[T]) -> None:
-        """End the wait for a future."""
+        """Stop tracking a future."""
         self._future_ids.discard(id(future))
         if not future.cancelled():
             self._has_progressed = True
@@ -65,7 +65,7 @@ _waits_by_loop: WeakKeyDictionary[AbstractEventLoop, ThreadWaits] = WeakKeyDicti
 
 
 def thread_waits(loop: AbstractEventLoop) -> ThreadWaits:
-    """The waits of the running loop."""
+    """Return the `ThreadWaits` of the running loop."""
     waits = _waits_by_loop.get(loop)
     if waits is None:
         waits = _waits_by_loop[loop] = ThreadWaits()

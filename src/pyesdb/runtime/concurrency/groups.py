@@ -6,8 +6,8 @@ all consumers. The threads of a process share one turn. Each event loop has its 
 blocked loop must not delay other consumers.
 
 Invariants:
-- If a waiter wants the turn, some waiter has it.
-- Notifying raises no error into the thread that committed a change.
+- If any waiter wants the turn, one waiter has it.
+- A notification never raises an error in the thread that committed the change.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class GroupMember(Protocol):
 
 
 class _Turn:
-    """The waiter that has the turn, and those that want it."""
+    """The waiter that has the turn, and the waiters that are queued for it."""
 
     def __init__(self) -> None:
         self.holder: Waiter | None = None
@@ -79,7 +79,7 @@ class ConsumerGroup:
             return live_values(self._members)
 
     def enter(self, waiter: Waiter) -> bool:
-        """True if `waiter` gets the turn. Otherwise `waiter` is woken when the turn is free."""
+        """Return True if `waiter` gets the turn. Otherwise it is woken when the turn is free."""
         with self._mutex:
             turn = self._turns.setdefault(_get_loop(waiter), _Turn())
             turn.queue[waiter] = None  # enqueue first, so a concurrent `leave` sees the waiter
@@ -175,7 +175,7 @@ class ConsumerGroups:
 def close_members(groups: Iterable[ConsumerGroups], *, of_all: bool = False) -> None:
     """Make consumers release their events before their database closes, and wait briefly.
 
-    `of_all` includes the consumers of open databases. Used when the process exits.
+    With `of_all`, which is used at exit, the consumers of open databases are included.
     """
     if sys.is_finalizing():  # other threads cannot run during interpreter shutdown
         return

@@ -32,7 +32,7 @@ async def on_thread(
 async def shield(future: "asyncio.Future[T]") -> T:
     """Await a future that continues if the caller is cancelled. A later call may await it again.
 
-    Since Python 3.14, `asyncio.shield` logs the error of such a future, although it is not lost.
+    Since Python 3.14, `asyncio.shield` logs such a future's error, even if a later call gets it.
     """
     if not future.done():
         future.remove_done_callback(_retrieve_exception)
@@ -72,7 +72,7 @@ class BoundLoop:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def check(self) -> asyncio.AbstractEventLoop:
-        """The running loop; raises WrongEventLoop if it is not the database's."""
+        """Return the running loop. Raises WrongEventLoop if it is not the database's loop."""
         running = asyncio.get_running_loop()
         if self._loop is None:
             self._loop = running
@@ -89,7 +89,7 @@ class BoundLoop:
     async def run_long(
         self, work: Callable[[Cancellable], T], on_progress: Callable[[int, int], None] | None
     ) -> T:
-        """Run long work on the default executor, as it would occupy a small pool for minutes."""
+        """Run long work on the default executor, as it would block a small pool for minutes."""
         check_progress(on_progress)
         report = Cancellable(on_progress)
         try:

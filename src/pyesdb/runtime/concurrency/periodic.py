@@ -1,10 +1,10 @@
-"""A table of periodic tasks, whose first thread starts with the first task.
+"""Runs periodic tasks. The first thread starts when the first task is added.
 
-Each waiting thread sleeps until a different task is due. So a run costs one wake-up, and the next
-task already has its thread if the run blocks.
+Each waiting thread sleeps until a different task is due. So a run costs one wake-up, and if a run
+blocks, another thread is already waiting for the next task.
 
 Invariants:
-- A task never overlaps itself, and its failure stops no task.
+- A task never overlaps itself, and an error in a task stops no task.
 - With `may_overlap`, a thread waits for the next task while other tasks run.
 - The threads hold no reference to a database, so that an unclosed database is collected and warns.
 """
@@ -26,7 +26,7 @@ from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.telemetry.log import logger
 
 STOP_S = 1.0
-"""How long the end of a block waits for work in progress, which may wait for another process."""
+"""How long a `with` block waits at its end for running work, which another process may block."""
 _WAITING_MAX = 3
 """At most this many threads wait for a task; surplus threads exit."""
 _STAGGER_S = 0.013
@@ -78,7 +78,7 @@ class PeriodicTasks:
         pause_s: float,
         level: int = logging.WARNING,
     ) -> None:
-        """Add a periodic task unless its name is taken. Its PyesdbError is logged at `level`."""
+        """Add a task, unless its name is taken. The task's PyesdbErrors are logged at `level`."""
         with self._mutex:
             is_new = name not in self._tasks
             if is_new:
@@ -98,7 +98,7 @@ class PeriodicTasks:
         stop: threading.Event | None = None,
         level: int = logging.DEBUG,
     ) -> Generator[None]:
-        """Run a task within a `with` block. Leaving it sets `stop`, to interrupt a long run."""
+        """Run a task during a `with` block. The exit sets `stop`, to interrupt a long run."""
         self.add(name, function, pause_s, level)
         try:
             yield

@@ -1,8 +1,9 @@
-"""Runs many short jobs on one thread, and on further threads while jobs block.
+"""Runs many short jobs on one thread, and adds threads while jobs block.
 
-Threads that compete for the interpreter slow each other down, so normally only the thread that has
-the *turn* takes jobs. A watching thread passes the turn on if that thread makes no progress. The
-watcher starts twice as many threads each time, so n blocked jobs delay the others by log n steps.
+Threads that compete for the GIL slow each other down, so normally only the thread that has the
+*turn* takes jobs. If that thread makes no progress, a watcher thread passes the turn to another
+thread. The watcher starts twice as many threads each time, so n blocked jobs delay the other jobs
+by log n steps.
 
 Invariants:
 - Jobs begin in the order of their submission. They may overlap.
@@ -35,12 +36,12 @@ PATIENCE_S = 0.02
 SLOW_PER_S, SLOW_CPU = 200, 0.2
 """Jobs count as slow below this many jobs per second, or below this fraction of a CPU core.
 
-The duration of a job does not show that, because each further thread makes all jobs take longer.
+Job durations cannot show that, because each additional thread makes all jobs take longer.
 """
 LATE_S = 0.1
-"""If slow jobs delay another job for this long, further threads share the jobs."""
+"""If slow jobs delay another job for this long, more threads are added."""
 SLOW_THREADS_MAX = 32
-"""The thread limit for slow jobs. Below THREADS_MAX, as the jobs may just be starved of CPU."""
+"""The thread limit for slow jobs. It is low, because the jobs may only lack CPU time."""
 THREADS_MAX = 512
 """The thread limit. If this many jobs are blocked, the whole disk has probably stalled."""
 GATHERED_JOBS_MAX = 64
@@ -117,7 +118,7 @@ class Relay:
         return future
 
     def hold(self, function: Callable[[list[T]], None], items: list[T]) -> bool:
-        """Buffer items for `gather`. False if this thread lacks the turn, and so is unwatched."""
+        """Buffer items for `gather`. Return False if this thread does not have the turn."""
         with self._mutex:
             if self._turn != threading.get_ident():
                 return False
@@ -178,7 +179,7 @@ class Relay:
         self._flush_gathered()
 
     def _wait_as_spare(self, thread_id: int) -> bool:
-        """Stop working. Returns True if this thread is needed again."""
+        """Wait as the spare thread, if there is none. Return True if there is new work."""
         self._working -= 1
         if self._turn == thread_id:
             self._turn = None
@@ -233,7 +234,7 @@ class Relay:
         return ended < SLOW_PER_S * (now - began) or cpu - cpu_before < SLOW_CPU * (now - began)
 
     def _grow_if_stalled(self, step: int) -> int:
-        """Add up to `step` threads if jobs are held up, and return their number."""
+        """Add up to `step` threads if jobs are delayed. Return the number of added threads."""
         now = time.monotonic()
         is_slow = self._measure_slowness(now)
         self._is_held_up = is_slow and bool(self._jobs) and now >= self._jobs[0][0] + LATE_S

@@ -37,7 +37,7 @@ class ShrinkingPool(Executor):
         self._jobs: deque[tuple[Future[Any], Callable[[], Any]]] = deque()
         self._threads: set[threading.Thread] = set()
         self._idle: list[threading.Condition] = []
-        """The idle threads. The last is woken first, so occasional jobs keep only one alive."""
+        """The idle threads. The last one is woken first, so a light load keeps one thread alive."""
         self._is_shut_down = False
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:

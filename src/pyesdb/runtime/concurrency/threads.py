@@ -5,7 +5,7 @@ continue and `atexit` functions run. The caller then does the work itself.
 
 Invariants:
 - Only `spawn_thread` waits for a lock or for another thread.
-- No work is left to a thread that could not be started.
+- If a thread cannot be started, the caller is told, so no work is lost.
 """
 
 import _thread

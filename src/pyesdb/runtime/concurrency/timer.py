@@ -5,7 +5,7 @@ It sends acknowledgements while a handler runs, and times a node's retries. Peri
 
 Invariants:
 - The thread never blocks on a store.
-- The thread ends when no function is left.
+- The thread ends when no function is scheduled.
 - If no thread can be started, `Timer.at` returns False.
 """
 
@@ -87,7 +87,7 @@ class Timer:
                 self.at(next_time, action)
 
     def _wait_for_due(self) -> Action | None:
-        """Wait until a function is due. Returns None if none is left, so that the thread ends."""
+        """Wait until a function is due. Return None if none is scheduled, which ends the thread."""
         with self._changed:
             while self._actions:
                 wait_s = self._actions[0][0] - time.monotonic()
@@ -102,7 +102,7 @@ _timer = Timer()
 
 
 def timer() -> Timer:
-    """The timer of this process. A forked child has its own."""
+    """Return the timer of this process. A forked child gets a new timer."""
     global _timer
     if _timer._pid != os.getpid():  # pyright: ignore[reportPrivateUsage]
         _timer = Timer()

@@ -13,7 +13,7 @@ def now_us() -> int:
 
 
 def is_future(time_us: int) -> bool:
-    """Whether a time is over a minute ahead, which is more than working clocks differ."""
+    """Whether a time is more than a minute ahead. Working clocks differ by less."""
     return time_us > source() // 1000 + 60_000_000
 
 

@@ -1,6 +1,6 @@
 """The package's loggers, which are silent unless the application configures logging.
 
-Invariants: a line reports work only after it is done. It names stores, but no stream or event data.
+Invariants: a line reports work only after it is done. It may name stores, but no streams or events.
 """
 
 import logging
@@ -21,7 +21,7 @@ store_logger = logger.getChild("store")
 worker_logger = logger.getChild("worker")
 
 SUMMARY_EVERY_S = 60.0
-"""The shortest time between two lines about work that never ends, such as uploading bases."""
+"""The minimum interval between two lines about recurring work, such as uploading bases."""
 _NAMED_MAX = 3
 
 _is_summarized = ContextVar("pyesdb_is_summarized", default=False)
@@ -30,7 +30,7 @@ _is_summarized = ContextVar("pyesdb_is_summarized", default=False)
 def log_done(
     log: logging.Logger, began: float, text: str, *values: object, **fields: object
 ) -> None:
-    """Log finished work, which began at a monotonic time. Inside a `Summary`, use DEBUG."""
+    """Log finished work with its duration since `began`. Inside a `Summary`, log at DEBUG."""
     level, duration_s = logging.DEBUG if _is_summarized.get() else logging.INFO, monotonic() - began
     extra = {**fields, "duration_s": round(duration_s, 3)}
     text += " in %.3f s."
@@ -38,7 +38,7 @@ def log_done(
 
 
 class Summary:
-    """One line for the same work on any number of stores. The first %s of `text` names them.
+    """Logs one line for the same work on many stores. The first %s of `text` names the stores.
 
     As a context manager, it writes its line at the end of the block, also after an error.
     """
@@ -69,7 +69,7 @@ class Summary:
     def add(
         self, store_id: str, position: int | None = None, work_s: float = 0.0, **counts: int
     ) -> None:
-        """Count a store whose work is done. The line has the sums of `work_s` and `counts`."""
+        """Count a store whose work is done. The line reports the sums of `work_s` and `counts`."""
         with self._mutex:
             self._since = self._since if self._stores else monotonic()
             self._stores[store_id] = position

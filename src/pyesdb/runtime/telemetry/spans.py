@@ -54,7 +54,7 @@ class Peer(Protocol):
 
 
 class _TracerCache:
-    """Holds the tracer of the current provider. A provider may have no hash, as in Logfire."""
+    """Caches the current provider's tracer. A dict would fail, as Logfire's has no hash."""
 
     def __init__(self) -> None:
         self._last: tuple[object, Tracer | None] = None, None
@@ -129,7 +129,7 @@ def is_in_span() -> bool:
 def is_change(request: object) -> bool:
     """True for a command, job or request that may start a trace.
 
-    Otherwise each poll, claim and acknowledgement of a worker would start one.
+    Without this check, each poll, claim and acknowledgement of a worker would start a trace.
     """
     if isinstance(request, c.Base):
         return not isinstance(request, _DELIVERY)
@@ -215,7 +215,8 @@ def process_span(
 ) -> SpanBlock:
     """Return the span in which a subscription or a projection handles events of one store.
 
-    A delayed or deferred event starts a new trace, or a recurring timer would never end its trace.
+    A delayed or deferred event starts a new trace. Otherwise a recurring timer's trace would never
+    end.
     """
     tracer = current_tracer() if OPENTELEMETRY in sys.modules and events else None
     return (

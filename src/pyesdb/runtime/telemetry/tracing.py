@@ -26,7 +26,7 @@ relayed: ContextVar[str | None] = ContextVar("relayed", default=None)
 
 
 class _IgnoredErrors:
-    """A block that calls a tracing library. Its errors are logged, once for each class."""
+    """Suppresses the errors of a tracing library, and logs one error of each class."""
 
     def __init__(self) -> None:
         self._logged: set[type] = set()
@@ -72,7 +72,7 @@ def trace_context() -> str:
 
 @contextmanager
 def relaying(parent: str) -> Generator[None]:
-    """Make calls for another program: they carry its trace context, and have no client spans."""
+    """Make calls on behalf of another program, with its trace context and without client spans."""
     token = relayed.set(parent)
     try:
         yield

@@ -1,7 +1,7 @@
 """Checks the events of a store: their digests, versions and positions, order, and states.
 
-Events are read by position, in pages that end where an append ends. Each page is one read
-transaction, so a scavenge that runs meanwhile takes effect between two pages, never inside one.
+Events are read by position, in pages that never split an append. Each page is one read transaction,
+so a concurrent scavenge takes effect between two pages, never inside a page.
 """
 
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ class EventTotals:
         self.marks: dict[int, bytes] = {}
         """The hash chain of every 1000th entry, by entry number."""
         self.complete = True
-        """False if a part could not be read. Then the counters are not compared."""
+        """False if some rows were unreadable. The counters are then not compared."""
 
 
 class EventCheck:
@@ -55,7 +55,7 @@ class EventCheck:
         self.paths: tuple[str, ...] = ()
         self._last_created = 0
         self._state = State()
-        self._after = begins  # the store's first position is the next one
+        self._after = begins  # the position before the next page
         self._follows_damage = False  # whether the events before the next page were unreadable
 
     def run(self, on_step: OnStep) -> EventTotals:
@@ -164,7 +164,7 @@ class EventCheck:
             return []
 
     def _check_append(self, group: list[Row], pruned: Row | None, *, partial: bool) -> int:
-        """Check one append; returns how many of its first events a scavenge has removed."""
+        """Check one append. Return the number of its leading events that a scavenge has removed."""
         digest, original_count = group[-1][DIGEST], len(group)
         expected_digest = digest
         if pruned is not None:
@@ -216,7 +216,7 @@ class EventCheck:
             return ()
 
     def _check_gap(self, before: int, after: int, lost: int) -> None:
-        """Check that the positions without an event are those that a scavenge recorded."""
+        """Check that a scavenge has recorded every position that has no event."""
         missing = after - before - 1
         if missing == lost:
             return
@@ -261,7 +261,7 @@ class EventCheck:
             self.tally.marks[state.seq] = state.chain
         self._state = state
 
-    # -- streams and indexes that lead to the events
+    # -- streams and indexes that refer to the events
 
     def _check_versions(self, first: int, last: int) -> None:
         for position, stream, version, name, swept, previous_position in self._query(

@@ -1,4 +1,4 @@
-"""The problems that `verify` found: where, what, and what the operator should do.
+"""The problems that `verify` found, each with its location and advice for the operator.
 
 Invariants:
 - Every problem comes with advice.
@@ -59,10 +59,10 @@ class Findings:
         return bool(self._problems)
 
     def add(self, kind: str, place: str, what: str, advice: str) -> None:
-        """Add a problem. `kind` groups problems of one cause; `place` is a place in the file."""
+        """Add a problem. `kind` groups problems with one cause; `place` locates it in the file."""
         count = self._counts[kind] = self._counts.get(kind, 0) + 1
         if count <= LISTED_MAX:
-            if advice in (RESTORE, COPY, COUNTERS, IDENTITY):  # these would replace the store
+            if advice in (RESTORE, COPY, COUNTERS, IDENTITY):  # this advice replaces the store
                 advice = choose_remedy(self.path, advice)
             self._advice[kind] = advice
             where = f"{self.path}: {place}" if place else str(self.path)

@@ -6,9 +6,9 @@ only if their content is proven intact: by the digests of their events, by SQLit
 `integrity_check`, which compares tables with indexes, and by the checks of `verify`.
 
 Old snapshots, recorded outcomes and settings have no digest, so they can only be checked for
-plausibility. Two rules compensate. First, a page counts as damaged if one changed byte explains its
-wrong checksum. Second, at least one page must have intact content and a stale checksum, because
-only another program leaves such a page.
+plausibility. Two rules compensate for that. First, a page counts as damaged if one changed byte
+explains its wrong checksum. Second, at least one page must have intact content and a stale
+checksum, because only another program produces such a page.
 
 A program may also write only to its own tables, as a backup tool does with a counter. If the
 checksums show that the store's tables are unchanged, those two rules are not needed.
@@ -42,19 +42,19 @@ Stamp = tuple[int, ...]
 _PROVABLE = ("event", "event_by_stream", "event_by_type", "event_recent", "state")
 """Tables and indexes that every entry writes to, and whose content can be proven."""
 _NEVER_UPDATED = ("command", "snapshot", "mark")
-"""Tables whose rows are only inserted and deleted, so that no single byte of a page changes."""
+"""Tables whose rows are only inserted and deleted, so a write never changes just one byte."""
 
 _locks: dict[Path, threading.Lock] = {}
-"""One lock per file, so that one thread examines the file while the others wait for the result."""
+"""One lock per file, so that one thread examines the file while other threads wait."""
 _outcomes: dict[Path, tuple[Stamp, PageVerdict]] = {}
 """The last result for each file, valid while the file's stamp is the same."""
 on_fork(after_in_child=_locks.clear)
 
 
 def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
-    """Repair a file if possible. A result other than 0 means that all checksums are valid now.
+    """Repair a file if possible. Any result except DAMAGED means that all checksums are valid.
 
-    Raises Unavailable if the file could be repaired, but may not be changed here.
+    Raises Unavailable if the file may be repairable, but was opened read-only.
     """
     with _locks.setdefault(path, new_lock()):
         try:
@@ -64,7 +64,7 @@ def try_repair(path: Path, *, read_only: bool = False) -> PageVerdict:
                 return cached[1]
             result = _repair(path, read_only=read_only)
             after = _file_stamp(path)
-            if result is PageVerdict.REPAIRED or after == before:  # else it was written meanwhile
+            if result is PageVerdict.REPAIRED or after == before:  # else the result is outdated
                 _outcomes[path] = after, result
         except FileNotFoundError:
             return PageVerdict.DAMAGED
@@ -84,8 +84,8 @@ def _file_stamp(path: Path) -> Stamp:
 def _exclude_pages_in_wal(path: Path, mismatches: dict[int, Mismatch]) -> dict[int, Mismatch]:
     """Drop the mismatches of pages that SQLite reads from the WAL.
 
-    A power cut in a checkpoint leaves torn pages in the file. The WAL has them intact, and the next
-    checkpoint writes them again.
+    A power cut during a checkpoint leaves torn pages in the file. These pages are intact in the
+    WAL, and the next checkpoint writes them again.
     """
     if not mismatches:
         return mismatches
@@ -188,7 +188,7 @@ class _PageVerifier:
         self.evidence = next((n for n in proven if not mismatches[n].is_single_byte_error()), 0)
 
     def find_foreign_page(self, added: dict[str, int]) -> int:
-        """A page that another program wrote, if the store's own data is unchanged. Else 0.
+        """Return a page that another program wrote, or 0 if the store's data may have changed.
 
         The caller has checked the schema, and the pages without an owner, such as the free list.
         """
@@ -244,7 +244,7 @@ class _PageVerifier:
         return f"{problems[0].where}: {problems[0].what}" if problems else ""
 
     def _find_owners(self) -> tuple[dict[int, str], list[int]]:
-        """The table or index of each page, and the leaf pages whose events must be proven."""
+        """Return each page's table or index, and the leaf pages whose events must be verified."""
         owners: dict[int, str] = {}
         numbers: dict[str, int] = {}
         leaf_paths: set[str] = set()
@@ -259,7 +259,7 @@ class _PageVerifier:
 
     def _position_ranges(self, until: int) -> list[tuple[int, int]]:
         """Return the position ranges (exclusive, inclusive] of the appends on these pages."""
-        # if the WAL has one of these pages, the file lacks its newest rows
+        # if one of these pages is in the WAL, its version in the file lacks the newest rows
         if not self._pages_in_log.isdisjoint(self._leaves):
             return [(self._start_position(), until)]
         ranges: list[tuple[int, int]] = []
@@ -271,12 +271,12 @@ class _PageVerifier:
         return _merge_ranges(ranges)
 
     def _start_position(self) -> int:
-        """The position after which the store begins."""
+        """Return the position that precedes the store's first event."""
         position = dict(self._reader.all("meta")).get("begins", 0)
         return position if isinstance(position, int) else 0
 
     def _check_snapshots(self) -> None:
-        """Compare snapshots with the digests of their calls, if these are still recorded."""
+        """Compare each snapshot with the digest of its command, if that is still recorded."""
         recorded: dict[int, set[bytes]] = {}
         for time, digest in self._reader.all("repair_recorded"):
             recorded.setdefault(time, set()).add(digest)

@@ -34,7 +34,7 @@ def last_state(reader: Reader, findings: Findings) -> State:
 
 
 def check_head(reader: Reader, state: State, findings: Findings) -> int:
-    """Compare the last state with the head that readers see; returns the later of the two."""
+    """Compare the last state with the head that readers see. Return the higher position."""
     if any(
         _to_position(value) != stored
         for value, stored in query_or_report(reader, findings, "state_row")

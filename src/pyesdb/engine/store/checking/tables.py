@@ -1,7 +1,7 @@
 """Checks everything that refers to events: indexes, dictionaries, snapshots, deliveries.
 
-Each table is read once in the order of its key, page by page. A page that cannot be read ends the
-check of its table and is a problem. The other tables are still checked.
+Each table is read once in key order, page by page. An unreadable page is reported, and ends the
+check of its table. The other tables are still checked.
 """
 
 from collections.abc import Callable
@@ -101,14 +101,14 @@ class TableCheck:
     # -- indexes of events
 
     def check_indexes(self) -> None:
-        """Check that each row of an index of events leads to an event with the same values."""
+        """Check that each row of an event index refers to an event with the same values."""
         self._check_rows("verify_by_stream", (0, -1), (self.until,), self._check_stream_index_row)
         self._check_rows("verify_by_type", (0, 0), (self.until,), self._check_type_index_row)
         self.check_tags()
         self.check_payloads()
 
     def check_tags(self) -> None:
-        """Check that each row of the index of tags leads to an event with the tag."""
+        """Check that each row of the tag index refers to an event with that tag."""
         self._check_rows("verify_by_tag", (0, 0), (self.until,), self._check_tag_index_row)
 
     def _check_stream_index_row(self, row: Row) -> None:
@@ -128,7 +128,7 @@ class TableCheck:
             self.findings.add("index event_tag", place, "there is no event with this tag", COPY)
 
     def check_payloads(self) -> None:
-        """Check that each row of the index of payload values leads to an event with the value."""
+        """Check that each row of the payload index refers to an event with that value."""
         key: Row = ("", "", 0)
         while key:
             try:
@@ -190,7 +190,7 @@ class TableCheck:
             cut = last + 1 - remaining
             if name is None or (remaining != 0 if is_gone else version != last):
                 is_valid = False
-            elif first > swept:  # a deferred event remains before it
+            elif first > swept:  # a deferred event remains before this append
                 is_valid = first < cut <= visible
             else:
                 is_valid = last < swept if is_gone else cut == swept
@@ -253,7 +253,7 @@ class TableCheck:
         self._check_rows("verify_deliveries", (0, 0), (), report_orphan)
 
     def check_event_keys(self) -> None:
-        """Check that each key leads to an event, or to one that a scavenge has removed."""
+        """Check that each key refers to an event that exists, or that a scavenge has removed."""
 
         def check(row: Row) -> None:
             if not row[3]:
@@ -264,7 +264,7 @@ class TableCheck:
             self._check_rows("verify_event_keys", (b"", b""), (), check)
 
     def check_commands(self) -> int:
-        """Check that recorded outcomes can be read; returns the last position they mention."""
+        """Check that recorded outcomes can be decoded. Return the highest position in them."""
         last = 0
 
         def check(row: Row) -> None:

@@ -1,9 +1,10 @@
-"""`verify`: checks that a store's file still has what was written, and says what to do if not.
+"""`verify`: checks the integrity of a store's file, and gives advice for each problem.
 
-`verify` reads in short transactions while writers continue, up to the head at its start. It writes
-in two cases only. It adds checksums to pages that another program wrote (`repair`). And it runs a
-checkpoint before it rechecks a page that looks damaged, because a power cut during a checkpoint may
-tear a page that is intact in the write-ahead log. The next writer would run that checkpoint anyway.
+`verify` checks the events up to the head at its start. It uses short transactions, so writers can
+continue. It writes in two cases only. It adds checksums to pages that another program wrote
+(`repair`). It also runs a checkpoint before it rechecks a page that looks damaged, because a power
+cut during a checkpoint may tear a page that is intact in the write-ahead log. The next writer would
+run that checkpoint anyway.
 
 Invariants:
 - Nothing else is written.
@@ -68,7 +69,7 @@ def _open_checked(path: Path, keys: Keys | None) -> Reader:
 
 
 def unreadable_result(path: Path, error: Corrupt, on_progress: OnProgress | None) -> VerifyResult:
-    """The result for a file that SQLite cannot open. Only its pages are checked."""
+    """Build the result for a file that SQLite cannot open. Only its pages are checked."""
     findings = Findings(path)
     findings.add("file", "", str(error), RESTORE)
     progress = StepReporter(path.stat().st_size // 4096, on_progress)
@@ -110,7 +111,7 @@ def verify(
     tables.check_subscriptions()
     tables.check_event_keys()
     last_recorded = tables.check_commands()
-    with reader.transaction():  # it reads two rows, and an entry may update either
+    with reader.transaction():  # the state is in two rows, and an entry may update either
         end = last_state(reader, findings)
     if last_recorded > end.position and not findings.unreadable:
         message = f"a command stored events up to position {last_recorded}, after the last entry"
@@ -128,7 +129,7 @@ def verify(
 
 
 class StepReporter:
-    """Reports steps of a total that was estimated at the start. The last call is (total, total)."""
+    """Reports progress towards an estimated total. The last report is (total, total)."""
 
     def __init__(self, total: int, on_progress: OnProgress | None) -> None:
         self.total = max(1, total)
@@ -148,7 +149,7 @@ class StepReporter:
 
 
 def _checkpoint(reader: Reader) -> None:
-    """Move the write-ahead log into the file, as far as other connections allow it."""
+    """Checkpoint as much of the write-ahead log as other connections allow."""
     try:
         reader.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
     except FAILURES as error:
@@ -177,7 +178,7 @@ def _check_pages(
 
 
 def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings: Findings) -> int:
-    """Check the identity in the file; returns the position after which it begins (mostly 0)."""
+    """Check the file's identity. Return the position before its first event, usually 0."""
     meta = dict(query_or_report(reader, findings, "meta"))
     expected = {"format": formats.format_of(reader.connection), **identity} if meta else {}
     for key, value in expected.items():
@@ -189,7 +190,7 @@ def _check_identity(reader: Reader, identity: Mapping[str, int | str], findings:
 
 
 def _count_removals(reader: Reader) -> object:
-    """A counter that each redaction raises. None for damage, which `_check_identity` reports."""
+    """Return the counter that each redaction increments, or None if `meta` is unreadable."""
     try:
         return dict(reader.all("meta")).get(FORGOTTEN)
     except FAILURES:
@@ -205,10 +206,10 @@ def _check_counters(
     removals: object,
     findings: Findings,
 ) -> None:
-    """Compare what was counted with the counters of the state.
+    """Compare the counted events, bytes and streams with the counters in the state.
 
-    If a scavenge ran meanwhile, the number of events may lie within bounds, and bytes are not
-    compared. A redaction also changes the bytes.
+    If a scavenge ran meanwhile, the event count may be lower by the reclaimed events, and bytes are
+    not compared. A redaction also changes the bytes.
     """
     size = tally.bytes + sum(
         array_header_bytes(length) * count

@@ -58,7 +58,7 @@ def read_last_close(path: Path) -> End:
 
 
 def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
-    """Whether a file has events that `other`, a file of the same store, lacks and will never get.
+    """Whether `other`, a file of the same store, has diverged from the events in `path`.
 
     False if that is unknown: the file is damaged, the events were removed, or `other` is older.
     """
@@ -102,7 +102,7 @@ def _identity_after_repair(path: Path, keys: Keys | None) -> dict[str, int | str
 
 
 def incarnation_of(path: Path, keys: Keys | None = None, database: str | None = None) -> int | None:
-    """The incarnation of a store file; None if it cannot be read, or is from another database.
+    """Read a store file's incarnation; None if it is unreadable or from another database.
 
     An encrypted replica is identified even without its key.
     """

@@ -1,6 +1,6 @@
 """Copies selected events of a store into a new file, by applying them to the machine.
 
-The time of each entry in the new file is the `created` of its events. So ids, order, `created` and
+Each entry in the new file gets the `created` timestamp of its events. So ids, order, `created` and
 `time` stay the same, while versions and positions are renumbered.
 
 Invariants:

@@ -1,13 +1,13 @@
 """Forks a store's history: removes a staging file's events after a position, in one transaction.
 
-The events up to the position keep their versions, positions, ids and digests. Data without a
-history of its own (deleted and truncated streams, their metadata, subscriptions) keeps its present
-state, if it existed at the position. Tracked positions are removed: they refer to removed events,
-and an importer that relied on them would skip events.
+The events up to the position keep their versions, positions, ids and digests. Unversioned data
+(deletions, truncations, stream metadata, subscriptions) keeps its current state, if it existed at
+the position. Tracked positions are removed: they refer to removed events, and an importer that
+relied on them would skip events.
 
 Invariants:
-- No event after the position is left, and none up to the position is lost.
-- If only a part of an append is left, it gets a digest of its own.
+- All events after the position are removed, and all other events are kept.
+- If the fork splits an append, the remaining part gets a new digest.
 - No removed content stays in free pages.
 """
 
@@ -94,7 +94,7 @@ def _truncate_after(tx: Tx, position: int) -> None:
 
 
 def _events_of_split_append(tx: Tx, position: int) -> list[Row]:
-    """The events up to `position` of an append that continues after that position; else none."""
+    """Return the events up to `position` of the append that the fork splits, if there is one."""
     rows = tx.all("cut_event_at", position)
     if not rows or rows[0][2] is not None:
         return []
@@ -106,7 +106,7 @@ def _events_of_split_append(tx: Tx, position: int) -> list[Row]:
 def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
     """Count the bytes of the appends that end after a position, excluding `split_events`.
 
-    An append counts its events and the header of their array. A scavenge subtracts only the events.
+    An append's size includes the header of its array. A scavenge subtracts only the events.
     """
     original_counts: dict[int, int] = dict(tx.all("cut_partial_sizes", after))
     size = sum(

@@ -56,12 +56,12 @@ def answer(store: Source, clock: LogClock, query: q.Query[T], reader: Reader) ->
 
 
 def seal_revision(reader: Reader) -> int:
-    """The revision with which the store was last sealed or unsealed, according to its own log."""
+    """Read the revision with which the store's log last sealed or unsealed the store."""
     return dict(reader.all("meta")).get(SEALING, 0)
 
 
 def read_machine_version(reader: Reader) -> int:
-    """The machine version that the store follows."""
+    """Read the store's machine version."""
     return dict(reader.all("meta"))["machine"]
 
 
@@ -123,12 +123,12 @@ def visible_from(reader: Reader, stream: str) -> int:
 
 
 def last_touched(reader: Reader) -> int:
-    """When the row of any stream was last written (us); 0 if there are no streams."""
+    """Return when any stream's row was last written (us), or 0 if there are no streams."""
     return reader.all("last_touched")[0][0]
 
 
 def recorded_outcome(reader: Reader, command_id: bytes) -> q.Recorded:
-    """The recorded outcome of a command id, and the names of the streams appended to."""
+    """Read the recorded outcome of a command id, and the names of the streams that it wrote."""
     last = last_applied(reader)
     outcomes = [decode_outcome(row[0]) for row in reader.all("outcome", command_id)]
     best = next(
@@ -215,7 +215,7 @@ def stats(reader: Reader) -> StoreStats:
 
 
 def hidden_events(reader: Reader) -> int:
-    """How many events a scavenge could reclaim."""
+    """Count the events that a scavenge could reclaim."""
     return reader.all("hidden_events")[0][0]
 
 
@@ -287,7 +287,7 @@ _ANSWERS: dict[type, _Answer] = {
 for each case."""
 
 BRIEF = frozenset(kind for kind in _ANSWERS if kind.__module__ == q.__name__) - {q.Snapshots}
-"""The queries that read one page at most. Browsing continues until its deadline instead."""
+"""The queries that read at most one page. Browsing queries run until a deadline instead."""
 
 
 @cache

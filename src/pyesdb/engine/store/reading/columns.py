@@ -1,8 +1,7 @@
 """Builds the pages of a long read in columnar form, for a client in another process.
 
-SQLite joins the values of each column without holding the interpreter lock, so the server creates
-no row and no event. An unusual page is read again as rows (`read`), and that path reports any
-error.
+SQLite joins the values of each column without holding the GIL, so the server creates no rows or
+events. If a page cannot be joined, `read` fetches it again as rows, and reports any error.
 """
 
 from functools import cache
@@ -50,7 +49,7 @@ class JoinedPage:
         self.last = tuple(int(value.rpartition(b",")[2] or 0) for value in self._values[:3])
 
     def columns(self, reader: Reader, names: NameCache, *, backwards: bool) -> q.Columns:
-        """The page with the names of its streams and types. Raises NoColumnsError."""
+        """Return the columns with their stream and type names. Raises NoColumnsError."""
         if self._positions != sorted(self._positions, reverse=backwards):
             raise NoColumnsError  # SQLite does not promise the order in which it joins rows
         stream_ids, type_ids = (
@@ -66,14 +65,14 @@ class JoinedPage:
         except KeyError:  # a scavenge has removed events and their names meanwhile
             raise NoColumnsError from None
         characters = sum(map(len, streams.values())) + sum(map(len, types.values()))
-        # a character has at most 4 bytes in UTF-8, and a name has a number and a length
+        # a character takes at most 4 bytes in UTF-8, and each name also has an id and a length
         if self.size + 4 * characters + 12 * (len(streams) + len(types)) > ANSWER_BYTES:
             raise NoColumnsError
         return q.Columns(streams, types, *self._values)
 
 
 def join_at(reader: Reader, positions: list[int]) -> tuple[JoinedPage, int]:
-    """The events at these positions, and the number of positions; see `read.fetch_at`."""
+    """Like `read.fetch_at`, with the events joined into columns."""
     positions_json = msgspec.json.encode(positions).decode()
     return JoinedPage(reader, "events_listed", positions_json), len(positions)
 

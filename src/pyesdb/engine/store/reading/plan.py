@@ -1,8 +1,8 @@
 """The query plan of a selector: one or more ordered index walks over positions, merged.
 
-Each clause walks its narrowest index: tag, indexed payload, stream, type, else all positions. What
-no index can answer (patterns with a leading *, other payload paths) is `residual`, and is matched
-in Python on the rows.
+Each clause walks its narrowest index: tag, indexed payload, stream, type, or else all positions.
+Conditions without an index (patterns with a leading *, other payload paths) are *residual*: Python
+checks them on the fetched rows.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ PARAMETERS_MAX = 30_000
 _STREAMS_MAX = 64
 """At most this many streams are walked individually. Above that, the plan filters a scan."""
 _BROAD_PREFIX_STREAMS = 20_000
-"""With more streams than this in a prefix, a filter looks up each event's stream. Otherwise every
-statement first collects the streams, which makes the check of one event cheaper."""
+"""If more streams than this match a prefix, a filter looks up each event's stream. Otherwise each
+statement collects the streams first, which makes the check of one event cheaper."""
 _RARE_TAG_EVENTS = 1000
 """A tag with fewer events than this is rare."""
 TOP = chr(0x10FFFF) * 129  # sorts after any suffix: a name has at most 128 such characters
 
 
 class IndexWalk:
-    """One ordered index walk: SQL whose only open parameters are the range of positions."""
+    """One ordered index walk: a statement in which only the range of positions is unbound."""
 
     order = "position"
     """The sort column of the walked index."""
@@ -46,7 +46,7 @@ class IndexWalk:
         self.after = tuple(after)
 
     def args(self, reader: Reader, low: int, high: int) -> tuple[SqlValue, ...]:
-        """The parameters for positions between low and high, both exclusive."""
+        """Return the parameters for the positions between `low` and `high`, both exclusive."""
         del reader
         return (*self.before, low, high, *self.after)
 
@@ -61,14 +61,14 @@ class StreamWalk(IndexWalk):
         self.stream = stream
 
     def args(self, reader: Reader, low: int, high: int) -> tuple[SqlValue, ...]:
-        """The parameters, with the range of positions also as a range of versions."""
+        """Return the parameters, which include the matching range of versions."""
         first = _version_after(reader, self.stream, low)
         last = _version_after(reader, self.stream, high - 1)
         return (self.stream, first, last, low, high, *self.after)
 
 
 def _version_after(reader: Reader, stream: int, position: int) -> int:
-    """The first version of a stream after a position, or else the stream's next version."""
+    """Return a stream's first version past a position, or its next version if there is none."""
     last_version = reader.all("last_version", stream)[0][0]
     low, high = 0, 0 if last_version is None else last_version + 1
     while low < high:
@@ -82,7 +82,7 @@ def _version_after(reader: Reader, stream: int, position: int) -> int:
 
 
 class _Filters:
-    """Further conditions on the positions of a walk."""
+    """Additional conditions on the positions of a walk."""
 
     def __init__(self) -> None:
         self.text = ""
@@ -94,7 +94,7 @@ class _Filters:
 
 
 class SelectorPlan:
-    """The walks of a selector. `residual`: whether rows must also be matched in Python."""
+    """The index walks of a selector. If it has residual conditions, Python must filter the rows."""
 
     def __init__(self, reader: Reader, selector: Selector) -> None:
         self.residual = False
@@ -131,7 +131,7 @@ class SelectorPlan:
             streams, ranges = _resolve_prefixes(reader, ranges)
             if streams == []:
                 return
-        few = True  # whether the walked index entries are few, or were not counted
+        few = True  # the walk has few index entries, or they were not counted
         if tags:
             (driver, *others), few = _sort_by_rarity(reader, [t for t in tags if t is not None])
             walks = [("pick_tag", (driver,))]
@@ -183,7 +183,7 @@ class SelectorPlan:
     def positions(
         self, reader: Reader, low: int, high: int, limit: int, *, backwards: bool
     ) -> list[int]:
-        """The next positions between low and high, both exclusive, in order, each once."""
+        """Return the next distinct positions between `low` and `high` (exclusive), in order."""
         if not self.walks:
             return []
         order = "DESC" if backwards else "ASC"
@@ -257,7 +257,7 @@ def _stream_prefixes(clause: Clause) -> list[tuple[str, str]]:
 def _resolve_prefixes(
     reader: Reader, ranges: list[tuple[str, str]]
 ) -> tuple[list[int] | None, list[tuple[str, str]]]:
-    """The streams with one of the prefixes, if they are few, and the prefixes that stay filters."""
+    """Resolve a prefix with few streams to their ids. Also return the remaining prefixes."""
     for index, (pattern, prefix) in enumerate(ranges):
         top = prefix + TOP if "*" in pattern else prefix + "\0"
         if prefix:
@@ -268,7 +268,7 @@ def _resolve_prefixes(
 
 
 def _sort_by_rarity(reader: Reader, tags: list[int]) -> tuple[list[int], bool]:
-    """The tags in order of rarity, and whether the first is rare. A single tag is not counted."""
+    """Sort tags by rarity, and return whether the first is rare. A single tag is not counted."""
     if len(tags) == 1:
         return tags, True
     counts = sorted(

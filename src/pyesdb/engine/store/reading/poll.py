@@ -1,7 +1,7 @@
 """A consumer's poll: the subscription, deliveries that are due, and the next selected events.
 
-A poll is one read transaction. The consumer then proposes to claim the events that it found, and
-the log decides which of them the consumer gets.
+A poll is one read transaction. The consumer then proposes a claim for the events that it found, and
+the log decides which of these events the consumer gets.
 
 Invariant: a poll examines a bounded part of the store.
 """
@@ -102,6 +102,6 @@ def _can_claim_any(rows: list[Row], query: q.Poll, rules: Kept, in_flight: list[
 def events_at(
     reader: Reader, source: Source, positions: list[int], *, hidden: bool = True
 ) -> list[RecordedEvent]:
-    """The events at these positions, without those that were removed."""
+    """Read the events at these positions, skipping removed events."""
     rows = reader.find("events_at", positions)
     return build(reader, source, rows if hidden else visible_rows(reader, rows))

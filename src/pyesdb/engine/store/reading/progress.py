@@ -13,12 +13,12 @@ def head(reader: Reader) -> int:
 
 
 def state(reader: Reader) -> State:
-    """The state after the last entry: its number, the head, counters. Call it in a transaction."""
+    """Read the machine's state after the last entry. The caller must hold a transaction."""
     return load_last_state(reader.all)
 
 
 def last_applied(reader: Reader) -> int:
-    """The number of the last entry."""
+    """Read the number of the last applied entry."""
     return read_last_state(reader).seq
 
 
@@ -32,7 +32,7 @@ def read_marks(reader: Reader) -> dict[int, bytes]:
     """Return the hash chains of some recent entries by entry number, for comparing replicas.
 
     Replicas of a busy store are rarely at the same entry. So the result has the newest entries with
-    events, for replicas that are close together, and multiples of 1,000 for the others.
+    events, for replicas that are close together, and every 1000th entry, for replicas that lag.
     """
     with reader.transaction():
         newest = state(reader)

@@ -71,7 +71,7 @@ def count_bytes(rows: list[Row]) -> int:
 
 
 def fetch_page(reader: Reader, name: str, *args: SqlValue) -> Page:
-    """One page of the rows of a named statement."""
+    """Fetch one page of a named statement's rows."""
     cursor = reader.connection.cursor()
     try:
         results = cursor.execute(statement(name), args)
@@ -87,7 +87,7 @@ def fetch_page(reader: Reader, name: str, *args: SqlValue) -> Page:
 
 
 def fetch_at(reader: Reader, positions: list[int]) -> tuple[Page, int]:
-    """One page of the events at these ordered positions, and how many positions the page covers."""
+    """Fetch a page of events at ordered positions. Also return how many positions it covers."""
     rows: list[Row] = []
     count = size = 0
     while count < len(positions) and size <= BYTES:
@@ -117,7 +117,7 @@ _ROWS, _COLUMNS = Fetcher(fetch_page, fetch_at), Fetcher(JoinedPage, join_at)
 class RetryableRead:
     """A read whose queries can be repeated after a writer has disturbed a read-only connection.
 
-    The caller of a query sets `_saved` to None once it has the answer.
+    After a query has returned, its caller sets `_saved` to None.
     """
 
     _saved: dict[str, object] | None = None
@@ -172,7 +172,7 @@ class Source(Protocol):
 
     @property
     def origin(self) -> Origin:
-        """What all events of the store have in common."""
+        """The fields that all events of the store share."""
         ...
 
     @property
@@ -239,7 +239,7 @@ def build(
 class Read(RetryableRead):
     """A read in progress. Call `open`, then `next_page` until it returns an empty page.
 
-    A page may take several pieces: a piece is what one query scans, and it may find nothing.
+    A page may need several *pieces*. A piece is the result of one query, and may be empty.
     """
 
     is_done: bool
@@ -272,7 +272,7 @@ class Read(RetryableRead):
         self._page = rows
 
     def next_state(self) -> q.ReadState | None:
-        """The state from which another object can resume this read; None at the end."""
+        """Return the state from which another object can resume this read; None at the end."""
         if self.is_done:
             return None
         version = -1 if self._version is StreamState.NO_STREAM else self._version
@@ -290,7 +290,7 @@ class Read(RetryableRead):
         return page if page or self.is_done else self.next_page()
 
     def next_page(self) -> list[RecordedEvent]:
-        """The next page; empty at the end. Each piece is a short read transaction of its own."""
+        """Return the next page, which is empty at the end. Each piece is its own transaction."""
         events: list[RecordedEvent] = []
         while not events and not self.is_done:
             events = self.next_piece()
@@ -303,7 +303,7 @@ class Read(RetryableRead):
         return events
 
     def next_piece(self) -> list[RecordedEvent]:
-        """The next piece, which may be empty. Only after `begin`, and while not `is_done`."""
+        """Return the next piece, which may be empty. Call this after `begin`, until `is_done`."""
         events = self._source.ask_short(self._read_next_page)
         self._saved = None
         return events
@@ -336,12 +336,12 @@ class Read(RetryableRead):
             self.is_done = self.is_done or self._remaining == 0
 
     def can_use_columns(self) -> bool:
-        """Whether the next piece may have many events, none of which Python must examine."""
+        """Whether the next piece may be large, and needs no filtering in Python."""
         rows_max = min(self._row_limit(), self._high - self._low)
         return rows_max >= _FIRST_PAGE_ROWS and not (self.is_done or self._filtered)
 
     def columns(self, reader: Reader) -> q.Columns:
-        """The next piece as columns. After NoColumnsError, this read must not be used any more."""
+        """Fetch the next piece as columns. After NoColumnsError, this read is unusable."""
         page = self._fetch_rows(reader, self._row_limit(), _COLUMNS)
         columns = page.columns(reader, self._source.names, backwards=self._backwards)
         rows = self._page * 4
@@ -368,7 +368,7 @@ class Read(RetryableRead):
         """Set `_version`, `_head` and the range to read."""
 
     def _fetch_rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
-        """The next rows; sets `is_done` when there are no more."""
+        """Fetch the next rows, and set `is_done` if they are the last."""
         raise AssertionError(reader, limit, fetcher)
 
 
@@ -398,7 +398,7 @@ class StreamRead(Read):
     """A read of one stream, by version."""
 
     _id = 0
-    """The number of the stream in its store."""
+    """The stream's id."""
     _position = 0
 
     def __init__(self, source: Source, query: q.ReadStream) -> None:
@@ -444,7 +444,7 @@ class StreamRead(Read):
             self._head, self._version = rows[0][1], last
             self.is_done = True
             return build(reader, self._source, rows, self._stream)
-        # the read ends at the current state; of the rows above, some may have been hidden since
+        # `_start` determines the end of the read, and may find some of these rows hidden
         self._start(reader)
         if self.is_done:
             return []
@@ -472,7 +472,7 @@ class StreamRead(Read):
         if rows:
             self._head = int(rows[0][6])
         until = find_end_position(reader, self._query)
-        if until is not None:  # a condition must see what was appended after that moment
+        if until is not None:  # an append condition must see the events after that position
             self._head = min(until, self._head)
         self._version = version_of(-1)
         if not rows or rows[0][1] != ACTIVE:
@@ -523,7 +523,7 @@ class AllRead(Read):
     """A read across all streams in position order, optionally filtered by a selector."""
 
     def __init__(self, source: Source, query: q.ReadAll, *, page: int = _FIRST_PAGE_ROWS) -> None:
-        """`page`: how many rows the first page has."""
+        """`page` is the row limit of the first page."""
         self._source = source
         self._page = max(1, page)
         self._query = query
@@ -580,7 +580,7 @@ class AllRead(Read):
     def _find_positions(
         self, reader: Reader, plan: SelectorPlan, limit: int
     ) -> tuple[list[int], int | None]:
-        """The next selected positions, and where the scan stopped if it did not reach its end.
+        """Return the next selected positions, and where the scan stopped if it is unfinished.
 
         The selector is planned again if an index of the plan may have been dropped meanwhile.
         """
@@ -602,7 +602,7 @@ class AllRead(Read):
             # without a LIMIT, SQLite joins the values in place instead of copying each row first
             last, count = min(self._low + limit, self._high - 1), limit
             page = fetcher.page(reader, "events_between", self._low, last)
-            if page.count * 4 < last - self._low:  # a read of rows skips a gap in one step
+            if page.count * 4 < last - self._low:  # the row path skips a long gap in one step
                 raise NoColumnsError
         elif self._plan is None:
             name = "all_backwards" if self._backwards else "all_forwards"
@@ -647,7 +647,7 @@ def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], da
 
 def create_read(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | AllRead:
     """Create an unstarted read for a query."""
-    if query.__class__ is q.ReadStream:  # quicker than isinstance, which asks the metaclass
+    if query.__class__ is q.ReadStream:  # faster than isinstance, which calls the metaclass
         return StreamRead(source, query)  # pyright: ignore[reportArgumentType]
     return AllRead(source, query)  # pyright: ignore[reportArgumentType]
 
@@ -682,7 +682,8 @@ def _read_bounded_page(
 ) -> q.Page:
     """Read one page within the strict size limit of an answer on the wire.
 
-    If the events are too large, they are read again with fewer rows, and so are the next pages.
+    If the events are too large, this page is read again with a lower row limit, which later pages
+    keep.
     """
     read = begin()
     events = step(read)
@@ -713,7 +714,7 @@ def read_for_follower(reader: Reader, source: Source, query: q.Examine) -> q.Exa
 
 
 def stream_fields(stream: str, row: Row) -> dict[str, Any]:
-    """The fields of `StreamRow` and `StreamInfo` in a row of `stream_info` or `streams_from`."""
+    """Convert a row of `stream_info` or `streams_from` to the fields of a `StreamRow`."""
     _, state, first, swept, created, touched, age, count, _, last, updated = row
     last = swept - 1 if last is None else last
     return {

@@ -129,7 +129,7 @@ def _spawn_child(request_bytes: int) -> "subprocess.Popen[bytes]":
             stdin=pipe,
             stdout=pipe,
             stderr=pipe,
-            **DETACHED,  # Ctrl-C is for the parent, which may finish its calls first
+            **DETACHED,  # only the parent handles Ctrl-C, and may finish its calls first
         )
     except OSError as error:
         raise Unavailable(
@@ -141,7 +141,7 @@ def _communicate(
     child: "subprocess.Popen[bytes]", request: bytes, check_cancelled: Callable[[], None]
 ) -> tuple[bytes, bytes]:
     """Send the request, and return the child's stdout and stderr once the child has ended."""
-    with suppress(OSError):  # the child has ended, and its status says why
+    with suppress(OSError):  # the child has exited, and its exit status gives the reason
         while request and child.stdin is not None:
             request = request[child.stdin.write(request) :]
     while True:

@@ -32,7 +32,7 @@ def subscription_row(reader: Reader, name: str) -> q.SubscriptionRow:
 
 
 def to_consume(reader: Reader, name: str) -> q.SubscriptionRow:
-    """A subscription's row as consumers get it; raises SubscriptionNotFound."""
+    """Return a subscription's row in the form for consumers. Raises SubscriptionNotFound."""
     row = subscription_row(reader, name)
     return row._replace(number=row.kept.number(row.number), kept=row.kept.to_consumer_settings())
 
@@ -64,7 +64,7 @@ def describe(reader: Reader, name: str, row: q.SubscriptionRow) -> SubscriptionI
 
 
 def settings_of(kept: Kept) -> SubscriptionSettings:
-    """The settings in effect."""
+    """Convert stored rules to the public settings."""
     return SubscriptionSettings(
         max_retries=kept.max_retries,
         ack_timeout=timedelta(microseconds=kept.ack_timeout).total_seconds(),

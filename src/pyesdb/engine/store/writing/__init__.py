@@ -1,4 +1,4 @@
-"""The write path of a store. Each step calls the next one, and gets its result.
+"""The write path of a store has four steps.
 
 1. `group_commit`: a caller queues its command as a pending call (`pending`). One caller leads.
 2. `batch`: the leader takes queued calls into a batch, which becomes one log entry.

@@ -1,4 +1,4 @@
-"""What a store's write path gives to the feeds of workers, and what it takes from them."""
+"""The interface between a store's write path and the feeds of workers."""
 
 from typing import NamedTuple, Protocol
 

@@ -39,7 +39,7 @@ Phase = Literal["starting", "following", "paused", "retrying", "stopped", "close
 Event = Literal["open failed", "opened", "write failed", "written", "stop", "close"]
 
 TRANSITIONS: dict[tuple[Phase, Event], Phase] = {
-    # starting: the file was not opened yet, so the log does not know where to begin
+    # starting: the file was not opened yet, so the first entry to deliver is unknown
     ("starting", "open failed"): "starting",
     ("starting", "opened"): "following",
     ("starting", "write failed"): "paused",  # an interrupt came between `Log.start` and "opened"
@@ -79,8 +79,8 @@ class ReplicaState(NamedTuple):
 class LogFollower:
     """Applies the entries of a log. One thread at a time uses the file.
 
-    The log calls `deliver`, which must call `apply`. `on_applied(entry, outcomes)` follows each
-    COMMIT, `on_resume()` precedes each start of the log, `on_error(error)` follows a pause or stop.
+    The log calls `deliver`, which must call `apply`. `on_applied` is called after each COMMIT,
+    `on_resume` before each start of the log, and `on_error` after a pause or a stop.
     """
 
     def __init__(
@@ -115,7 +115,7 @@ class LogFollower:
 
     @property
     def stop_error(self) -> PyesdbError | None:
-        """Why this replica applies no more entries until the process starts again."""
+        """The error that has stopped this replica until the process restarts, if any."""
         state = self.state
         return state.error if state.phase == "stopped" else None
 
@@ -145,7 +145,7 @@ class LogFollower:
         match error:
             case MovedError():
                 reason = moved_error(self._on_moved)
-                if isinstance(reason, Unavailable):  # the file is back, or will be
+                if isinstance(reason, Unavailable):  # the file is back, or will be back soon
                     self._pause(entry, reason)
                 else:
                     self._stop(reason)
@@ -178,12 +178,12 @@ class LogFollower:
                 self._file_released.notify_all()
 
     def open(self) -> PyesdbError | None:
-        """Open the file, and follow the log from there; returns the error if that fails."""
+        """Open the file, and follow the log from its last entry. Return the error on failure."""
         try:
             self.run_exclusively(self._follow)
         except MovedError:
             failure = moved_error(self._on_moved)
-        except Corrupt as error:  # must be fetched from another node
+        except Corrupt as error:  # the replica must be copied from another node
             logger.error("The file of a store cannot be opened: %s", error)
             self._stop(failure := error)
         except PyesdbError as error:
@@ -208,7 +208,7 @@ class LogFollower:
             self.change("written")
 
     def _pause(self, entry: Entry, error: PyesdbError) -> None:
-        """After a failed write: close the file, and open it again now or with the next delivery.
+        """Close the file after a failed write. Reopen it now, or at the next delivery.
 
         Until the entry is applied, calls are refused with the error. Raises NotYetError.
         """

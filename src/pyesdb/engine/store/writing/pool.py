@@ -1,12 +1,12 @@
 """The thread pool that commits for non-blocking callers. All stores of a node share it.
 
-A thread normally commits one store at a time. If many stores wait, it commits them in a *sweep*:
-it prepares the transactions of all of them, other threads run their COMMITs at the same time, and
-it then answers all callers together. Threads that each did more than COMMIT would hand over the
-interpreter lock at every statement and system call, and would wake the event loop for each store.
+A thread normally commits one store at a time. If many stores wait, it commits them in a *sweep*: it
+prepares all their transactions, other threads run the COMMITs concurrently, and the first thread
+then answers all callers together. If each thread did more than COMMIT, the threads would trade the
+GIL at every statement and system call, and would wake the event loop for each store.
 
 Invariants:
-- Every store that was submitted is committed, and every answer that a sweep holds is delivered.
+- Every submitted store is committed, and every answer that a sweep holds is delivered.
 - If a thread is free, a stalled store delays the others of its sweep by at most twice PATIENCE_S,
   and no sweep holds answers for longer than WAITS_MAX times PATIENCE_S.
 - The sweeping thread is `in_sqlite` until all of its transactions have ended.
@@ -30,15 +30,15 @@ from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 LEADERS = 2
-"""Threads that prepare transactions. More would only compete for the interpreter lock."""
+"""The number of threads that prepare transactions. More would only compete for the GIL."""
 COMMITTERS = 8
-"""Threads that run the COMMITs of a sweep. While syncs are slow, each COMMIT gets a thread."""
+"""The number of threads for a sweep's COMMITs. While syncs are slow, each COMMIT gets one."""
 SWEEP_MIN, SWEEP_MAX = 4, 32
 """The minimum and maximum number of stores in a sweep. With fewer, the additional thread switches
 cost more than they save. With more, the first store would hold its lock for too long."""
 PATIENCE_S, WAITS_MAX = 0.02, 5
-"""How long a sweep adds stores, and how long and how often the other leader waits for the sweep's
-next step. Then that leader makes the sweep release its answers."""
+"""A sweep adds stores for at most PATIENCE_S. The other leader waits up to WAITS_MAX times that
+long while the sweep makes progress, and then delivers the sweep's answers."""
 
 T = TypeVar("T")
 Work = Callable[[], None]
@@ -61,8 +61,8 @@ class StoreTurn(NamedTuple):
     is_small: Callable[[], bool]
     """Returns whether the transaction is small enough to join a sweep."""
     prepare: Callable[[Wake], PreparedCommit | None]
-    """Does all that precedes COMMIT. Returns None if another thread leads the store. The answered
-    calls will be passed to the given function."""
+    """Applies the calls without committing them. Returns None if another thread leads the store.
+    The answered calls will be passed to the given function."""
 
 
 class _CommitSweep:
@@ -77,19 +77,19 @@ class _CommitSweep:
         self._mutex = new_lock()
         self._prepared: deque[PreparedCommit] = deque()
         self._committed: deque[Work] = deque()
-        """The last steps of the stores whose COMMIT has ended."""
+        """The `finish` steps of the stores whose COMMIT has returned."""
         self._held_calls: list[PendingCall] = []
         self._holds_answers = True
         """False once the sweep has taken too long. No store then waits for the others."""
         self._open_count = 1
-        """Transactions that have not ended, plus one while more may be prepared."""
+        """The number of open transactions, plus one while more may be prepared."""
         self._all_committed = threading.Event()
 
     def run(self, turns: Callable[[], StoreTurn | None]) -> None:
         """Commit the stores that `turns()` returns, until it returns None.
 
-        This is the one place that waits for other threads while `in_sqlite`. That is safe, because
-        a fork that cannot proceed lets all threads continue and tries again.
+        Only this method waits for other threads while `in_sqlite`. That is safe, because a fork
+        that cannot proceed unblocks all threads and tries again.
         """
         end = time.monotonic() + PATIENCE_S
         with in_sqlite():  # no fork may happen between BEGIN and COMMIT
@@ -119,7 +119,7 @@ class _CommitSweep:
                 self._commit_prepared()
 
     def _start_threads(self, count: int) -> bool:
-        """Let up to `count` threads help. Returns False if the interpreter allows no more."""
+        """Start up to `count` committers. Return False if no more threads can be started."""
         with suppress(RuntimeError):
             for _ in range(min(count, self._threads_max)):
                 self._committers.submit(self._commit_prepared)
@@ -151,7 +151,7 @@ class _CommitSweep:
                 self._all_committed.set()
 
     def _hold_answers(self, calls: list[PendingCall]) -> None:
-        """Keep the answers for event loops until the sweep ends, and deliver all others now."""
+        """Hold the answers for event loops until the sweep ends. Deliver the other answers now."""
         others: list[PendingCall] = []
         with self._mutex:
             for call in calls:
@@ -178,7 +178,7 @@ class WritePool:
         self._mutex = new_lock()
         self._waiting: deque[StoreTurn] = deque()
         self._starting_leaders = 0
-        """How many calls of `_lead` wait for a thread."""
+        """The number of submitted `_lead` calls that have not started yet."""
         self._sweep: _CommitSweep | None = None
         """The sweep that the other leader waits for."""
 
@@ -197,7 +197,7 @@ class WritePool:
     def submit(self, turn: StoreTurn) -> bool:
         """Let a thread commit a store's calls; returns False if no thread is available."""
         with self._mutex:
-            # A leader works until no store waits, so only the first stores need to start one.
+            # A leader runs until no store waits, so only the first stores need to start a leader.
             # The leader starts before the store is added, in case a signal interrupts this thread.
             if len(self._waiting) < LEADERS and self._starting_leaders < LEADERS:
                 if not self.run(self._lead):
@@ -207,9 +207,9 @@ class WritePool:
         return True
 
     def _lead(self) -> None:
-        """Commit stores in the order of their arrival, until none waits."""
+        """Commit stores in the order of their arrival, until no store is waiting."""
         with self._mutex:
-            # a signal may have prevented the count
+            # a signal may have prevented the increment
             self._starting_leaders = max(0, self._starting_leaders - 1)
         while (work := self._next_work()) is not None:
             _run_logged(work)
@@ -230,7 +230,7 @@ class WritePool:
             return partial(self._run_sweep, self._sweep)
 
     def _pass_on_others(self, keep: int) -> None:
-        """Under the mutex: on a slow disk, pass on the first stores that can join no sweep."""
+        """Move leading stores that cannot join a sweep to slow-disk threads. Needs the mutex."""
         while len(self._waiting) > keep and not self._waiting[0].is_small():
             if not self.slow_disk.try_run(partial(_run_logged, self._waiting[0].lead)):
                 return

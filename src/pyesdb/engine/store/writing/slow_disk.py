@@ -10,19 +10,19 @@ from pyesdb.platform.resources import descriptor_limit
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 
 THREADS_MAX = 6
-"""A volume with 3,000 I/Os a second and 2 ms a sync serves six I/Os at a time. Sixteen threads cost
-a tenth more CPU time there, because they compete for the interpreter lock."""
+"""A volume with 3,000 I/Os a second and 2 ms per sync serves six I/Os at a time. On such a volume,
+sixteen threads cost 10 % more CPU time, because they compete for the GIL."""
 THREAD_DESCRIPTORS = 8
-"""What a thread may need for its store, which the budget of open stores cannot close meanwhile."""
+"""The descriptors reserved for each thread, because its store cannot be closed meanwhile."""
 SLOW_SYNC_S, SLOW_FOR_S = 0.001, 0.05
-"""The disk is slow once consecutive syncs that each took SLOW_SYNC_S add up to SLOW_FOR_S. A sync
-can also seem slow because its thread waits for the interpreter lock, so one fast sync ends that."""
+"""The disk is slow once consecutive syncs of at least SLOW_SYNC_S each add up to SLOW_FOR_S. A sync
+can also seem slow because its thread waits for the GIL, so one fast sync resets the sum."""
 FIRST_COMMIT_SYNCS = 3
 """The first COMMIT after an open also syncs the log's header and its directory."""
 
 
 def thread_count() -> int:
-    """As many threads as an eighth of the descriptor limit allows, and at least two."""
+    """Return as many threads as an eighth of the descriptor limit allows, but at least two."""
     return max(2, min(THREADS_MAX, descriptor_limit() // 8 // THREAD_DESCRIPTORS))
 
 

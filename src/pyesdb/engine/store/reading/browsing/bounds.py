@@ -11,13 +11,13 @@ from pyesdb.model.checks import check_int
 from pyesdb.model.sql import SqlValue
 
 SEARCH_S = 0.15
-"""A query begins no new step after this time, so it ends within about 200 ms."""
+"""A query starts no new step after this many seconds, so it ends within about 200 ms."""
 _STEP = 64
 """How many rows of a scan are fetched between two checks of the clock."""
 
 
 class Deadline:
-    """A query's time limit. The query checks after each step, and so always makes progress."""
+    """A query's time limit. It is checked after each step, so a query always makes progress."""
 
     def __init__(self, seconds: float | None = None) -> None:
         self._end = monotonic() + (SEARCH_S if seconds is None else seconds)
@@ -34,7 +34,7 @@ def check_limit(limit: int) -> int:
 
 
 def scan(reader: Reader, name: str, *args: SqlValue) -> closing[Generator[Row]]:
-    """Return the rows of a named statement one by one, in a block that may be left early."""
+    """Iterate over the rows of a named statement, in a `with` block that may exit early."""
 
     def rows() -> Generator[Row]:
         with closing(reader.connection.cursor()) as cursor:
@@ -48,7 +48,7 @@ def page_of(
 ) -> tuple[list[Row], Row | None]:
     """Return up to `limit` rows that `keep` accepts, and the row after which to continue.
 
-    That row is None at the end. The page is shorter if time runs out.
+    The second value is None after the last page. A page is shorter if the deadline passes.
     """
     page: list[Row] = []
     deadline = Deadline()

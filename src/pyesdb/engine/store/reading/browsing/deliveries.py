@@ -57,7 +57,7 @@ def _waiting_since(reader: Reader, number: int, info: SubscriptionInfo) -> datet
 
 
 def _find_next_selected(reader: Reader, info: SubscriptionInfo) -> int | None:
-    """Return the position of the next selected event, or else where the search ran out of time."""
+    """Return the position of the next selected event, or the position at which time ran out."""
     last, deadline = head(reader), Deadline(WAITING_S)
     if info.position >= last:
         return None

@@ -29,7 +29,7 @@ def event_types(reader: Reader, names: NameCache, query: b.EventTypes) -> b.Type
     timed_out, exact = False, True
     with reader.transaction():
         current = state(reader)
-        # a scavenge changes this, and an append does not
+        # a scavenge changes this number, but an append does not
         removed = current.position - current.events
         rows = reader.all("types_from", _lower_bound(query.after), limit + 1)
         for number, name in rows[:limit]:

@@ -23,12 +23,12 @@ from pyesdb.model.names import check_stream
 from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector
 
 _SPAN = 10_000
-"""One statement covers at most this many positions if it may have to examine each of them."""
+"""The limit on positions per statement, if the statement may have to examine each one."""
 _POSITIONS_MAX = 256
 """One statement returns at most this many positions."""
 _PAGE_BYTES = ANSWER_BYTES // 2
 _OTHER_BYTES = 1200
-"""An upper bound on the bytes of a preview's names and numbers."""
+"""An upper bound on the size of a preview's other fields, in bytes."""
 _ID_DIGITS_MIN = 8
 """Only words at least this long are matched against ids. Shorter ones would match by chance."""
 
@@ -72,7 +72,7 @@ def search(
 def read_previews(
     reader: Reader, query: b.Previews, accepts: Callable[[int], bool] = lambda _: True
 ) -> b.PreviewPage:
-    """Answer `Previews`. `accepts` is a further condition on the event at a position."""
+    """Answer `Previews`. `accepts` is an additional filter, which gets an event's position."""
     deadline, limit, page = Deadline(), check_limit(query.limit), PreviewCollector(query.data_bytes)
     selector = Selector((EVERYTHING,)) if query.select is None else check_selector(query.select)
     low, before = check_int(query.after, "after"), check_optional_int(query.before, "before")
@@ -204,7 +204,7 @@ def _fold_case(text: str) -> str:
 
 
 def _searchable_text(content: bytes) -> str:
-    """Return bytes as text. JSON with optional escapes is followed by a copy without escapes."""
+    """Decode bytes as text. If JSON has optional escapes, append a copy without them."""
     if b"\\u" in content or b"\\/" in content:
         with suppress(msgspec.MsgspecError, ValueError, RecursionError):
             content += b"\n" + msgspec.json.encode(msgspec.json.decode(content))
