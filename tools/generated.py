@@ -184,14 +184,14 @@ _TYPES = {
 
 def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
     from pyesdb.cli.options.settings import flag
-    from pyesdb.config import sample, text
+    from pyesdb.config import text
     from pyesdb.config.load import variable
 
     yield f"| setting | type | default | variable |{' flag |' if flags else ''} what it is for |"
     yield f"|---|---|---|---|{'---|' if flags else ''}---|"
     for setting in settings:
         kind = " or ".join(f'`"{word}"`' for word in text.choices(setting.name))
-        default = sample.format_default(setting)
+        default = text.format_default(setting)
         cells = [
             f"`{setting.name}`",
             kind

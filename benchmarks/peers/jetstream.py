@@ -20,7 +20,7 @@ from benchmarks.work import Body, encode
 from pyesdb import InvalidConfig
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
-from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.process import find_program
 from pyesdb.cluster.nats.supervisor import LogServer
 
 START_S = 60.0

@@ -15,8 +15,7 @@ from pyesdb.cluster.members import Cluster as Settings
 from pyesdb.cluster.members import Member, cluster_of, parse_members
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.supervisor import LogServer
-from pyesdb.cluster.upkeep.checks import PeerChecks
-from pyesdb.cluster.upkeep.duplicates import check_no_duplicate
+from pyesdb.cluster.upkeep.checks import PeerChecks, check_no_duplicate
 from pyesdb.model.errors import InvalidConfig, PyesdbError, RequestError, Unavailable
 from pyesdb.model.results import RemoteLogServer
 from tests.support.cli.fixtures import run_here
@@ -46,8 +45,8 @@ def peers(**answers: list[list[RemoteLogServer] | PyesdbError]) -> Any:
 def test_a_duplicate_node_is_refused_if_any_other_node_reports_the_original(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates.GONE_S", 0)
-    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates._ASK_S", 60)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.checks.GONE_S", 0)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.checks._ASK_S", 60)
     with pytest.raises(InvalidConfig, match=r"name c runs \(connected from 192.0.2.9\).*Stop"):
         check_no_duplicate(C, peers(a=[[OF_B, OF_C]], b=[Unavailable("down")]))
 
@@ -86,8 +85,8 @@ def test_a_second_node_never_starts_its_log_server(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clone = clone_c(cluster)
-    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates.GONE_S", 0)
-    monkeypatch.setattr("pyesdb.cluster.upkeep.duplicates._ASK_S", 60)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.checks.GONE_S", 0)
+    monkeypatch.setattr("pyesdb.cluster.upkeep.checks._ASK_S", 60)
     monkeypatch.setattr(LogServer, "_launch", lambda *_: pytest.fail("nats-server was started"))
     for data in ("clone", "empty"):
         with pytest.raises(InvalidConfig, match="name c runs"), join(clone, tmp_path / data):

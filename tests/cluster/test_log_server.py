@@ -18,8 +18,7 @@ from pyesdb import DatabaseLocked, InvalidConfig, LeaderUnavailable
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats import supervisor
 from pyesdb.cluster.nats.ports import LOOPBACK, OF_NODES, free_ports
-from pyesdb.cluster.nats.process import end_process, find_server_pid
-from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.process import end_process, find_program, find_server_pid
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.model.access import Secret
 from pyesdb.model.errors import Fault

@@ -154,15 +154,14 @@ WRITERS = {
     ),
     "cluster/admin/status.py": "describe_replicas _replica_count_warnings _describe_stores _node "
     "_describe_trash_backlog stream_problems held_stream_warnings trash_warnings "
-    "raft_group_warnings",
-    "cluster/admin/member_status.py": "add_member_status _joining_node",
+    "raft_group_warnings add_member_status _joining_node",
     "cluster/membership/view.py": "differences",
     "cluster/members.py": "even_size_warning",
     "cluster/logs/comparison.py": "compare_replicas _find_problem _replica_status _choose_remedy "
     "_choose_history_remedy",
     "cluster/placement.py": "warnings _zone_outage_warning",
     "cluster/logs/stream_log.py": "short_log_error diverged_error",
-    "cluster/upkeep/duplicates.py": "find_duplicates",
+    "cluster/upkeep/checks.py": "find_duplicates",
     "cluster/certificates.py": "certificate_problem certificate_warnings",
     "wire/certificates.py": "expiry_warning",
 }

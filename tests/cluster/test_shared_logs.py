@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pyesdb import NewEvent, WrongExpectedVersion
-from pyesdb.cluster.logs.stream_info import has_first_leader
+from pyesdb.cluster.logs.streams import has_first_leader
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log import parts
 from pyesdb.engine.log.periods import FIRST

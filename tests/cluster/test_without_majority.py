@@ -9,7 +9,7 @@ import pytest
 
 import pyesdb
 from pyesdb import DeadlineExceeded, LeaderUnavailable
-from pyesdb.cluster.logs.stream_info import has_majority
+from pyesdb.cluster.logs.streams import has_majority
 from pyesdb.cluster.nats.replies import StreamInfo
 from tests.support.cluster.answers import to_info
 from tests.support.cluster.fixtures import SECRET

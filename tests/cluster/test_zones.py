@@ -19,7 +19,7 @@ from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cluster.admin.drain import count_stores_left
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import incarnation_of, is_moving, key_of, nodes_of
+from pyesdb.cluster.logs.streams import incarnation_of, is_moving, key_of, nodes_of
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer

@@ -18,8 +18,7 @@ import msgspec
 from pyesdb.cluster.members import Cluster, Member, check_members, cluster_of, url_host
 from pyesdb.cluster.membership.saved import read_saved
 from pyesdb.cluster.nats.ports import LOOPBACK, free_ports
-from pyesdb.cluster.nats.process import PID, find_server_pid
-from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.process import PID, find_program, find_server_pid
 from pyesdb.cluster.nats.supervisor import stop_orphaned_server
 from pyesdb.cluster.private_files import write_private
 from pyesdb.model.errors import Fault, InvalidTarget, RequestError

@@ -47,14 +47,12 @@ from pyesdb.cluster.peers import Peers
 from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.private_files import write_private
 from pyesdb.cluster.upkeep.catalog_watch import CatalogWatch
-from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, PeerChecks
+from pyesdb.cluster.upkeep.checks import CLOCK_EVERY_S, EVERY_S, PeerChecks, check_no_duplicate
 from pyesdb.cluster.upkeep.damaged_server import check_others_have_logs
-from pyesdb.cluster.upkeep.duplicates import check_no_duplicate
-from pyesdb.cluster.upkeep.health_watch import HealthWatch
+from pyesdb.cluster.upkeep.health_watch import HealthWatch, MissingReplicas
 from pyesdb.cluster.upkeep.leadership import LeadershipTransfer
 from pyesdb.cluster.upkeep.log_generation import GenerationWatch
 from pyesdb.cluster.upkeep.log_scrubbing import LogScrubber
-from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.moving_logs import EVERY_S as MOVE_EVERY_S
 from pyesdb.cluster.upkeep.moving_logs import LogMover
 from pyesdb.cluster.upkeep.replica_comparison import ReplicaComparison

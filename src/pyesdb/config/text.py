@@ -1,16 +1,18 @@
-"""The text format of settings, durations and times in variables, options, forms and files.
+"""Parses and formats settings, durations and times for variables, options, forms and files.
 
-Invariant: this module only parses settings. Only the checks in the settings table validate them.
+Invariant: this module validates no setting. Only the checks in the settings table do that.
 """
 
 import codecs
 import json
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 from decimal import Decimal
 from typing import Literal, get_args, get_origin, get_type_hints
 
+from pyesdb.config.settings import SETTINGS, Setting
 from pyesdb.model.config import ServerSettings
 from pyesdb.model.durations import Duration, to_datetime
 from pyesdb.model.error_text import AN_INT
@@ -40,6 +42,22 @@ _ISO = compile_lazily(
 )
 _ISO_SECONDS = (604800, 86400, 3600, 60, 1)
 _INT = compile_lazily(r"[+-]?[0-9]{1,20}")
+_SAMPLE_HEAD = """\
+# Settings for pyesdb.open(config="pyesdb.toml"), or the file that PYESDB_CONFIG names.
+# Remove the "#" in front of a line to use it. Durations: seconds, or "15min",
+# "30d"; sizes: bytes, or "10MB".
+# Settings of stores apply to new stores; existing ones keep theirs.
+# The exception is raft_group, which also applies to a cluster's existing stores.
+"""
+_EXAMPLES_BY_KIND = {
+    "duration": '"30d"',
+    "size": '"10GB"',
+    "int": "1000000",
+    "list": "[]",
+    "text": '""',
+}
+_EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}
+_PRINTED_UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
 def parse_duration(text: str, what: str) -> float:
@@ -201,3 +219,37 @@ def _parse_list(name: str, text: str) -> object:
                 f"{text!r:.60}."
             ) from None
     return [word.strip() for word in text.split(",") if word.strip()]
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration in the largest unit that divides it, such as "15min", or else seconds."""
+    for size, unit in _PRINTED_UNITS:
+        if seconds >= size and seconds % size == 0:
+            return f"{seconds // size:.0f}{unit}"
+    return f"{seconds:g}s"
+
+
+def format_default(setting: Setting) -> str:
+    """The default of a setting in TOML (and JSON); "" if there is none."""
+    if setting.default is None:
+        return ""
+    value = setting.default
+    if KINDS[setting.name] == "duration":
+        value = format_duration(value)
+    return json.dumps(value)
+
+
+def _render_settings() -> Iterator[str]:
+    for setting in SETTINGS.values():
+        yield f"# {setting.about}"
+        value = format_default(setting)
+        if value:
+            yield f"#{setting.name} = {value}\n"
+        else:
+            example = _EXAMPLES.get(setting.name) or _EXAMPLES_BY_KIND[KINDS[setting.name]]
+            yield f"#{setting.name} = {example}  # no default\n"
+
+
+def render_sample() -> str:
+    """Return the file that `pyesdb config example` prints, with every setting commented out."""
+    return "\n".join([_SAMPLE_HEAD, *_render_settings()])

@@ -16,7 +16,7 @@ from pyesdb import InvalidConfig
 from pyesdb.cluster.certificates import Tls
 from pyesdb.cluster.members import Member, cluster_of
 from pyesdb.cluster.nats.ports import LOOPBACK
-from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.process import find_program
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.engine.node.replicas import files as replica_files
 from tests.support.cluster.nodes import Nodes

@@ -11,7 +11,7 @@ import pytest
 
 import pyesdb
 from pyesdb.cli.commands import cluster_members
-from pyesdb.cluster.admin.member_status import Observations, add_member_status
+from pyesdb.cluster.admin.status import Observations, add_member_status
 from pyesdb.cluster.members import parse_members, parse_nodes
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers

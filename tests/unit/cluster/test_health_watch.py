@@ -16,9 +16,8 @@ import pytest
 
 from pyesdb import LeaderUnavailable
 from pyesdb.cluster.members import cluster_of
-from pyesdb.cluster.upkeep import disk_probe, health_watch, heartbeats
-from pyesdb.cluster.upkeep.disk_probe import SLOW_BEATS, STALLED_BEATS
-from pyesdb.cluster.upkeep.health_watch import CUT_OFF_BEATS, HealthWatch
+from pyesdb.cluster.upkeep import health_watch, heartbeats
+from pyesdb.cluster.upkeep.health_watch import CUT_OFF_BEATS, SLOW_BEATS, STALLED_BEATS, HealthWatch
 from pyesdb.cluster.upkeep.heartbeats import MISSED_MAX
 from pyesdb.model.health import NodeHealth
 from tests.support.cluster.fixtures import SECRET, three
@@ -70,7 +69,7 @@ class Network:
         unready: list[str] = []
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(
-                disk_probe, "write_synced", lambda *_: unready.append(self.sync(names[1:], beats))
+                health_watch, "write_synced", lambda *_: unready.append(self.sync(names[1:], beats))
             )
             self.watches[names[0]]._disk.probe()
         return unready[0]
@@ -157,7 +156,7 @@ def test_a_node_with_a_stalled_disk_stays_ready_if_the_majority_needs_it(network
 def test_a_full_disk_or_a_wrong_clock_lowers_the_priority_of_a_node_but_keeps_it_ready(
     network: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(disk_probe, "write_synced", Mock(side_effect=OSError(errno.ENOSPC, "")))
+    monkeypatch.setattr(health_watch, "write_synced", Mock(side_effect=OSError(errno.ENOSPC, "")))
     network.watches["a"]._disk.probe()
     network.full, network.watches["b"].is_clock_wrong = "a", True
     assert network.beat(LONG) == ""

@@ -10,8 +10,8 @@ import pytest
 
 from pyesdb import Unavailable
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.upkeep import missing_replicas
-from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
+from pyesdb.cluster.upkeep import health_watch
+from pyesdb.cluster.upkeep.health_watch import MissingReplicas
 from pyesdb.model.errors import AccessDenied
 
 OTHERS = [Member(name, "127.0.0.1", 1, 2) for name in "bc"]
@@ -31,7 +31,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
     node.replica_keys.error_for.return_value = None
     node.layout.file = tmp_path.joinpath
     node.replication.keeps = lambda incarnation: incarnation == 1
-    monkeypatch.setattr(missing_replicas, "gather_answers", lambda *_: node.answers)
+    monkeypatch.setattr(health_watch, "gather_answers", lambda *_: node.answers)
     return node
 
 

@@ -11,9 +11,9 @@ from pyesdb.cli.output import show as output
 from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Setting, Settings
 from pyesdb.config.load import load, unknown_variables
-from pyesdb.config.sample import render_sample
 from pyesdb.config.serve_table import SERVE
 from pyesdb.config.settings import SETTINGS
+from pyesdb.config.text import render_sample
 
 
 @click.group()

@@ -18,7 +18,7 @@ from pyesdb.cli.demo.shared import DemoRun, Stopwatch, claim_directory, count_so
 from pyesdb.cli.demo.source import store_id
 from pyesdb.cli.options.settings import current
 from pyesdb.cluster.dev import LocalCluster, LocalNode
-from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.process import find_program
 from pyesdb.operations.cluster import copies
 
 DAYS = 7

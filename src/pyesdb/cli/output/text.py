@@ -12,7 +12,7 @@ import click
 import msgspec
 
 from pyesdb.config import text
-from pyesdb.config.sample import format_duration
+from pyesdb.config.text import format_duration
 from pyesdb.model.formats.encoding import decode_exactly
 from pyesdb.model.wording import plural as plural  # noqa: PLC0414
 from pyesdb.model.wording import printable as printable  # noqa: PLC0414

@@ -4,8 +4,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import key_of, nodes_of
-from pyesdb.cluster.logs.streams import LogSize
+from pyesdb.cluster.logs.streams import LogSize, key_of, nodes_of
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.lifecycle.nodes import set_drained

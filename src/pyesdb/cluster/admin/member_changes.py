@@ -20,8 +20,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.admin.drain import check_enough_nodes
 from pyesdb.cluster.admin.growth import Growth
-from pyesdb.cluster.admin.member_status import Observations, add_member_status
-from pyesdb.cluster.admin.status import ClusterAdmin
+from pyesdb.cluster.admin.status import ClusterAdmin, Observations, add_member_status
 from pyesdb.cluster.logs.confirmation import is_majority
 from pyesdb.cluster.members import Member, check_node_name, parse_nodes
 from pyesdb.cluster.membership import changes

@@ -1,16 +1,18 @@
-"""Reports the status of a cluster: its nodes, and the progress of their store replicas."""
+"""Reports the status of a cluster: its nodes, its members, and the progress of the replicas."""
 
 from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from fnmatch import fnmatchcase
 from itertools import chain
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from pyesdb.api.backend import DatabaseBackend, OnProgress
 from pyesdb.api.sync.database import Database, backend_of
@@ -20,11 +22,11 @@ from pyesdb.cluster.certificates import certificate_problem, certificate_warning
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import LogSize
-from pyesdb.cluster.members import Cluster, Member, url_host
+from pyesdb.cluster.members import Cluster, Member, even_size_warning, url_host
+from pyesdb.cluster.membership.view import MemberView
 from pyesdb.cluster.peers import SILENT, Peers, ask_each, gather_answers
 from pyesdb.cluster.remedies import Remedy
-from pyesdb.cluster.upkeep.checks import CLOCK_S
-from pyesdb.cluster.upkeep.duplicates import find_duplicates
+from pyesdb.cluster.upkeep.checks import CLOCK_S, find_duplicates
 from pyesdb.cluster.upkeep.trash import missing_replicas
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import Period
@@ -47,6 +49,7 @@ from pyesdb.model.calls.monitoring import ListNodeWorkers, ListSamples, StoreSam
 from pyesdb.model.calls.worker_reports import NodeWorkers
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import PyesdbError, RequestError, Unavailable
+from pyesdb.model.members import ListedNode
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
     CertificateState,
@@ -101,7 +104,7 @@ class ClusterAdmin:
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
         self.add_members: Callable[[ClusterState], ClusterState] = lambda state: state
-        """Adds the members' part to a status (`member_status`)."""
+        """Adds the members' part to a status (`add_member_status`)."""
 
     @contextmanager
     def running(self) -> Generator[None]:
@@ -507,3 +510,84 @@ def raft_group_warnings(defaults: Mapping[str, str]) -> Iterator[str]:
     if len(set(by_node.values())) > 1:
         values = ", ".join([f"{node} has {value}" for node, value in by_node.items()])
         yield f"the nodes differ in raft_group ({values}): {Remedy.SAME_RAFT_GROUP}"
+
+
+class Observations(NamedTuple):
+    """What a node observes besides the announcements."""
+
+    connected: Collection[str]
+    """The other nodes whose log servers are connected."""
+    group_size: int
+    """How many log servers count toward the majority."""
+    former_servers: int
+    asking: Collection[str]
+    """The nodes that have asked for the list recently."""
+    obstacle: str
+    """Why a single node cannot grow yet."""
+    now: datetime
+
+
+def add_member_status(state: ClusterState, view: MemberView, seen: Observations) -> ClusterState:
+    """Return the status with joining and leaving nodes, and with warnings about the members."""
+    members, request = view.saved.members, view.saved.request
+    nodes = {node.name: node for node in state.nodes}
+    warnings = view.differences(seen.connected, with_joining=False)
+    for listed in members.nodes if members else ():
+        node = nodes.get(listed.name)
+        if listed.state == "joining":
+            is_running = listed.name in view.running() or listed.name in seen.asking
+            nodes[listed.name] = _joining_node(listed, node, seen, is_running=is_running)
+        elif node is not None and listed.state == "leaving":
+            problem = "it is being removed, and leaves when the other nodes have all its stores"
+            nodes[listed.name] = replace(node, state="leaving", problem=problem)
+        elif (
+            node is not None
+            and node.name in request.remove
+            and node.silent_since
+            and node.left == 0
+        ):
+            del nodes[node.name]  # drained, stopped and taken out of this node's --nodes
+    if members and not members.find(view.node):
+        del nodes[view.node]  # a warning names it
+    if members and (request.add or request.remove) and not request.is_passive:
+        asked = ",".join(sorted((members.names() | request.add) - request.remove))
+        warnings.append(
+            f"node {view.node} asks for the members {asked}, and the other nodes do not all ask "
+            f"for them: {Remedy.SAME_NODES}. {Remedy.USE_COMMANDS}"
+        )
+    if not (members and members.names("joining", "leaving")):
+        warnings += filter(None, [even_size_warning(len(view.listed))])
+    problem = state.problem
+    if seen.former_servers:
+        note = (
+            f"the majority of the log servers counts {seen.former_servers} more than are members, "
+            f"because a node was replaced, removed or never added: {Remedy.REMOVE_STOPPED}"
+        )
+        if 2 * len(seen.connected) > seen.group_size:
+            warnings.append(note)
+        else:  # one more stopped node would cost the majority
+            problem = problem or note
+    return replace(
+        state,
+        nodes=tuple([nodes[name] for name in sorted(nodes)]),
+        problem=problem,
+        warnings=(*warnings, *state.warnings),
+        former_servers=seen.former_servers,
+        guests=view.unlisted(seen.connected),
+    )
+
+
+def _joining_node(
+    listed: ListedNode, node: NodeState | None, seen: Observations, *, is_running: bool
+) -> NodeState:
+    if not is_running:
+        problem = (
+            f"it is joining, and does not run: {Remedy.START_OR_CANCEL.format(node=listed.name)}"
+        )
+    elif seen.obstacle:
+        problem = f"it cannot join yet: {seen.obstacle}"
+    else:
+        problem = "it is joining"
+    address, since = f"{url_host(listed.host)}:{listed.port}", None if is_running else seen.now
+    node = node or NodeState(listed.name, address, since, "", 0.0, "")
+    return replace(node, state="joining", problem=problem)

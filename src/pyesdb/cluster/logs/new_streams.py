@@ -17,8 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple, NotRequired, TypedDict
 
-from pyesdb.cluster.logs.stream_info import has_majority
-from pyesdb.cluster.logs.streams import StreamManager
+from pyesdb.cluster.logs.streams import StreamManager, has_majority
 from pyesdb.cluster.nats.configuration import build_placement
 from pyesdb.cluster.nats.connection import API_S, NO_SERVERS, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamConfig, StreamInfo, to_reply

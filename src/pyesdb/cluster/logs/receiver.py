@@ -13,9 +13,8 @@ from typing import Any, NamedTuple
 
 from nats.aio.msg import Msg
 
-from pyesdb.cluster.logs.stream_info import has_majority
 from pyesdb.cluster.logs.stream_log import StreamLink, StreamLog
-from pyesdb.cluster.logs.streams import StreamManager
+from pyesdb.cluster.logs.streams import StreamManager, has_majority
 from pyesdb.cluster.nats.connection import API_S, NatsConnection, to_stream_message
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import State

@@ -13,12 +13,10 @@ from pyesdb.cluster.logs.disk_progress import DiskProgress
 from pyesdb.cluster.logs.new_streams import StreamCreator
 from pyesdb.cluster.logs.receiver import STALE_S, EntryReceiver
 from pyesdb.cluster.logs.roll_call import Question, Returned, RollCall
-from pyesdb.cluster.logs.shared_stream import StreamContext
-from pyesdb.cluster.logs.shared_streams import SharedStreams
+from pyesdb.cluster.logs.shared_stream import SharedStreams, StreamContext
 from pyesdb.cluster.logs.stream_check import StreamCheck
-from pyesdb.cluster.logs.stream_info import ask_leader
 from pyesdb.cluster.logs.stream_log import StreamLog
-from pyesdb.cluster.logs.streams import StreamManager
+from pyesdb.cluster.logs.streams import StreamManager, ask_leader
 from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.catalog_periods import SUCCESSOR, preceding_close

@@ -17,7 +17,7 @@ from pyesdb.cluster.logs import stream_log
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, find_missing
 from pyesdb.cluster.logs.roll_call import Roll, RollCall
 from pyesdb.cluster.logs.stream_check import PeriodCheck
-from pyesdb.cluster.logs.stream_info import has_first_leader, has_majority
+from pyesdb.cluster.logs.streams import has_first_leader, has_majority
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.part_log import PartLog, PartLogs

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
-from pyesdb.cluster.logs.stream_info import ask_leader, get_leader_term, has_first_leader
+from pyesdb.cluster.logs.streams import ask_leader, get_leader_term, has_first_leader
 from pyesdb.cluster.nats.configuration import node_of
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo

@@ -26,7 +26,7 @@ from typing import Generic, Protocol, TypeVar
 from pyesdb.cluster.logs.confirmation import Verdict
 from pyesdb.cluster.logs.roll_call import Question
 from pyesdb.cluster.logs.stream_check import StreamCheck
-from pyesdb.cluster.logs.stream_info import (
+from pyesdb.cluster.logs.streams import (
     ask_leader,
     get_leader_term,
     has_first_leader,

@@ -28,8 +28,7 @@ from pyesdb.cluster.nats.ports import (
     in_use_message,
     wait_for_log_port,
 )
-from pyesdb.cluster.nats.process import end_process, find_server_pid
-from pyesdb.cluster.nats.program import find_program
+from pyesdb.cluster.nats.process import end_process, find_program, find_server_pid
 from pyesdb.cluster.nats.replies import JetStreamState, Routes, ServerIdentity
 from pyesdb.cluster.nats.stopped_replicas import StoppedReplicaWatch
 from pyesdb.cluster.nats.stopped_servers import NodeKnowledge

@@ -4,24 +4,31 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from pathlib import Path
 
-from pyesdb.cluster.members import Cluster
+from pyesdb.cluster.members import Cluster, Others
 from pyesdb.cluster.nats.connection import NatsConnection
-from pyesdb.cluster.upkeep import disk_probe
+from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep.heartbeats import BEAT_S, MISSED_MAX, Heartbeats
-from pyesdb.cluster.upkeep.missing_replicas import MissingReplicas
 from pyesdb.cluster.upkeep.replica_comparison import ReplicaComparison
+from pyesdb.engine.node.node import Node
+from pyesdb.model.calls.administration import ListCopies
+from pyesdb.model.errors import PyesdbError
 from pyesdb.model.health import NodeHealth
+from pyesdb.platform.files import OVERWRITE, write_synced
 from pyesdb.runtime.concurrency.periodic import PeriodicTasks
 
 CUT_OFF_BEATS = 5
 """The node is cut off after this many beats without a majority. A log server restarts faster."""
 EVERY_S = 0.5
 _BARRIER_S = 2.0
+PROBE_EVERY_S = 2.0
+SLOW_BEATS, STALLED_BEATS = 3, 8
+_PROBE_FILE = ".pyesdb.probe"
+_ASK_S = 2.0
 
 
 class HealthWatch:
@@ -40,7 +47,7 @@ class HealthWatch:
         self.heartbeats = Heartbeats(connection, cluster, self._update_health)
         self.is_clock_wrong = False
         self._is_log_disabled = is_log_disabled
-        self._disk = disk_probe.DiskProbe(folders, lambda: self.heartbeats.beats)
+        self._disk = DiskProbe(folders, lambda: self.heartbeats.beats)
         self._missing: MissingReplicas | None = None
         self._comparison: ReplicaComparison | None = None
         self._absences: set[str] = set()
@@ -61,7 +68,7 @@ class HealthWatch:
         """Run the checks within a `with` block. `barrier(timeout_s)` raises without a majority."""
         self._missing, self._comparison = missing, comparison
         with (
-            tasks.running("disk", self._disk.probe, disk_probe.EVERY_S),
+            tasks.running("disk", self._disk.probe, PROBE_EVERY_S),
             tasks.running("health", partial(self._check, missing, barrier), EVERY_S),
             tasks.running("compare replicas", comparison.check, EVERY_S),
         ):
@@ -106,3 +113,105 @@ class HealthWatch:
             is_clock_wrong=self.is_clock_wrong,
             is_log_disabled=self._is_log_disabled(),
         )
+
+
+class DiskProbe:
+    """Syncs a small file in each folder, to detect a hanging disk even while no store is written.
+
+    Durations are counted in the node's heartbeats (`beats`), so a paused or starved process does
+    not blame its disk.
+    """
+
+    def __init__(self, folders: Sequence[Path], beats: Callable[[], int]) -> None:
+        self._folders = folders
+        self._beats = beats
+        self._began: int | None = None
+        """The beat at which the sync in progress began."""
+        self._longest = 0
+        """The longest sync, in heartbeats. Reset by a round without slow syncs."""
+
+    def probe(self) -> None:
+        """Sync once in each folder. This blocks while a disk hangs."""
+        if max(map(self._measure_sync, self._folders)) < SLOW_BEATS:
+            self._longest = 0
+
+    def _measure_sync(self, folder: Path) -> int:
+        began = self._began = self._beats()
+        with suppress(OSError):  # a full disk fails quickly, which is not a stall
+            write_synced(folder / _PROBE_FILE, b"%d\n" % began, OVERWRITE)
+        duration = self._beats() - began
+        self._longest = max(self._longest, duration)
+        self._began = None
+        return duration
+
+    def _longest_sync_beats(self) -> int:
+        began = self._began
+        return max(self._longest, 0 if began is None else self._beats() - began)
+
+    @property
+    def is_slow(self) -> bool:
+        """True once a sync has taken `SLOW_BEATS`, and until syncs are quick again."""
+        return self._longest_sync_beats() >= SLOW_BEATS
+
+    @property
+    def is_stalled(self) -> bool:
+        """True once a sync has taken `STALLED_BEATS`, and until syncs are quick again."""
+        return self._longest_sync_beats() >= STALLED_BEATS
+
+
+class MissingReplicas:
+    """Tracks the replicas that a node lacks at its start, until the reconciler has created them.
+
+    It scans at startup, and again once the catalog has caught up. Stores that are created or moved
+    later do not count, because they concern all nodes at once.
+    `is_new` means that the node has started with an empty directory.
+    """
+
+    def __init__(self, node: Node, others: Others, peers: Peers, *, is_new: bool) -> None:
+        self._node, self._others, self._peers = node, others, peers
+        self._is_new = is_new
+        self._has_caught_up = False
+        self._store_ids = self._list_missing()
+
+    @property
+    def has_any(self) -> bool:
+        """True if the node lacks a replica, or is new and does not know all stores yet."""
+        # The flag is read first, because `check` sets the flag after the list, on another thread.
+        return (self._is_new and not self._has_caught_up) or bool(self._store_ids)
+
+    def check(self, is_reachable: Callable[[str], bool]) -> None:
+        """Forget the replicas that have arrived, or that no other node can provide."""
+        assert self._node.periods is not None
+        if not self._has_caught_up:
+            with suppress(PyesdbError):
+                self._node.periods.catch_up_once(_ASK_S)
+                self._store_ids = self._list_missing()
+                self._has_caught_up = True
+        while self._store_ids:
+            store_id = self._store_ids[-1]
+            if self._is_missing(store_id) and self._may_arrive(store_id, is_reachable):
+                return
+            self._store_ids.pop()
+
+    def _list_missing(self) -> list[str]:
+        return list(filter(self._is_missing, self._node.catalog.records()))
+
+    def _is_missing(self, store_id: str) -> bool:
+        node, record = self._node, self._node.catalog.get(store_id)
+        assert node.replication is not None
+        if record is None or not record.ready or not node.replication.keeps(record.incarnation):
+            return False
+        if node.replica_keys.error_for(record):  # the node forwards the calls of that store
+            return False
+        try:
+            return not node.layout.file(store_id).exists()
+        except OSError:  # the store has failed, which does not concern the other stores
+            return False
+
+    def _may_arrive(self, store_id: str, is_reachable: Callable[[str], bool]) -> bool:
+        """Whether a peer may supply the store. False if a majority is up and none has a replica."""
+        answers = gather_answers(self._peers, self._others(), ListCopies(store_id), _ASK_S)
+        silent = [member.name for member in self._others() if member.name not in answers]
+        if len(silent) > len(answers) or any(map(is_reachable, silent)):
+            return True
+        return any(not replica.problem for replicas in answers.values() for replica in replicas)

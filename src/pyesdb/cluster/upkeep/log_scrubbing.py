@@ -15,8 +15,7 @@ from contextlib import AbstractContextManager
 
 from pyesdb.cluster.logs.record_changes import retire_streams
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import key_of
-from pyesdb.cluster.logs.streams import LogSize
+from pyesdb.cluster.logs.streams import LogSize, key_of
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.engine.log.sharing import is_shared

@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection
 from zlib import crc32
 
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import (
+from pyesdb.cluster.logs.streams import (
     has_majority,
     incarnation_of,
     is_moving,

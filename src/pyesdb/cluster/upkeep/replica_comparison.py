@@ -14,7 +14,7 @@ import time
 from collections.abc import Mapping
 
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import get_leader_term, has_majority
+from pyesdb.cluster.logs.streams import get_leader_term, has_majority
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.sharing import is_shared
 from pyesdb.engine.node.node import Node

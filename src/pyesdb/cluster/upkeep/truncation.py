@@ -17,8 +17,7 @@ from contextlib import AbstractContextManager, suppress
 
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.stream_info import key_of
-from pyesdb.cluster.logs.streams import LogSize
+from pyesdb.cluster.logs.streams import LogSize, key_of
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.peers import Peers
 from pyesdb.embedded.database import node_of

@@ -3,7 +3,7 @@
 Invariant: only an explicit value shortens the window, and only a day after it was first given.
 """
 
-from pyesdb.config.sample import format_duration
+from pyesdb.config.text import format_duration
 from pyesdb.engine.node.catalog.shipping import DEFAULT_WINDOW_US, Window
 from pyesdb.engine.shipping.objects import Index
 from pyesdb.model.durations import SECONDS_MAX, to_datetime

@@ -7,8 +7,8 @@ import re
 from typing import Any
 
 from pyesdb.config import text
-from pyesdb.config.sample import format_duration
 from pyesdb.config.settings import BY_NAME
+from pyesdb.config.text import format_duration
 from pyesdb.model.errors import InvalidConfig
 from pyesdb.server.console import formats
 from pyesdb.server.console.routes import Field, Form
