@@ -8,7 +8,7 @@ import urllib.request
 from collections.abc import Iterator
 from importlib import import_module
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -24,6 +24,7 @@ from pyesdb.engine.log.contract import State
 from pyesdb.operations.access import add_token, remove_token
 from pyesdb.server import health
 from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.peers import with_others
 from tests.support.server import tools
 from tests.support.waiting import until
 
@@ -40,9 +41,8 @@ class Watched:
         self.terminated = terminated
         self.token = add_token(nodes.databases[0], "app", stores=["*"], may=["read", "write"])
         nodes.catch_up()
-        peers: Any = nodes
         others = [Member(name, "127.0.0.1", 1, 2) for name in "ab"]
-        self.watch = CatalogWatch(self.node, lambda: others, peers)
+        self.watch = CatalogWatch(self.node, with_others(nodes, others))
         self.queue: Any = self.node.system.queue
 
     def status(self, path: str, token: str = "") -> int:
@@ -159,7 +159,7 @@ def periods_of(nodes: Nodes, name: str) -> CatalogPeriods:
     """The periods as one node sees them. It asks only node b whether it has synced a `Close`."""
     number, others = nodes.names.index(name), [Member("b", "127.0.0.1", 1, 2)]
     node = node_of(nodes.databases[number])
-    return CatalogPeriods(node, nodes.replications[number], cast("Any", nodes), lambda: others)
+    return CatalogPeriods(node, nodes.replications[number], with_others(nodes, others))
 
 
 def purge_a_tenant(nodes: Nodes) -> None:
@@ -190,7 +190,7 @@ def test_a_node_exits_if_the_others_have_deleted_its_stream(
         watched.watch.raise_fatal_error()
 
     monkeypatch.setattr(catalog_watch, "START_S", 0.0)
-    starting = CatalogWatch(watched.node, tuple, cast("Any", nodes))
+    starting = CatalogWatch(watched.node, with_others(nodes, ()))
     with pytest.raises(Unavailable, match="too old"), starting.running(has_log=True):
         pytest.fail("the node serves clients with the tokens of its old catalog")
 
@@ -224,7 +224,7 @@ def test_a_node_confirms_a_purge_only_after_it_has_applied_the_purge(
     nodes.raise_machine()
     others = [Member(name, "127.0.0.1", 1, 2) for name in "ab"]
     server: Any = SimpleNamespace(cluster=SimpleNamespace(others=others))
-    erasure = Erasure(watched.node, server, nodes.replications[2], cast("Any", nodes))
+    erasure = Erasure(watched.node, server, nodes.replications[2], with_others(nodes, others))
     for step in "_require_all_nodes", "_erase_everywhere":  # they do not examine the catalog's log
         monkeypatch.setattr(erasure, step, lambda *_: None)
     log = watched.queue.follower.log._stream

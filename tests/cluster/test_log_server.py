@@ -340,9 +340,12 @@ def test_a_server_that_lost_its_streams_joins_under_a_new_name(make: Make) -> No
         ("hello", "is not a nats-server: it printed 'hello'"),
     ],
 )
-def test_an_unsuitable_server_program_is_refused(tmp_path: Path, answer: str, said: str) -> None:
+def test_an_unsuitable_server_program_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, answer: str, said: str
+) -> None:
+    monkeypatch.setenv("PYESDB_NATS_SERVER", str(fake(tmp_path / "nats-server", answer)))
     with pytest.raises(InvalidConfig, match=said):
-        find_program(fake(tmp_path / "nats-server", answer))
+        find_program()
 
 
 def test_the_program_is_found_by_its_variable_and_in_the_path(
@@ -364,9 +367,12 @@ def test_the_program_is_found_by_its_variable_and_in_the_path(
         find_program()
 
 
-def test_an_old_nats_server_is_refused_before_any_file_is_created(tmp_path: Path) -> None:
+def test_an_old_nats_server_is_refused_before_any_file_is_created(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     old = fake(tmp_path / "nats-server", "nats-server: v2.10.1")
-    server = LogServer(cluster_of("shop", "a", one(), SECRET), tmp_path / "a", old)
+    monkeypatch.setenv("PYESDB_NATS_SERVER", str(old))
+    server = LogServer(cluster_of("shop", "a", one(), SECRET), tmp_path / "a")
     with pytest.raises(InvalidConfig):
         server.start()
     assert not server.folder.exists()

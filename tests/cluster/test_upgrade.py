@@ -52,6 +52,7 @@ from tests.support.cluster import later_node
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.later_node import LATER, TODAY, know_later
 from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.peers import with_others
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster
 from tests.support.contract.newer_calls import NEWER_CALLS
@@ -171,8 +172,7 @@ def test_a_node_of_the_previous_release_does_not_start_after_the_upgrade(
 def test_a_running_node_exits_at_an_unknown_entry_of_the_catalog(nodes: Nodes) -> None:
     """It would go on accepting access tokens that were removed."""
     node, sent = node_of(nodes.databases[0]), list[int]()
-    peers: Any = nodes
-    watch = CatalogWatch(node, tuple, peers)
+    watch = CatalogWatch(node, with_others(nodes, ()))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(catalog_watch, "terminate", sent.append)
         watch.check()

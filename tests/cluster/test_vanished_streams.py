@@ -36,6 +36,7 @@ from pyesdb.model.results import CopyState
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.fixtures import SECRET
 from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.peers import with_others
 from tests.support.cluster.served import overview
 from tests.support.cluster.serving import Cluster
 from tests.support.waiting import until
@@ -111,10 +112,9 @@ class Shop:
         until(lambda: all(data(one) == [0] for one in nodes.databases))
         self.incarnation = self.store.info().incarnation
         self.stream: str = self.record().current.stream
-        peers: Any = nodes
         others = [Member(name, LOOPBACK, 0, 0) for name in "bc"]
         self.upkeep = VanishedStreamWatch(
-            self.nodes[0], nodes.replications[0], peers, lambda: others
+            self.nodes[0], nodes.replications[0], with_others(nodes, others)
         )
 
     def record(self) -> Any:

@@ -65,7 +65,6 @@ from pyesdb.cluster.upkeep.zones import ZoneRecorder
 from pyesdb.config.load import Config, load
 from pyesdb.embedded.database import node_of, open_directory
 from pyesdb.engine.node import directory
-from pyesdb.engine.node.node import Node
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import Corrupt, InvalidConfig, InvalidTarget, Unavailable
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -192,10 +191,8 @@ def _running(
     overview = ClusterAdmin(cluster, replication, peers, database)
     truncation = LogTruncator(cluster, replication, peers, database)
     recovery = LostLogRecovery(cluster, server, connection, replication, peers, database)
-    catalog, zones = (
-        CatalogWatch(node, peers.others, peers),
-        ZoneRecorder(cluster, placement, node),
-    )
+    catalog = CatalogWatch(node, peers)
+    zones = ZoneRecorder(cluster, placement, node)
     moving = LogMover(server, connection, replication, node)
     node.confirm_elsewhere = peers.confirm
     leadership = LeadershipTransfer(server, connection, health.heartbeats)
@@ -218,34 +215,27 @@ def _running(
         catalog.running(has_log=has_log),
         health.running(
             node.periodic_tasks,
-            MissingReplicas(node, peers.others, peers, is_new=is_new),
+            MissingReplicas(node, peers, is_new=is_new),
             ReplicaComparison(node, replication),
             node.system.catch_up,
         ),
         truncation.running(node.periodic_tasks),
         leadership.running(),
         erasure.running(),
-        PeriodCloser(node, replication, peers, peers.others).running(),
-        VanishedStreamWatch(node, replication, peers, peers.others).running(),
+        PeriodCloser(node, replication, peers).running(),
+        VanishedStreamWatch(node, replication, peers).running(),
         LogScrubber(node, replication, truncation).running(node.periodic_tasks),
         ReplicaScrubber(node, placement).running(),
         TrashScrubber(node, placement, peers).running(),
         overview.running(),
     ):
-        _register_node(node, replication, zones, is_new=is_new)
+        if is_new:
+            begin_at_first_version(node, replication)
+        zones.record()
         members.try_record_first_list()
         with members.running():
             yield JoinedNode(database, overview, peers, recovery, members, health, placement)
     catalog.raise_fatal_error()
-
-
-def _register_node(
-    node: Node, replication: Replication, zones: ZoneRecorder, *, is_new: bool
-) -> None:
-    """Record this node's zone in the catalog. A new node also raises the machine version."""
-    if is_new:
-        begin_at_first_version(node, replication)
-    zones.record()
 
 
 def _watch_clock(checks: PeerChecks, health: HealthWatch, leadership: LeadershipTransfer) -> None:
@@ -274,8 +264,7 @@ def _warn_of_size(cluster: Cluster) -> None:
 
 def _check_settings(config: Config | None) -> None:
     """Refuse what a cluster does not support: any durability except fsync."""
-    settings = load(config, os.environ)
-    durability = settings.effective("durability")
+    durability = load(config, os.environ).effective("durability")
     if durability.value != "fsync":
         raise InvalidConfig(
             f'{durability.origin}: a cluster has no durability "os", because it acknowledges '

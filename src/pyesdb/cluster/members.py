@@ -2,7 +2,7 @@
 
 import re
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -46,10 +46,6 @@ class Member(NamedTuple):
     def __str__(self) -> str:
         """Format the member in the syntax that `parse_members` reads."""
         return f"{self.name}={url_host(self.host)}:{self.port}:{self.log_port}"
-
-
-Others = Callable[[], Sequence[Member]]
-"""Returns the other nodes. The list can change between two calls."""
 
 
 @dataclass

@@ -39,12 +39,8 @@ SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 def peer_token(cluster: Cluster) -> Secret:
     """Derive the access token that nodes use with each other. It does not reveal the secret."""
-    digest = blake2b(cluster.name.encode(), key=_key(cluster), person=b"pyesdb nodes").hexdigest()
-    return Secret(digest)
-
-
-def _key(cluster: Cluster) -> bytes:
-    return blake2b(cluster.secret.encode()).digest()
+    key = blake2b(cluster.secret.encode()).digest()
+    return Secret(blake2b(cluster.name.encode(), key=key, person=b"pyesdb nodes").hexdigest())
 
 
 class Peers:
@@ -65,12 +61,9 @@ class Peers:
         return self._cluster.others
 
     def ask(self, member: Member, request: Request[T], timeout_s: float = _TIMEOUT_S) -> T:
-        """Send a short request to another node.
+        """Send a short request to another node. Raises Unavailable, or the node's own error.
 
-        Raises Unavailable, or the error that the node returns.
-
-        A node that is down is skipped for a while, so that it does not cause a timeout for every
-        store.
+        A node that is down is skipped for a while, so that not every store waits for a timeout.
         """
         began = time.monotonic()
         if began < self._skip_until.get(member.name, 0.0) and not self._is_connected(member):

@@ -162,9 +162,9 @@ class Placement:
         `order` is a sort key that overrides which nodes of each zone are preferred.
         """
         ranked = self._rank_nodes(incarnation)
-        return (ranked if order is None else self._interleave_zones(sorted(ranked, key=order)))[
-            :count
-        ]
+        if order is not None:
+            ranked = self._interleave_zones(sorted(ranked, key=order))
+        return ranked[:count]
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:
         """Whether `nodes` are more concentrated in one zone than `count` replicas need to be."""

@@ -77,11 +77,8 @@ class FileInUseError(OSError):
 def flush(descriptor: int) -> None:
     """Sync a file or directory, with a full flush of the drive where the system has one."""
     if _FULLFSYNC is not None:
-        try:
+        with suppress(OSError):  # not every file system supports a full flush
             fcntl.fcntl(descriptor, _FULLFSYNC)
-        except OSError:  # not every file system supports a full flush
-            pass
-        else:
             return
     os.fsync(descriptor)
 

@@ -64,7 +64,7 @@ def make(program: Path, tmp_path: Path) -> Iterator[Make]:
     ) -> LogServer:
         cluster = cluster_of(name, node, members, secret)
         cluster.tls = tls
-        found = LogServer(cluster, tmp_path / (folder or node), program)
+        found = LogServer(cluster, tmp_path / (folder or node))
         made.append(found)
         return found
 

@@ -36,6 +36,7 @@ from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
+from tests.support.cluster.peers import with_others
 from tests.support.cluster.ports import free_ports
 from tests.support.options import chosen
 
@@ -129,10 +130,10 @@ class Nodes:
                 cast("Any", backend.node).periods.raft_group = "shared"
         members = [Member(name, LOOPBACK, 0, 0) for name in self.names]
         for name, database, logs in zip(self.names, self.databases, self.replications, strict=True):
-            others, peers = [one for one in members if one.name != name], cast("Any", self)
+            peers = with_others(self, [one for one in members if one.name != name])
             if chosen.sleeping:
                 cast("Any", node_of(database)).periods.awake_max = 0
-            self.sleeping.append(PeriodCloser(node_of(database), logs, peers, others.copy))
+            self.sleeping.append(PeriodCloser(node_of(database), logs, peers))
             self._threads.enter_context(self.sleeping[-1].running())
 
     def _with_keys(self, name: str, options: dict[str, Any]) -> dict[str, Any]:

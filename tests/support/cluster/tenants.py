@@ -15,6 +15,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import LogRecord
 from tests.support.cluster.copies import are_equal
 from tests.support.cluster.nodes import Nodes
+from tests.support.cluster.peers import with_others
 from tests.support.waiting import until
 
 
@@ -63,7 +64,7 @@ class Tenants:
         others = [Member(name, LOOPBACK, 0, 0) for name in nodes.names]
         del others[number]
         return VanishedStreamWatch(
-            self.node(number), nodes.replications[number], nodes, lambda: others
+            self.node(number), nodes.replications[number], with_others(nodes, others)
         )
 
     def append(self, version: int, *store_ids: str, node: int = 0) -> None:

@@ -32,6 +32,7 @@ from pyesdb.model.errors import DatabaseClosed, Internal, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.results import CopyState
 from pyesdb.runtime.telemetry.clock import now_us
+from tests.support.cluster.peers import with_others
 from tests.support.replicated.members import Call, run_here
 from tests.support.replicated.simulated import FaultRates, SharedLog
 
@@ -114,9 +115,8 @@ class SimulatedNode:
         self.periods.attach(source, self.store)
         this.store.queue._on_applied = self.cluster.note
         self.periods.records.refresh()
-        peers: Any = self.cluster
         others = [Member(name, "", 0, 0) for name in NAMES if name != self.name]
-        self.sleeping = PeriodCloser(this, this, peers, lambda: others)
+        self.sleeping = PeriodCloser(this, this, with_others(self.cluster, others))
         self.sleeping._stuck = Mock()  # simulated replicas have no keys, and save no periods
         self.system.follow()
         self.store.follow()

@@ -21,6 +21,7 @@ from pyesdb.engine.node.replicas import abandoned_streams
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
+from tests.support.cluster.peers import with_others
 
 KEY = shared_key("1", 3)
 STUCK = 1
@@ -47,7 +48,7 @@ class World:
         patch.setattr(lost_shared_streams, "gather_answers", self._answers_of)
         patch.setattr(lost_shared_streams, "list_copies", lambda *_: ())
         world: Any = self
-        self.upkeep = SharedStreamRecovery(self.nodes[0], world, world, lambda: self.nodes[1:])
+        self.upkeep = SharedStreamRecovery(self.nodes[0], world, with_others(world, self.nodes[1:]))
 
     def _node(self, name: str) -> SimpleNamespace:
         records = self if name == "a" else SimpleNamespace(abandoned=set())

@@ -15,6 +15,7 @@ from pyesdb.cluster.upkeep.health_watch import MissingReplicas
 from pyesdb.model.errors import AccessDenied
 
 OTHERS = [Member(name, "127.0.0.1", 1, 2) for name in "bc"]
+PEERS = Mock(others=lambda: OTHERS)
 GOOD, DAMAGED = Mock(problem=""), Mock(problem="damaged")
 
 
@@ -41,7 +42,7 @@ def remain(missing: MissingReplicas, reachable: str = "bc") -> bool:
 
 
 def test_a_node_waits_for_its_missing_replicas_only_once(node: Mock) -> None:
-    missing = MissingReplicas(node, lambda: OTHERS, Mock(), is_new=False)
+    missing = MissingReplicas(node, PEERS, is_new=False)
     assert missing.has_any
     assert remain(missing)
     node.layout.file("shop").touch()
@@ -55,7 +56,7 @@ def test_a_node_waits_for_its_missing_replicas_only_once(node: Mock) -> None:
 def test_only_a_new_node_waits_for_the_catalog(node: Mock, is_new: bool) -> None:
     node.catalog.records.side_effect = [[], ["shop"]]
     node.periods.catch_up_once.side_effect = [Unavailable, None]
-    missing = MissingReplicas(node, lambda: OTHERS, Mock(), is_new=is_new)
+    missing = MissingReplicas(node, PEERS, is_new=is_new)
     assert remain(missing) == is_new
     assert remain(missing)
 
@@ -74,9 +75,9 @@ def test_a_node_does_not_wait_for_a_failed_store(
     node: Mock, answers: dict[str, Any], reachable: str, waits: bool
 ) -> None:
     node.answers = answers
-    assert remain(MissingReplicas(node, lambda: OTHERS, Mock(), is_new=True), reachable) == waits
+    assert remain(MissingReplicas(node, PEERS, is_new=True), reachable) == waits
 
 
 def test_a_node_does_not_wait_for_a_store_whose_key_it_lacks(node: Mock) -> None:
     node.replica_keys.error_for.return_value = AccessDenied()
-    assert not MissingReplicas(node, lambda: OTHERS, Mock(), is_new=False).has_any
+    assert not MissingReplicas(node, PEERS, is_new=False).has_any

@@ -73,7 +73,7 @@ class Erasure:
         self._server = server
         self._replication = replication
         self._peers = peers
-        self._catalog = CatalogPeriods(node, replication, peers, lambda: server.cluster.others)
+        self._catalog = CatalogPeriods(node, replication, peers)
         self.check_members: Callable[[], None] = lambda: None
         """Raises Unavailable if a node that is not a member may have data of the cluster."""
         assert node.periods is not None
@@ -196,8 +196,8 @@ class Erasure:
         try:
             node.system.catch_up(WAIT_S)
             purged = {} if request.incarnation else self._delete_purged(request.store_id)
-            last = dict.fromkeys(purged, POSITION_MAX)
-            self._wait_for_logs(last or {request.incarnation: request.last})
+            last = dict.fromkeys(purged, POSITION_MAX) or {request.incarnation: request.last}
+            self._wait_for_logs(last)
             self._wait_for_drafts()
             if request.incarnation:
                 _wait(partial(self._clean_replica, request), "Its copy is not rewritten yet")
@@ -207,7 +207,7 @@ class Erasure:
             if any(purged.values()):
                 _wait(partial(clean_catalog_replica, node), "Its catalog is not rewritten yet")
                 names[0] = SYSTEM
-            self._check_saved_periods(last or {request.incarnation: request.last})
+            self._check_saved_periods(last)
             self._check_trash(names)
             self.check_members()
         except (Unavailable, AccessDenied) as error:  # the latter if this node lacks the key
@@ -223,7 +223,7 @@ class Erasure:
 
     def _wait_for_logs(self, last: dict[int, int]) -> None:
         """Wait until the log server has deleted each store's entries up to `last[incarnation]`."""
-        replication, server = self._replication, self._server
+        streams, server = self._replication.streams, self._server
         old_streams = {
             period.stream or str(incarnation)
             for incarnation, entry in last.items()
@@ -236,22 +236,16 @@ class Erasure:
             written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
             for key in unused_streams(self._node, written, were_recorded=True):
                 old_streams.add(key)
-                replication.streams.delete_stream(key)
+                streams.delete_stream(key)
             return True
 
         _wait(delete_unrecorded, "")
-        _wait(
-            lambda: old_streams.isdisjoint(replication.streams.stream_names()),
-            "A stream is not deleted yet",
-        )
+        _wait(lambda: old_streams.isdisjoint(streams.stream_names()), "A stream is not deleted yet")
         left: dict[int, Path] | None = None  # the leftovers that every search has found
 
         def are_gone() -> bool:
             nonlocal left
-            names = {
-                replication.streams.stream_of(0, Period(key, 0))
-                for key in replication.streams.stream_names()
-            }
+            names = {streams.stream_of(0, Period(key, 0)) for key in streams.stream_names()}
             if (files := leftovers.find_files(server, names)) is not None:
                 left = {key: path for key, path in files.items() if left is None or key in left}
             return left == {}

@@ -102,14 +102,13 @@ class LostLogRecovery:
         self._connection = connection
         self._replication = replication
         self._peers = peers
-        self._database = database
+        self._node = node_of(database)
         self._was_lost = False
         self._recovering = threading.Lock()
 
     @property
     def _has_periods(self) -> bool:
-        periods = node_of(self._database).periods
-        return periods is not None and periods.is_on
+        return self._node.periods is not None and self._node.periods.is_on
 
     def report(self) -> None:
         """Log an error if all nodes are running but their log servers still have no majority."""
@@ -133,11 +132,10 @@ class LostLogRecovery:
 
     def get_generation(self, database: str) -> int:
         """Return this node's log generation, or 0 if `database` names another database."""
-        own = node_of(self._database).database
-        return self._server.data.generation if database in ("", own) else 0
+        return self._server.data.generation if database in ("", self._node.database) else 0
 
     def _set_replica_aside(self, request: SetCopyAside) -> None:
-        set_aside(node_of(self._database), request.store_id, request.incarnation)
+        set_aside(self._node, request.store_id, request.incarnation)
 
     def plan(self) -> LogRecovery:
         """Return what `recover` would do. Raises Unavailable if a node does not answer."""
@@ -182,7 +180,7 @@ class LostLogRecovery:
 
     def _unusable_streams(self) -> set[str]:
         """The shared streams that have lost a message, as far as this node knows."""
-        periods = node_of(self._database).periods
+        periods = self._node.periods
         keys = periods.records.shared_streams() if periods else ()
         return {key for key in keys if self._replication.shared.is_unusable(key)}
 
@@ -191,7 +189,7 @@ class LostLogRecovery:
         keys = self._unusable_streams()
         for key in keys:
             request = AbandonSharedStream(key, ())
-            abandon_shared_stream(node_of(self._database), request)
+            abandon_shared_stream(self._node, request)
             for member in self._cluster.others:
                 self._peers.ask(member, request, _ANSWER_S)
             self._replication.streams.delete_stream(key)
@@ -212,9 +210,8 @@ class LostLogRecovery:
                 return replace(result, all_anew=plan.all_anew)
             old_streams = set(filter(is_shared, self._replication.streams.written_streams()))
             self._create_log(log)
-        periods = node_of(self._database).periods
-        assert periods is not None
-        records = periods.records
+        assert self._node.periods is not None
+        records = self._node.periods.records
         if stores or old_streams or (logs and records.listed.streams):
             self._wait_for_catalog()
             retire_streams(records, records.listed.streams)  # they may be lost, too
@@ -228,9 +225,9 @@ class LostLogRecovery:
 
         The catalog may have lost the traces that would lead an erasure to these streams.
         """
-        node, before, deadline = node_of(self._database), None, 0.0
+        before, deadline = None, 0.0
         while old_streams:
-            for key in unused_streams(node, old_streams, were_recorded=True):
+            for key in unused_streams(self._node, old_streams, were_recorded=True):
                 self._replication.streams.delete_stream(key)
                 old_streams = old_streams - {key}
             stores = {store for key in old_streams for store in records.stores_in(key)}
@@ -250,7 +247,7 @@ class LostLogRecovery:
         deadline = time.monotonic() + _COPIES_S
         while True:
             try:
-                return node_of(self._database).system.catch_up(_ANSWER_S)
+                return self._node.system.catch_up(_ANSWER_S)
             except Unavailable:
                 if time.monotonic() >= deadline:
                     raise
@@ -267,7 +264,7 @@ class LostLogRecovery:
 
     def _create_log(self, log: NewLog) -> None:
         self._set_diverged_aside(log)
-        facts = {DATABASE: node_of(self._database).database} if log.store_id == SYSTEM else {}
+        facts = {DATABASE: self._node.database} if log.store_id == SYSTEM else {}
         period = self._replication.streams.record_of(log.incarnation).current or FIRST
         self._replication.create(log.store_id, log.incarnation, log.entry, facts, period)
         logger.warning("Store %s has a new log, after entry %d.", log.store_id, log.entry)
@@ -282,7 +279,7 @@ class LostLogRecovery:
 
     def _read_log_records(self) -> dict[int, LogRecord]:
         """Return the catalog's record for each log. Call this before listing the NATS streams."""
-        catalog = node_of(self._database).catalog
+        catalog = self._node.catalog
         stores = [*catalog.records().values(), *catalog.trash()]
         return {
             store: self._replication.streams.record_of(store)
@@ -291,15 +288,13 @@ class LostLogRecovery:
 
     def _existing_logs(self) -> set[int] | None:
         """Return the incarnations whose open periods have streams; None without a majority."""
-        began = time.monotonic()
+        streams, began = self._replication.streams, time.monotonic()
         while True:
             patience_s = PATIENCE_S
             if self._server.group.has_majority():
                 patience_s = _MOVING_S
                 try:  # a log that does not answer is not lost
-                    logs = self._replication.streams.sizes(
-                        self._replication.streams.infos(whole=True)
-                    )
+                    logs = streams.sizes(streams.infos(whole=True))
                 except Unavailable:
                     logs = None
                 if logs is not None and all(log.leader for log in logs):
@@ -340,12 +335,12 @@ class LostLogRecovery:
             for copy in replicas:
                 if copy.incarnation not in existing:
                     copies.setdefault((copy.store_id, copy.incarnation), {})[node] = copy
-        for record in node_of(self._database).catalog.records().values():
+        for record in self._node.catalog.records().values():
             if record.ready and record.incarnation not in existing:  # even if no node has a replica
                 copies.setdefault((record.store_id, record.incarnation), {})
         empty = {member.name for member in self._cluster.members} - by_node.keys()
         if 0 in existing and self._has_periods:  # a period may have begun or ended meanwhile
-            node_of(self._database).system.catch_up(_ANSWER_S)
+            self._node.system.catch_up(_ANSWER_S)
         logs: list[NewLog] = []
         lost: dict[int, _Records] = {}
         for key in sorted(copies):
@@ -367,7 +362,7 @@ class LostLogRecovery:
             lambda member: self._peers.ask(member, request, _COPIES_S),
             _COPIES_S,
         )
-        by_node = {self._cluster.node: list_copies(node_of(self._database), request)}
+        by_node = {self._cluster.node: list_copies(self._node, request)}
         for name, answer in answers.items():
             if isinstance(answer, PyesdbError):
                 raise Unavailable(f"The copies of node {name} are not known: {answer}")

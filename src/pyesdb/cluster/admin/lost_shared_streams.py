@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from pyesdb.cluster.logs.comparison import build_sleep_record, choose_history
 from pyesdb.cluster.logs.record_changes import retire_streams, write_records
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.parts import PartIndex
@@ -63,17 +62,14 @@ def without_stream(
 
 
 class SharedStreamRecovery:
-    """Finds lost shared streams without visiting their stores. `others` are the other nodes."""
+    """Finds lost shared streams without visiting their stores."""
 
-    def __init__(
-        self, node: Context, replication: Replication, peers: Peers, others: Others
-    ) -> None:
+    def __init__(self, node: Context, replication: Replication, peers: Peers) -> None:
         assert node.periods is not None
         self._node = node
         self._records = node.periods.records
         self._replication = replication
         self._peers = peers
-        self._others = others
         self._leaderless: Counter[str] = Counter()
         """For how many rounds each listed stream has had no leader."""
         self._losses: dict[str, _LostStream] = {}
@@ -147,8 +143,8 @@ class SharedStreamRecovery:
 
     def _ask_others(self, request: Request[T]) -> dict[str, T]:
         """Return the answers of all other nodes. Raises Unavailable."""
-        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
-        if silent := [member.name for member in self._others() if member.name not in answers]:
+        answers = gather_answers(self._peers, self._peers.others(), request, _ASK_S)
+        if silent := [member.name for member in self._peers.others() if member.name not in answers]:
             raise Unavailable(f"They resume when {' and '.join(silent)} can report on its copies.")
         return answers
 

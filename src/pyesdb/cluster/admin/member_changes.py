@@ -221,11 +221,8 @@ class MemberAdmin:
             self._change(lambda members: members)
         self._bind()
         with self._membership.lock_view() as view:
-            own, may_become_active, request = (
-                view.own,
-                view.may_become_active(),
-                view.agreed_request(),
-            )
+            own, request = view.own, view.agreed_request()
+            may_become_active = view.may_become_active()
             able = {own.name, *[other.node.name for other in view.heard() if other.has_catalog]}
             is_first = min(able & members.names("active"), default="") == own.name
             wanted = [member for member in view.saved.option if member.name in request.add]
@@ -317,13 +314,8 @@ class MemberAdmin:
                 if after == record.members:
                     return after
                 with suppress(WrongExpectedVersion):
-                    record_members(
-                        self._node,
-                        record,
-                        after,
-                        _plan_drains(record.members or before, after),
-                        current,
-                    )
+                    new_drains = _plan_drains(record.members or before, after)
+                    record_members(self._node, record, after, new_drains, current)
                     self._membership.learn(after)
                     logger.info("The members of the cluster are now %s.", _describe(after))
                     return after
@@ -409,7 +401,7 @@ def _plan_drains(before: MemberList, after: MemberList) -> dict[str, bool]:
 
 
 def _describe(members: MemberList) -> str:
-    states = {
-        node.name: "" if node.state == "active" else f" ({node.state})" for node in members.nodes
-    }
-    return ", ".join([name + state for name, state in states.items()])
+    return ", ".join(
+        node.name if node.state == "active" else f"{node.name} ({node.state})"
+        for node in members.nodes
+    )

@@ -11,10 +11,9 @@ from fnmatch import fnmatchcase
 from itertools import chain
 from typing import Any, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
-from pyesdb.api.backend import DatabaseBackend, OnProgress
+from pyesdb.api.backend import DatabaseBackend
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.admin.drain import count_stores_left, drain
 from pyesdb.cluster.admin.upgrade import upgrade
@@ -54,7 +53,6 @@ from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import (
     CertificateState,
     ClusterState,
-    ClusterUpgrade,
     CopyState,
     NodeState,
     ReplicatedStore,
@@ -119,7 +117,9 @@ class ClusterAdmin:
         return (
             Handler(DescribeCluster, lambda _, request: self.describe(request.stores)),
             Handler(DrainNode, lambda _, request: self.drain(request)),
-            Handler(UpgradeCluster, lambda _, __: self.upgrade()),
+            Handler(
+                UpgradeCluster, lambda _, __: upgrade(self._cluster, self._peers, self._database)
+            ),
             Handler(VerifyCopy, self._verify_copy),
         )
 
@@ -128,13 +128,6 @@ class ClusterAdmin:
         self._check_node_name(request.node)
         node, placement = node_of(self._database), self._replication.placement
         drain(node, self._cluster, placement, request.node, drained=request.drained)
-
-    def upgrade(self) -> ClusterUpgrade:
-        """Move the cluster to the newest machine version that all nodes support."""
-        return upgrade(self._cluster, self._peers, self._database)
-
-    def _verify_copy(self, context: RequestContext, request: VerifyCopy) -> VerifyResult:
-        return self.verify(request.node, request.store_id, context.on_progress)
 
     def statistics(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
@@ -172,12 +165,11 @@ class ClusterAdmin:
         own = backend_of(self._database).administer(request)
         return {self._cluster.node: own} | {peer.name: answers.get(peer.name) for peer in others}
 
-    def verify(self, node: str, store_id: str, on_progress: OnProgress | None) -> VerifyResult:
-        """Verify the file of a store on a node."""
-        backend = self._backend(node)
-        if store_id == SYSTEM:
-            return backend.administer(VerifyCatalog(), on_progress)
-        return backend.find(store_id, None, None).run(Verify(), on_progress)
+    def _verify_copy(self, context: RequestContext, request: VerifyCopy) -> VerifyResult:
+        backend = self._backend(request.node)
+        if request.store_id == SYSTEM:
+            return backend.administer(VerifyCatalog(), context.on_progress)
+        return backend.find(request.store_id, None, None).run(Verify(), context.on_progress)
 
     def _backend(self, node: str) -> DatabaseBackend:
         for member in self._cluster.others:
@@ -240,20 +232,13 @@ class ClusterAdmin:
         certificates = self._certificates_by_node(reports)
         duplicates = find_duplicates(self._cluster, running, self._peers)
         for index, node in enumerate(nodes):
-            if fault := duplicates.get(node.name) or certificate_problem(
-                certificates.get(node.name)
-            ):
-                node = msgspec.structs.replace(node, problem=node.problem or fault)
-            zone = placement.rules.zones.get(node.name, "")
-            nodes[index] = node = msgspec.structs.replace(
-                node, left=remaining.get(node.name), zone=zone
-            )
+            fault = duplicates.get(node.name) or certificate_problem(certificates.get(node.name))
             if isinstance(error := copies.get(node.name), PyesdbError):
-                message = f"its copies are not known: {error}"
-                nodes[index] = msgspec.structs.replace(node, problem=node.problem or message)
+                fault = fault or f"its copies are not known: {error}"
             elif trash.get(node.name):
-                backlog = self._describe_trash_backlog(node.name, trash[node.name])
-                nodes[index] = msgspec.structs.replace(node, problem=node.problem or backlog)
+                fault = fault or self._describe_trash_backlog(node.name, trash[node.name])
+            left, zone = remaining.get(node.name), placement.rules.zones.get(node.name, "")
+            nodes[index] = replace(node, problem=node.problem or fault, left=left, zone=zone)
         warnings = (
             *stream_problems(stores),
             *self._sharing_warnings(reports, copies, in_trash),
@@ -365,10 +350,7 @@ class ClusterAdmin:
     ) -> dict[str, list[CopyState] | PyesdbError]:
         """List the replicas of this node and of the nodes in `others`, by node."""
         answers = ask_each(others, lambda peer: self._peers.ask(peer, request, COPIES_S), COPIES_S)
-        return {
-            **answers,
-            self._cluster.node: self._backend(self._cluster.node).administer(request),
-        }
+        return {**answers, self._cluster.node: backend_of(self._database).administer(request)}
 
     def _describe_stores(
         self,
@@ -450,7 +432,7 @@ def _set_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStor
     """Return `store` with `shared_stream` set, if its open period is in a shared stream."""
     if store.asleep or period is None or not is_shared(period.stream):
         return store
-    return msgspec.structs.replace(store, shared_stream=period.stream)
+    return replace(store, shared_stream=period.stream)
 
 
 def stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:

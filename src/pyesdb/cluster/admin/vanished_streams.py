@@ -18,7 +18,6 @@ from pyesdb.cluster.admin.lost_shared_streams import SharedStreamRecovery
 from pyesdb.cluster.admin.short_logs import ShortLogRepair
 from pyesdb.cluster.logs.comparison import build_sleep_record
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.contract import State
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
@@ -35,20 +34,17 @@ _STUCK = State.GONE, State.NO_LEADER, State.FULL, State.SHORT
 
 
 class VanishedStreamWatch:
-    """A task that ends the periods whose streams have vanished. `others` are the other nodes."""
+    """A task that ends the periods whose streams have vanished."""
 
-    def __init__(
-        self, node: Context, replication: Replication, peers: Peers, others: Others
-    ) -> None:
+    def __init__(self, node: Context, replication: Replication, peers: Peers) -> None:
         assert node.periods is not None
         self._node = node
         self._periods = node.periods
         self._records = node.periods.records
         self._replication = replication
         self._peers = peers
-        self._others = others
         self._short_logs = ShortLogRepair(node, replication)
-        self._shared = SharedStreamRecovery(node, replication, peers, others)
+        self._shared = SharedStreamRecovery(node, replication, peers)
         self._missed: set[Period] = set()
         """The periods whose streams were missing in the previous round."""
         self._reported: set[Period] = set()
@@ -117,9 +113,9 @@ class VanishedStreamWatch:
         """Ask the catalog to record that the open period has ended. Raises Unavailable."""
         until = self._records.now() + ANSWER_US
         request = AbandonStream(store_id, incarnation, record.periods[-1].stream)
-        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
+        answers = gather_answers(self._peers, self._peers.others(), request, _ASK_S)
         answers[self._replication.placement.own] = abandon_stream(self._node, request)
-        if silent := [peer.name for peer in self._others() if peer.name not in answers]:
+        if silent := [peer.name for peer in self._peers.others() if peer.name not in answers]:
             raise Unavailable(f"It resumes when {' and '.join(silent)} can report on its copy.")
         ended = build_sleep_record(record, {name: copy for name, copy in answers.items() if copy})
         if ended is None:

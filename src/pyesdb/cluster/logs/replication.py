@@ -205,9 +205,8 @@ class Replication:
         later stream, or none at all because the logs are lost.
         """
         with suppress(StreamError):
-            keys = [
-                key for key in self.streams.stream_names() if key == "0" or SUCCESSOR.fullmatch(key)
-            ]
+            names = self.streams.stream_names()
+            keys = [key for key in names if key == "0" or SUCCESSOR.fullmatch(key)]
             if keys and max(map(preceding_close, keys)) < after:
                 return []
         return [copy.closed for copy in self._peers.catalogs().values()]

@@ -90,9 +90,7 @@ class PeriodCheck:
                 self._times[entry] = await extent.time_of(entry)
             return self._times[entry]
 
-        missing = await find_missing(
-            Extent(extent.first, extent.last, time_of), self._known_replicas()
-        )
+        missing = await find_missing(extent._replace(time_of=time_of), self._known_replicas())
         voters = self._roll_call.voters(self._incarnation)
         verdict = judge(name, voters, self.replicas, missing)
         if verdict is Verdict.CONFIRMED and (end or 0) > extent.last:

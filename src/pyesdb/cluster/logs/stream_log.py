@@ -21,7 +21,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, TypeVar
 
 from pyesdb.cluster.logs.confirmation import Verdict
 from pyesdb.cluster.logs.roll_call import Question
@@ -37,6 +37,7 @@ from pyesdb.cluster.nats import connection as c
 from pyesdb.cluster.nats.replies import ApiError, StreamInfo, to_ack
 from pyesdb.engine.log.contract import Batch, Deliver, LogStatus, NotYetError, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
+from pyesdb.engine.log.part_sender import Flight
 from pyesdb.engine.log.periods import Progress
 from pyesdb.model.commands import Entry
 from pyesdb.model.errors import LeaderUnavailable, PyesdbError, StoreFailed, Unavailable
@@ -68,12 +69,7 @@ _WAITING_MAX = 2048
 _MISFITS = State.BEHIND, State.SHORT, State.DIVERGED
 
 
-class _Expiring(Protocol):
-    @property
-    def expires(self) -> int: ...
-
-
-_Sent = TypeVar("_Sent", bound=_Expiring)
+_Sent = TypeVar("_Sent", bound=Batch | Flight)
 
 
 class StreamLink(ABC, Generic[_Sent]):

@@ -105,20 +105,19 @@ class ServerData:
             raise Fault(message) from error
         is_alone = len(self._cluster.members) == 1
         keeps_streams = self.generation <= settings.generation
-        if keeps_streams and settings.is_alone not in (None, is_alone):  # they would be unreadable
+        # the streams of a single server and those of a group have different formats
+        if keeps_streams and settings.is_alone and not is_alone:
             raise InvalidConfig(
-                (
-                    f"The cluster {self._cluster.name} was started with one node, and the logs "
-                    f"of a single node cannot be replicated to others: delete {self._folder}, "
-                    "start all nodes, then create new logs with `pyesdb cluster recover`. Or start "
-                    "it as before, then run `pyesdb cluster upgrade` and `pyesdb cluster add`."
-                )
-                if settings.is_alone
-                else (
-                    f"The cluster {self._cluster.name} was started with several nodes, and cannot "
-                    "shrink to one node: start a new cluster, and restore this cluster's backups "
-                    "into it."
-                )
+                f"The cluster {self._cluster.name} was started with one node, and the logs of a "
+                f"single node cannot be replicated to others: delete {self._folder}, start all "
+                "nodes, then create new logs with `pyesdb cluster recover`. Or start it as before, "
+                "then run `pyesdb cluster upgrade` and `pyesdb cluster add`."
+            )
+        if keeps_streams and settings.is_alone is False and is_alone:
+            raise InvalidConfig(
+                f"The cluster {self._cluster.name} was started with several nodes, and cannot "
+                "shrink to one node: start a new cluster, and restore this cluster's backups "
+                "into it."
             )
         settings.is_alone = is_alone
         self.generation = settings.generation = max(settings.generation, self.generation)

@@ -39,13 +39,12 @@ _REMEDY = (
 )
 
 
-def find_program(configured: str | os.PathLike[str] | None = None) -> tuple[Path, str]:
+def find_program() -> tuple[Path, str]:
     """Return the path and the version of nats-server.
 
-    Uses `configured`, else PYESDB_NATS_SERVER, else an installed nats-server. Raises InvalidConfig
-    if the program is missing or too old.
+    PYESDB_NATS_SERVER overrides an installed one. Raises InvalidConfig if it is missing or too old.
     """
-    path = _find_executable(configured)
+    path = _find_executable()
     try:
         result = subprocess.run(
             [path, "--version"], capture_output=True, text=True, timeout=30, check=False
@@ -64,13 +63,11 @@ def find_program(configured: str | os.PathLike[str] | None = None) -> tuple[Path
     return path, match[0].removeprefix("v")
 
 
-def _find_executable(program: str | os.PathLike[str] | None) -> Path:
-    name = program or os.environ.get(VARIABLE)
-    if name:
+def _find_executable() -> Path:
+    if name := os.environ.get(VARIABLE):
         path = shutil.which(name)
         if path is None:
-            origin = "" if program else f" ({VARIABLE})"
-            raise InvalidConfig(f"{name}{origin} is not a program: {_REMEDY}")
+            raise InvalidConfig(f"{name} ({VARIABLE}) is not a program: {_REMEDY}")
     else:
         scripts = sysconfig.get_path("scripts")
         path = shutil.which("nats-server", path=scripts) or shutil.which("nats-server")

@@ -75,18 +75,13 @@ _PORT_TAKEN = re.compile(r"Error listening on port|listen to the monitor port")
 
 
 class LogServer:
-    """The nats-server of one node, with its files in `folder`.
-
-    `program` is the path of nats-server. It overrides PYESDB_NATS_SERVER and PATH.
-    """
+    """The nats-server of one node, with its files in `folder`."""
 
     group: ServerGroup
     """Set by `start`."""
 
-    def __init__(
-        self, cluster: Cluster, folder: Path, program: str | os.PathLike[str] | None = None
-    ) -> None:
-        self.cluster, self.folder, self._program = cluster, Path(folder).resolve(), program
+    def __init__(self, cluster: Cluster, folder: Path) -> None:
+        self.cluster, self.folder = cluster, Path(folder).resolve()
         self.data = ServerData(cluster, self.folder)
         self.server_name = ""
         self.url, self.user, self.password = "", USER, Secret("")
@@ -122,7 +117,7 @@ class LogServer:
         error. Raises InvalidConfig if no suitable nats-server is found, DatabaseLocked if another
         process uses the folder, and Fault if the server does not start.
         """
-        program, version = find_program(self._program)
+        program, version = find_program()
         self.data.lock()
         try:
             settings = self._adopt_or_launch(program, version, check)
@@ -163,7 +158,7 @@ class LogServer:
             settings = self.data.load()
             if settings.takes_no_logs != yes and self._pid() is not None:
                 settings.takes_no_logs = yes
-                self.data.configure(find_program(self._program)[0], settings)
+                self.data.configure(find_program()[0], settings)
                 self._reload()
 
     def reconfigure(self, *, is_guest: bool) -> None:
@@ -172,7 +167,7 @@ class LogServer:
             self.data.is_guest = is_guest
             if self._pid() is not None:
                 before = self.data.file.read_bytes()
-                self.data.configure(find_program(self._program)[0], self.data.load())
+                self.data.configure(find_program()[0], self.data.load())
                 if self.data.file.read_bytes() != before:
                     self._reload()
 
@@ -212,10 +207,8 @@ class LogServer:
 
     def check_sync(self) -> None:
         """Raise InvalidConfig unless the server syncs each entry. Call once clients can connect."""
-        state = next(
-            filter(None, (self.monitor.read("/jsz", JetStreamState) for _ in range(3))), None
-        )
-        if state is None:
+        attempts = (self.monitor.read("/jsz", JetStreamState) for _ in range(3))
+        if (state := next(filter(None, attempts), None)) is None:
             raise Fault(f"nats-server did not report its settings: see {self.data.log}, and retry.")
         if state.config and not state.disabled and not state.config.sync_always:
             raise InvalidConfig(
@@ -477,7 +470,7 @@ class LogServer:
         """Restart the server on the same ports, because the node's connections use them."""
         self._stop_process()
         settings = self.data.load()
-        self._launch(*find_program(self._program), settings, move=False)
+        self._launch(*find_program(), settings, move=False)
         self.server_name = settings.server_name
 
     def _reload(self) -> None:
@@ -489,7 +482,7 @@ class LogServer:
         """Make the server reload its certificate if the files have changed."""
         copy = self.data.certificate
         with self._process_lock:
-            if copy and copy.renew(lambda: self.data.validate(find_program(self._program)[0])):
+            if copy and copy.renew(lambda: self.data.validate(find_program()[0])):
                 self._reload()
                 logger.info("nats-server reads its certificate again.")
 

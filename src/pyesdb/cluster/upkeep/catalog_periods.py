@@ -11,7 +11,6 @@ import time
 
 from pyesdb.cluster.logs.catalog_log import DATABASE, catalog_streams
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep import sleeping
 from pyesdb.engine.log.catalog_periods import CatalogLog
@@ -30,14 +29,13 @@ _ASK_S = 3.0
 class CatalogPeriods:
     """Drops erased texts from the catalog log. Implements `log.catalog_periods.CatalogStreams`."""
 
-    def __init__(self, node: Node, replication: Replication, peers: Peers, others: Others) -> None:
+    def __init__(self, node: Node, replication: Replication, peers: Peers) -> None:
         log = log_of(node.system)
         assert isinstance(log, CatalogLog)
         assert node.periods is not None
         self._node, self._periods, self._log = node, node.periods, log
         self._replication = replication
         self._peers = peers
-        self._others = others
         self._mutex = threading.Lock()
         self._done = 0, 0
         """The last erasure and `Close` entry whose cleanup is complete."""
@@ -73,11 +71,9 @@ class CatalogPeriods:
 
     def _is_synced(self, entry: int) -> bool:
         """Whether enough nodes have synced the `Close` at `entry`; see `sleeping.is_durable`."""
-        request, placement = (
-            ListCopies(SYSTEM, durable=True, marks=True),
-            self._replication.placement,
-        )
-        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
+        request = ListCopies(SYSTEM, durable=True, marks=True)
+        placement = self._replication.placement
+        answers = gather_answers(self._peers, self._peers.others(), request, _ASK_S)
         answers[placement.own] = list_copies(self._node, request)
         copies = {name: states[0] for name, states in answers.items() if states}
         since = self._waiting_since.get(entry, time.monotonic())

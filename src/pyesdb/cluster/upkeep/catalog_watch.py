@@ -16,7 +16,7 @@ import time
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 
-from pyesdb.cluster.members import Member, Others
+from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.connection import NO_STREAM, StreamError
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.log.catalog_periods import has_missed_close
@@ -43,9 +43,8 @@ START_S = 15.0
 class CatalogWatch:
     """Compares the catalog of a node with its log, and with the catalogs of the other nodes."""
 
-    def __init__(self, node: Node, others: Others, peers: Peers) -> None:
+    def __init__(self, node: Node, peers: Peers) -> None:
         self._node = node
-        self._others = others
         self._peers = peers
         self._fatal_error: PyesdbError | None = None
         """The error that requires the process to exit."""
@@ -136,7 +135,7 @@ class CatalogWatch:
         earlier, self._catalogs = self._catalogs, self._peers.catalogs()
         applied = self._node.system.peek(answers.last_applied)
         names = {name for name, copy in earlier.items() if copy.entry > applied}
-        ahead = [member for member in self._others() if member.name in names]
+        ahead = [member for member in self._peers.others() if member.name in names]
         suspected = self._node.has_removed_tokens or (bool(ahead) and self._differs_from(ahead))
         return suspected and not self._try_catch_up()
 

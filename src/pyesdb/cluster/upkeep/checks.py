@@ -50,21 +50,15 @@ class PeerChecks:
         self.server = server
         self._follow = follow
 
-    @property
-    def _others(self) -> tuple[Member, ...]:
-        return self.server.cluster.others
-
     def wait(self) -> None:
         """Wait until each running node has accepted or refused the connection, then run the checks.
 
         Raises InvalidConfig if this node does not match the other nodes.
         """
-        deadline = time.monotonic() + CONNECTED_S
+        group, deadline = self.server.group, time.monotonic() + CONNECTED_S
         probed_at = time.monotonic()  # most nodes connect at once and need no probe
         while time.monotonic() < deadline:
-            silent = set(self.server.group.missing_members()) - set(
-                self.server.group.refusing_members()
-            )
+            silent = set(group.missing_members()) - set(group.refusing_members())
             if not silent:
                 break
             if time.monotonic() - probed_at > _PROBE_S:
@@ -75,7 +69,7 @@ class PeerChecks:
         self.check()
         self.check_clock()
         # a clone gets this far if `check_no_duplicate` could not query the other nodes
-        if self.server.group.has_duplicate_name():
+        if group.has_duplicate_name():
             raise duplicate_node_error(self.server.cluster.node)
 
     def check(self) -> None:
@@ -85,12 +79,9 @@ class PeerChecks:
         """
         cluster = self.server.cluster
         group = self.server.group
+        is_refused = group.refusing_members() and not self._follow()
         # ask again, because another thread may have begun the new generation meanwhile
-        if (
-            group.refusing_members()
-            and not self._follow()
-            and (refusing := group.refusing_members())
-        ):
+        if is_refused and (refusing := group.refusing_members()):
             self._report_mismatch(
                 refusing,
                 f"{_format_names(refusing)} and this node have different secrets or cluster names",
@@ -98,15 +89,15 @@ class PeerChecks:
                 "If they match, a node has an earlier cluster's directory: start that node with an "
                 "empty directory",
             )
-        for name in self.server.group.connected_names():
+        for name in group.connected_names():
             if node_of(name) == cluster.node and name != self.server.server_name:
                 raise duplicate_node_error(cluster.node)
 
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from most other clocks."""
         ahead = self.server.group.clock_offsets()
-        differing = [peer for peer in self._others if abs(ahead.get(peer.name, 0)) > CLOCK_S]
-        if differing:
+        others = self.server.cluster.others
+        if differing := [peer for peer in others if abs(ahead.get(peer.name, 0)) > CLOCK_S]:
             seconds = ahead[differing[0].name]
             self._report_mismatch(
                 differing,
@@ -118,7 +109,7 @@ class PeerChecks:
     def is_clock_wrong(self) -> bool:
         """Whether a majority of all nodes agrees on a time that differs from this node's."""
         ahead = self.server.group.clock_offsets()
-        return is_clock_outvoted([ahead.get(peer.name, 0.0) for peer in self._others])
+        return is_clock_outvoted([ahead.get(peer.name, 0.0) for peer in self.server.cluster.others])
 
     def report(self) -> None:
         """Run the startup checks again, and log the error instead of raising it."""
@@ -129,7 +120,7 @@ class PeerChecks:
             logger.error("%s", error)
 
     def _report_mismatch(self, nodes: list[Member], problem: str, remedy: str) -> None:
-        if 2 * len(nodes) > len(self._others):
+        if 2 * len(nodes) > len(self.server.cluster.others):
             raise InvalidConfig(f"{problem}: {remedy}")
         logger.warning("%s: %s", problem, remedy)
 

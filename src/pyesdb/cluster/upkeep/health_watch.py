@@ -9,7 +9,7 @@ from functools import partial
 from math import inf
 from pathlib import Path
 
-from pyesdb.cluster.members import Cluster, Others
+from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.nats.connection import NatsConnection
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep.heartbeats import BEAT_S, MISSED_MAX, Heartbeats
@@ -167,8 +167,8 @@ class MissingReplicas:
     `is_new` means that the node has started with an empty directory.
     """
 
-    def __init__(self, node: Node, others: Others, peers: Peers, *, is_new: bool) -> None:
-        self._node, self._others, self._peers = node, others, peers
+    def __init__(self, node: Node, peers: Peers, *, is_new: bool) -> None:
+        self._node, self._peers = node, peers
         self._is_new = is_new
         self._has_caught_up = False
         self._store_ids = self._list_missing()
@@ -210,8 +210,9 @@ class MissingReplicas:
 
     def _may_arrive(self, store_id: str, is_reachable: Callable[[str], bool]) -> bool:
         """Whether a peer may supply the store. False if a majority is up and none has a replica."""
-        answers = gather_answers(self._peers, self._others(), ListCopies(store_id), _ASK_S)
-        silent = [member.name for member in self._others() if member.name not in answers]
+        others = self._peers.others()
+        answers = gather_answers(self._peers, others, ListCopies(store_id), _ASK_S)
+        silent = [member.name for member in others if member.name not in answers]
         if len(silent) > len(answers) or any(map(is_reachable, silent)):
             return True
         return any(not replica.problem for replicas in answers.values() for replica in replicas)

@@ -75,8 +75,7 @@ class ReplicaScrubber:
     def _scrub_sleeping(self, record: Record) -> None:
         """Check a replica that has no runtime. Start a runtime only if a page looks damaged."""
         node, path = self._node, self._node.layout.file(record.store_id)
-        if self._stopped.wait(PAUSE_S):
-            raise DatabaseClosed
+        self._pause()
         if node.replica_keys.error_for(record):
             return
         with suppress(PyesdbError):

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.logs.comparison import is_durable
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.members import Others
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep.rotation import StreamRotation
 from pyesdb.cluster.upkeep.stuck_periods import StuckPeriods, Survey
@@ -126,16 +125,15 @@ def _select_waiting_streams(newest_first: Sequence[str | int]) -> set[str | int]
 
 
 class PeriodCloser:
-    """A task that ends periods and deletes their streams. `others` are the other nodes."""
+    """A task that ends periods and deletes their streams."""
 
-    def __init__(self, node: Node, replication: Replication, peers: Peers, others: Others) -> None:
+    def __init__(self, node: Node, replication: Replication, peers: Peers) -> None:
         assert node.periods is not None
         self._node = node
         self._periods = node.periods
         self._records = node.periods.records
         self._replication = replication
         self._peers = peers
-        self._others = others
         self._last_writes: dict[int, tuple[int, float]] = {}
         """The last entry of each awake store, and when that entry was first seen (monotonic)."""
         self._since: dict[_Step, float] = {}
@@ -241,10 +239,8 @@ class PeriodCloser:
             entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._is_my_turn(step := ("record", incarnation, period.after)):
-                    closed[runtime] = (
-                        self._mark_due(step)
-                        - self._replication.placement.own_rank(incarnation) * TURN_S
-                    )
+                    rank = self._replication.placement.own_rank(incarnation)
+                    closed[runtime] = self._mark_due(step) - rank * TURN_S
             elif not self._periods.fits(incarnation, period):
                 if self._must_leave(incarnation, period, entry):
                     unfit[incarnation] = entry - period.after
@@ -263,9 +259,9 @@ class PeriodCloser:
     def _close_idle(self, periods: Mapping[int, Period]) -> None:
         """If too many stores have their own streams, put the least recently written to sleep."""
         now, awake, limit = time.monotonic(), self._last_writes, self._periods.awake_max
-        idle_first = (
-            sorted(awake, key=lambda store: (awake[store][1], store)) if len(awake) > limit else []
-        )
+        if len(awake) <= limit:
+            return
+        idle_first = sorted(awake, key=lambda store: (awake[store][1], store))
         for incarnation in idle_first[: len(awake) - limit]:
             period, (entry, since) = periods[incarnation], awake[incarnation]
             is_mine = self._is_my_turn(("end", incarnation, period.after))
@@ -290,7 +286,7 @@ class PeriodCloser:
 
     @property
     def _closed_max(self) -> int:
-        return max(1, CLOSED_MAX // (1 + len(self._others())))
+        return max(1, CLOSED_MAX // (1 + len(self._peers.others())))
 
     def _close_periods(self, periods: Mapping[int, Period]) -> None:
         """Close a limited number of periods. Start missing runtimes for the next round."""
@@ -299,18 +295,14 @@ class PeriodCloser:
             key: at for key, at in self._closed_at.items() if now - at < CLOSE_RETRY_S
         }
         for incarnation in sorted(periods, key=self._replication.placement.own_rank):
-            runtime = self._runtime(incarnation)
+            period, runtime = periods[incarnation], self._runtime(incarnation)
             is_running = runtime is not None
-            if (key := (incarnation, periods[incarnation], is_running)) in recent:
-                continue
-            if turns[is_running]:
+            if (key := (incarnation, period, is_running)) not in recent and turns[is_running]:
                 turns[is_running] -= 1
                 recent[key] = now
                 if runtime is not None:
-                    is_active = self._is_active(runtime, periods[incarnation])
-                    log_of(runtime).end_period(
-                        after=periods[incarnation].after, stay_awake=is_active
-                    )
+                    is_active = self._is_active(runtime, period)
+                    log_of(runtime).end_period(after=period.after, stay_awake=is_active)
                 elif self._node.reconciler is not None:
                     self._node.reconciler.recheck(self._node.catalog.id_of(incarnation))
 
@@ -422,8 +414,8 @@ class PeriodCloser:
         """Make the nodes sync their replicas of some stores; returns them by store and node."""
         ids = tuple({self._node.catalog.id_of(store) for store in incarnations})
         request = ListCopies(durable=True, marks=True, removed=True, store_ids=ids)
-        answers = gather_answers(self._peers, self._others(), request, _ASK_S)
-        self._silent = {member.name for member in self._others()}.difference(answers)
+        answers = gather_answers(self._peers, self._peers.others(), request, _ASK_S)
+        self._silent = {member.name for member in self._peers.others()}.difference(answers)
         answers[self._replication.placement.own] = list_copies(self._node, request)
         by_store: dict[int, dict[str, CopyState]] = {store: {} for store in incarnations}
         for name, copies in answers.items():
@@ -439,7 +431,7 @@ class PeriodCloser:
         """Whether all these nodes have saved a period. Raises PyesdbError."""
         if self._replication.placement.own in nodes:
             save_period(self._node, request)
-        others = [member for member in self._others() if member.name in nodes]
+        others = [member for member in self._peers.others() if member.name in nodes]
         saved = gather_answers(self._peers, others, request, _ASK_S)
         return {self._replication.placement.own, *saved}.issuperset(nodes)
 

@@ -152,9 +152,8 @@ class StuckPeriods:
         shared = self._replication.shared
         batches = shared.read_period(store, period)
         last = _find_close(period, [batch for _, batch in batches])
-        if any(
-            replica.entry > (last or period.after + len(batches)) for replica in replicas.values()
-        ):
+        newest = last or period.after + len(batches)
+        if any(replica.entry > newest for replica in replicas.values()):
             return False  # the stream has lost entries, or this node lacks its newest messages
         if last is None:
             shared.close_period(store, period)
@@ -167,12 +166,12 @@ class StuckPeriods:
         hosts = self._replication.placement.hosts(store)
         if is_durable(last, hosts, replicas, needs_all=False):
             return True
+        if not is_shared(period.stream):
+            return False
         complete = [
             name for name, copy in replicas.items() if copy.entry >= last and not copy.problem
         ]
         lacking = {*hosts, *replicas}.difference(complete)
-        if not is_shared(period.stream):
-            return False
         return self._ask_to_save(lacking, SavePeriod(store, period.after))
 
 

@@ -171,11 +171,7 @@ class TrashScrubber:
 
     def _move_to_trash(self, record: Record, draft: staging.Draft) -> None:
         """Move a draft into the trash. The caller holds the store's lock."""
-        layout, path, keys = (
-            self._node.layout,
-            self._file(record),
-            self._node.replica_keys.of(record),
-        )
+        path, keys = self._file(record), self._node.replica_keys.of(record)
         if not self._is_in_trash(record):
             return
         with map_errors(path):
@@ -189,7 +185,7 @@ class TrashScrubber:
                 rename(draft.folder / name, new / name)
             files.sync(new)
             rename(new, path.parent)
-            files.sync(layout.trash)
+            files.sync(self._node.layout.trash)
             if not self._is_in_trash(record):  # a recovery under another id takes another lock
                 with suppress(FileNotFoundError):
                     rename(path.parent, new)

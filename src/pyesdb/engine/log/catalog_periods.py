@@ -116,17 +116,11 @@ class _CatalogPeriodSource:
         later: Callable[[float, Callable[[], None]], None],
     ) -> None:
         self._log = log
-        self.end, self._follow, self._later = end, follow, later
+        self.end, self.follow, self.call_later = end, follow, later
 
     def is_abandoned(self, period: Period) -> bool:
         del period
         return False
-
-    def follow(self, period: Period) -> Log:
-        return self._follow(period)
-
-    def call_later(self, delay_s: float, function: Callable[[], None]) -> None:
-        self._later(delay_s, function)
 
     def record(self) -> LogRecord:
         return to_log_record(self._log.end)

@@ -12,7 +12,6 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Protocol
 
 import msgspec
 
@@ -62,30 +61,22 @@ class EntryCipher:
             raise Corrupt("An entry cannot be decrypted with the store's key.") from None
 
 
-class BatchCodec(Protocol):
-    """Converts the batches of one store to bytes and back."""
+class BatchCodec:
+    """Converts the batches of an unencrypted store to bytes and back."""
 
     def encode(self, commands: list[Command]) -> bytes:
         """Encode a batch."""
-        ...
-
-    def decode(self, body: bytes) -> list[Command]:
-        """Decode a batch. Raises PyesdbError or msgspec.DecodeError."""
-        ...
-
-
-class _PlainCodec:
-    def encode(self, commands: list[Command]) -> bytes:
         return encode_entry(Entry(0, 0, commands))
 
     def decode(self, body: bytes) -> list[Command]:
+        """Decode a batch. Raises PyesdbError or msgspec.DecodeError."""
         return decode_entry(body).commands
 
 
-PLAIN: BatchCodec = _PlainCodec()
+PLAIN = BatchCodec()
 
 
-class EncryptingCodec:
+class EncryptingCodec(BatchCodec):
     """The codec of an encrypted store. No other store accepts its batches, even with this key."""
 
     def __init__(self, key: Key, incarnation: int) -> None:

@@ -157,7 +157,7 @@ class PeriodSource(Protocol):
         """Whether this node has promised to apply no further entry of a period's stream."""
         ...
 
-    def follow(self, period: Period) -> Log:
+    def follow(self, period: Period, /) -> Log:
         """Return an unstarted log that follows a period's stream. Raises PyesdbError."""
         ...
 
@@ -174,7 +174,7 @@ class PeriodSource(Protocol):
         """The state of the catalog's log."""
         ...
 
-    def call_later(self, delay_s: float, function: Callable[[], None]) -> None:
+    def call_later(self, delay_s: float, function: Callable[[], None], /) -> None:
         """Call a function after a delay, on another thread."""
         ...
 
@@ -407,9 +407,12 @@ class PeriodLog:
         self._batches = {batch: batch for batch in self._batches if batch.expires >= now}
         if record.contradicts(self._applied, self._source.chain(self._applied)):
             if self._status.state is not State.DIVERGED:
-                self._status = LogStatus(
-                    State.DIVERGED, time.monotonic(), _diverged_error(self._applied)
+                error = StoreFailed(
+                    f"A period of the log ended with a different entry {self._applied} than the "
+                    "one that this node applied. This node keeps its copy, which may contain "
+                    "events that no other node has."
                 )
+                self._status = LogStatus(State.DIVERGED, time.monotonic(), error)
         elif self._applied < record.first:
             if self._status.state is not State.BEHIND:
                 self._status = LogStatus(State.BEHIND, time.monotonic())
@@ -459,13 +462,6 @@ class PeriodLog:
             if self._status.state not in (state, State.BEHIND, State.DIVERGED):
                 self._status = _OPEN if state is State.OPEN else LogStatus(state, time.monotonic())
         self.advance()
-
-
-def _diverged_error(entry: int) -> StoreFailed:
-    return StoreFailed(
-        f"A period of the log ended with a different entry {entry} than the one that this node "
-        "applied. This node keeps its copy, which may contain events that no other node has."
-    )
 
 
 def _refuse_as_sealed(batches: list[Batch]) -> None:
