@@ -6,9 +6,8 @@ import pyesdb
 from pyesdb.projections.checkpoint import CheckpointRow, History, Release
 from pyesdb.projections.declaration import BaseProjection
 from pyesdb.projections.errors import ProjectionGap, ProjectionSuperseded
-from pyesdb.projections.origin import Origin
+from pyesdb.projections.origin import Origin, read_batch
 from pyesdb.projections.selections import Absence, find_absence
-from pyesdb.runtime.concurrency.blocking import result_of
 
 LAGGING_S = 0.05
 """The pause while a node lacks events that were already projected."""
@@ -129,7 +128,7 @@ class CheckpointChecks:
         # without types, because the candidates may rightly have only one name of a class
         async with origin.plain().follow(candidates, cursor) as feed:
             while feed.position < upto:
-                event = await result_of(feed.get(0))
+                event = next(iter((await read_batch(feed, 1, 0)).events), None)
                 if event is None:
                     if feed.position < upto:
                         await origin.sleep(LAGGING_S)

@@ -12,6 +12,8 @@ from pyesdb.runtime.concurrency.blocking import result_of
 
 BATCH_BYTES = 4 << 20
 """A batch also ends at this many bytes of event data, because it is held in memory."""
+_SLOW_READ_S, _SLOW_READ_MAX_S = 2.0, 8.0
+"""The first and the last timeout of a repeated read. Together the reads wait 15 s for a server."""
 
 
 class Feed(Protocol):
@@ -118,10 +120,11 @@ async def read_batch(
 ) -> ProjectionBatch:
     """Wait for a selected event, then add the events that are available already, up to `limit`.
 
-    An error that `ends_batch` accepts is not raised.
+    An error that `ends_batch` accepts is not raised. With a short timeout, a follower waits only
+    a second for its server. So a read that times out without progress is repeated with more time.
     """
     events: list[pyesdb.RecordedEvent] = []
-    size = 0
+    size, start = 0, feed.position
     try:
         event = await result_of(feed.get(timeout))
         while event is not None:
@@ -132,6 +135,10 @@ async def read_batch(
             result = feed.get(0)  # a sync follower's event needs no coroutine
             event = result if isinstance(result, pyesdb.RecordedEvent) else await result_of(result)
     except pyesdb.PyesdbError as error:
-        if ends_batch is None or not ends_batch(error):
+        is_slow = isinstance(error, pyesdb.DeadlineExceeded)
+        if (is_slow and feed.position > start) or (ends_batch and ends_batch(error)):
+            return ProjectionBatch(events, feed.position)
+        if not is_slow or timeout >= _SLOW_READ_MAX_S:
             raise
+        return await read_batch(feed, limit, max(_SLOW_READ_S, 2 * timeout), ends_batch)
     return ProjectionBatch(events, feed.position)
