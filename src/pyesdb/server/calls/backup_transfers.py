@@ -1,8 +1,8 @@
 """Manages backup downloads and uploads, which are kept in temporary files on the server.
 
 A client never specifies a path on the server. Each transfer has a staging directory
-(`node.staging`). The directory is deleted when the transfer completes or fails, when its
-client is gone, and after a crash.
+(`node.staging`). The directory is deleted when the transfer completes or fails, when its client
+does not reconnect, and after a crash.
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
 UNUSED_S = 600.0
 """A transfer is abandoned after this time without a call from its client."""
 AWAY_S = 60.0
-"""How long a disconnected client may take to resume. Most calls stop reconnecting sooner."""
+"""How long a disconnected client has to resume a transfer. Most clients give up sooner."""
 CHECK_S = 10.0
 """The interval between checks for abandoned transfers."""
 PARTS_AHEAD = 16
 """How many parts a client may send without waiting for an answer."""
 COPIES = 2
-"""Files per transfer: a backup and the restored store, or a store's copy and its compacted form."""
+"""A restore has the backup and the new store; a backup has a copy and its compacted form."""
 
 
 class TransferClient(Protocol):
@@ -92,7 +92,7 @@ class Transfer:
         self.size = 0
         """The number of contiguous bytes received from the start of the file."""
         self._out_of_order: dict[int, int] = {}
-        """The end offsets of parts that arrived out of order, by start offset."""
+        """Maps the start offset of each part that arrived out of order to its end offset."""
 
     def is_unused(self, now: float) -> bool:
         """True if the client will probably not resume."""
@@ -142,7 +142,7 @@ class Transfer:
 
 
 class Transfers:
-    """The transfers of all clients, by client and id."""
+    """Runs the transfers of all clients, and ends the abandoned ones."""
 
     def __init__(self, database: EmbeddedDatabase, space: TransferSpace) -> None:
         self._database = database
@@ -150,9 +150,9 @@ class Transfers:
         self._mutex = threading.Lock()
         self._transfers: dict[tuple[str, bytes], Transfer] = {}
         self._failures: dict[tuple[str, bytes], PyesdbError] = {}
-        """Why recent transfers failed. Parts that are still in flight get the same error."""
+        """The errors of recently failed transfers. Parts still in flight get the same error."""
         self._is_timer_set = False
-        """Whether the timer will call `_on_timer`."""
+        """True while a call of `_on_timer` is scheduled."""
         self._summary = Summary(backup_logger, "Backed up %s for download")
 
     def answer(
@@ -163,7 +163,7 @@ class Transfers:
         *,
         is_stale: bool = False,
     ) -> object:
-        """Run one step of a transfer. After an error, its file is deleted.
+        """Run one step of a transfer. If the step fails, delete the transfer's file.
 
         If `is_stale`, a backup that is written now may lack acknowledged events.
         """
@@ -227,7 +227,7 @@ class Transfers:
                 transfer.written = replace(write(transfer.path, step), stale=is_stale)
                 size = transfer.written.bytes
                 transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
-                if not client.identity.is_peer:  # a node copies a replica this way, too
+                if not client.identity.is_peer:  # nodes also use this call to copy replicas
                     work_s, position = time.monotonic() - began, transfer.written.position
                     self._summary.add(request.store_id, position, work_s, bytes=size)
                     self._summary.flush_if_due()
@@ -269,7 +269,7 @@ class Transfers:
     # -- lifecycle
 
     def _begin(self, client: TransferClient, request: files.TransferRequest) -> None:
-        """Create a transfer, unless its client has already begun the transfer."""
+        """Create a transfer, unless it already exists."""
         key = client.identity.name, request.transfer
         with self._mutex:
             if key in self._transfers:
@@ -315,7 +315,7 @@ class Transfers:
                 del self._transfers[key]
 
     def on_disconnect(self, client: TransferClient) -> None:
-        """On the event loop: note that a connection has ended."""
+        """On the event loop: start the resume timeout for the transfers of a closed connection."""
         now = time.monotonic()
         for transfer in list(self._transfers.values()):
             if transfer.client is client:

@@ -25,7 +25,7 @@ from pyesdb.server.calls.call import ClientCall, ClientState, deadline_error, ha
 from pyesdb.wire import codec
 
 _Key = tuple[str, int | None, bool]
-"""The id and the incarnation of a store, and whether its look-up waits for this node's replica."""
+"""A store's id, its incarnation, and whether the look-up waits for this node's replica."""
 
 
 class _QueuedCommand(RemoteCall):
@@ -46,17 +46,17 @@ class _QueuedCommand(RemoteCall):
 
 
 class ClientCommands:
-    """The commands of one client."""
+    """Validates and queues the commands of one client."""
 
     def __init__(self, client: ClientState) -> None:
         self._client = client
         self._opening: dict[_Key, list[tuple[ClientCall, Command]]] = {}
-        """Commands that wait, in order, until their store is found and its files can be opened."""
+        """Commands that wait, in arrival order, for their store to be looked up and opened."""
 
     def start(self, calls: list[ClientCall]) -> None:
-        """Check commands that arrived together, and queue them. Each succeeds or fails by itself.
+        """Validate and queue commands that arrived together. Each succeeds or fails on its own.
 
-        Consecutive appends to one store share the checks of the rights and of the store.
+        For consecutive appends to one store, the rights and the store are checked only once.
         """
         checked_store: EmbeddedStore | None = None
         for call in calls:
@@ -157,7 +157,7 @@ class ClientCommands:
     def forward_halted(self) -> None:
         """Forward the commands that this node cannot apply, in the order of their arrival.
 
-        A command that another node has forwarded goes back to that node.
+        A command that another node has forwarded is refused, so that node can try elsewhere.
         """
         shared, is_forwarded = self._client.shared, self._client.identity.is_forwarded
         waiting = [
@@ -190,7 +190,7 @@ def _to_key(call: ClientCall) -> _Key:
 
 
 def _check_command(call: ClientCall, command: Command) -> Command:
-    """Return the command of a call, after checking the client's rights and the command itself."""
+    """Check the client's rights, validate the command, and return the command."""
     call.is_change = is_change(command)
     call.client.guard(required_rights(command, call.message.store))
     admit(command)
@@ -198,7 +198,7 @@ def _check_command(call: ClientCall, command: Command) -> Command:
 
 
 def _submit(call: ClientCall, command: Command) -> None:
-    """On a thread: run a command that may need the reserve of disk space."""
+    """On a thread: run a command that may need the reserved disk space."""
     store = call.store()
     command = store.attach_trace(command, call.message.trace_context)
     call.client.post(_answer, call, store, store.submit(command, call.message.left_ms / 1000))

@@ -1,7 +1,7 @@
 """Reserves disk space for backup downloads and uploads, so that they never fill the disk.
 
 A backup claims its space before it begins, because concurrent backups would each see the same free
-space. Other clients' events may still use that space, so each write checks that the reserve (the
+space. Appends can still consume the claimed space, so each write also checks that the reserve (the
 space that must stay free) is intact.
 """
 
@@ -34,7 +34,7 @@ class SpaceClaim:
 
 
 class TransferSpace:
-    """The disk space that is available to transfers."""
+    """Divides the free disk space among concurrent transfers."""
 
     def __init__(self, folder: Path, max_transfer_bytes: int | None, keep_free: int | None) -> None:
         self._folder = folder
@@ -76,7 +76,7 @@ class TransferSpace:
             self._claims.add(claim)
 
     def check(self, size: int = 0) -> None:
-        """Raise DiskFull if the next bytes of a backup would use the reserve."""
+        """Raise DiskFull if writing `size` more bytes would use the reserve."""
         if size > self._available_bytes():
             raise _disk_full_error("this backup any more")
 

@@ -1,8 +1,8 @@
 """Decides which node of a cluster answers a call, and forwards the call there.
 
-This node may have no replica of a store, or one that is damaged or stopped. The call is then sent
-unchanged to one node after another until one answers. A command keeps its id and its expiry, so it
-is stored once, however many nodes receive it.
+This node's replica of a store may be missing, damaged or stopped. The call is then sent unchanged
+to each other node in turn, until a node answers. A command keeps its id and its expiry, so it is
+stored once, however many nodes receive it.
 
 Each client has its own connections to other nodes, which carry its identity. The receiving node can
 therefore check the client's rights, apply its limits, audit it, and end its work on disconnect.
@@ -65,7 +65,7 @@ CONNECT_S = 2.0
 _BACKOFF = Backoff(0.1, 1.0)
 """The delay before retrying when no node is reachable."""
 PATIENCE_S = 120.0
-"""How long to keep retrying: a command's lifetime. A job's own deadline may be days away."""
+"""Retries end after a command's lifetime, because the deadline of a job may be days away."""
 SILENT_S = 1.0
 """How long an unreachable node stays at the end of the list of nodes to try."""
 
@@ -73,10 +73,10 @@ QUERIES_MAX = 16
 """The limit on one client's forwarded queries in flight. Each answer may be several megabytes."""
 
 ELSEWHERE_S, ELSEWHERE_MAX = 5.0, 10_000
-"""How long a node remembers that it has no replica of a store, and for how many stores."""
+"""The lifetime and the size of the cache of stores that have no replica on this node."""
 
 Nodes = Callable[[int | None], Sequence["Address"]]
-"""Returns the other nodes, in the order in which to try them for a store's incarnation."""
+"""Takes a store's incarnation, and returns the other nodes in the order to try them."""
 
 
 def needs_newer_replica(database: EmbeddedDatabase, request: a.Request[object]) -> bool:
@@ -89,8 +89,8 @@ def catch_up_for(database: EmbeddedDatabase, request: a.Request[object], *, is_l
     """Wait until this replica has all acknowledged events, before a backup or a copy.
 
     Raises StoreStarting if that fails, so that another node is tried. If the store has no majority,
-    or no other node is left to try (`is_last`), a backup uses this node's replica anyway, because a
-    stale backup is better than none. The result is then False.
+    or no other node is left to try (`is_last`), this returns False for a backup instead, because a
+    stale backup is better than none.
     """
     field, state = request.REPLICA or ("", "running")
     if state == "running":
@@ -198,7 +198,7 @@ class CallRouter:
         *,
         tried: bool,
     ) -> None:
-        """Handle a forwarded call's answer. `tried` means that the call already failed here."""
+        """Handle a forwarded call's answer. If `tried`, the call has already failed locally."""
         forwarded, call.pending = call.pending, None
         if not isinstance(forwarded, ForwardedCall):
             return
@@ -237,9 +237,9 @@ class PeerTracker:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._unreachable_until: dict[Address, float] = {}
-        """For each unreachable node, the loop time until which it is tried after all others."""
+        """Maps each unreachable node to the loop time until which that node is tried last."""
         self._elsewhere: dict[int, tuple[float, StoreElsewhere]] = {}
-        """The stores that have no replica on this node, by incarnation, with expiry times."""
+        """For each incarnation without a local replica: the cache entry's expiry, and the error."""
 
     def nodes(self, incarnation: int | None) -> list[Address]:
         """Return the nodes to try, in order."""
@@ -254,7 +254,7 @@ class PeerTracker:
         return error if until > asyncio.get_running_loop().time() else None
 
     def mark_elsewhere(self, error: StoreElsewhere) -> None:
-        """Remember that a store has no replica here."""
+        """Remember that this node has no replica of a store."""
         if len(self._elsewhere) >= ELSEWHERE_MAX:
             self._elsewhere.clear()
         until = asyncio.get_running_loop().time() + ELSEWHERE_S
@@ -278,7 +278,7 @@ class Forwarder:
         """The node that holds each transfer's file, by transfer id."""
         self._closing: set[asyncio.Task[None]] = set()
         self._queries: deque[ForwardedCall] = deque()
-        """Queries that wait for their turn."""
+        """Queries that have not been forwarded yet."""
         self._in_flight = 0
         """The number of queries in flight."""
         self.closed = False
@@ -320,7 +320,7 @@ class Forwarder:
             self._queries.popleft().try_next_node()
 
     def on_query_ended(self) -> None:
-        """Forward waiting queries in the next loop turn, once this answer counts as unread."""
+        """Resume in the loop's next turn, when this query's answer counts as unread."""
         self._in_flight -= 1
         asyncio.get_running_loop().call_soon(self.resume)
 
@@ -372,8 +372,7 @@ def _is_usable(task: asyncio.Task[RemoteConnection]) -> bool:
 class ForwardedCall:
     """One call that is forwarded to other nodes. `start` sends it.
 
-    `patient` means that this node has no replica, so the call keeps retrying while the other
-    replicas are unreachable.
+    If `patient`, this node has no replica, so the call retries while all replicas are unreachable.
     """
 
     def __init__(
@@ -394,7 +393,7 @@ class ForwardedCall:
         self._postponed: set[Address] = set()
         """The nodes that were moved to the end of this round, because they report an outage."""
         self._permanent_errors = 0
-        """The number of nodes in this round whose error a retry will not fix."""
+        """The number of nodes that have returned a permanent error in this round."""
         self._is_outcome_unknown = False
         """True if a node may have stored the command, but its answer was lost."""
         self._failed_rounds = 0
@@ -423,11 +422,11 @@ class ForwardedCall:
         self._cancelled = False
         self._error: PyesdbError | None = None
         self.is_slow: Callable[[], bool] = bool
-        """Returns True while the client must read before it gets another answer."""
+        """Returns True while the client has too many unread answers."""
         self.node: Address | None = None
-        """The node that was asked last."""
+        """The node to which the call was last sent."""
         self.connection: RemoteConnection | None = None
-        """The connection to that node."""
+        """The connection to `node`."""
 
     def start(self, error: PyesdbError | None = None, is_slow: Callable[[], bool] = bool) -> None:
         """Send the call to the first node. `error` says why this node could not answer."""
@@ -516,12 +515,12 @@ def _get_call_id(call: m.Call) -> bytes:
 
 
 def _is_store_elsewhere(error: PyesdbError) -> bool:
-    """True if another node raised StoreElsewhere, which arrives as its base class."""
+    """True if another node raised StoreElsewhere, which is decoded as its base class."""
     return isinstance(error, StoreStarting) and hasattr(error, "incarnation")
 
 
 def _no_replica_error(store_id: str) -> LeaderUnavailable:
-    """Return the error for a store with no reachable replica. Followers keep waiting anyway."""
+    """Return the error for a store with no reachable replica. Followers retry after it."""
     return LeaderUnavailable(
         f"No node that has a copy of store {store_id!r} can be reached. Nothing was stored. Try "
         "again later.",

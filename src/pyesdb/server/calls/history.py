@@ -1,11 +1,11 @@
 """Checks that a store still has the events that a client saw before it connected.
 
-An older copy of the directory has the same database id and incarnations, so only its events show
-that it is older. After a reconnect, clients send a `Mark` with their calls. The mark is checked
-once for each store and connection, and the calls on that store wait for the result.
+An older copy of the directory has the same database id and incarnations, so only its events reveal
+the rollback. After a reconnect, clients send a `Mark` with their calls. The mark is checked once
+for each store and connection, and the calls on that store wait for the result.
 
 Invariants:
-- Calls that waited begin in the order in which they arrived.
+- Deferred calls start in the order of their arrival.
 - A node that merely lags is never mistaken for an older copy.
 """
 
@@ -22,7 +22,7 @@ from pyesdb.server.calls.call import ClientCall
 from pyesdb.wire import messages as m
 
 CATCH_UP_S = 2.0
-"""How long a lagging node waits to catch up. After that, a later call repeats the check."""
+"""How long a lagging node may take to catch up. After a timeout, a later call checks again."""
 
 _Key = tuple[str, int | None]
 

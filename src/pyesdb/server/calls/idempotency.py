@@ -1,8 +1,8 @@
-"""Administrative requests whose id comes from a client's idempotency key.
+"""Derives the ids of administrative requests from the idempotency keys of clients.
 
-An ordinary request has a random id of 16 bytes, and its client repeats it only after a lost
-connection. A keyed id has 16 bytes for the key and 16 for the content. A repetition may arrive much
-later, so the catalog also records a keyed request that was refused or had nothing to change.
+An ordinary request has a random 16-byte id, and is resent only after a lost connection. A keyed id
+has 16 bytes for the key and 16 for the content. A keyed request may be retried much later, so the
+catalog records it even if it was refused or changed nothing.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from pyesdb.model.versions import ANY
 PREFIX, ANSWERED = "$request-", "RequestAnswered"
 KEY_BYTES = 16
 REFUSALS = ConflictError, NotFound, InvalidConfig
-"""The errors that depend on the catalog's state. After other errors, a repetition runs again."""
+"""The errors that depend on the catalog's state. After any other error, a retry runs again."""
 _RECORDED_SINCE = 4
 """The first machine version that records refusals. Older nodes would read them as successes."""
 
 
 def request_id(key: bytes, store_id: str, content: bytes) -> bytes:
-    """Return the id of a request. Each store id has its own keys."""
+    """Return the id of a request. Keys are scoped to the store id."""
     parts = store_id.encode(), content
     return b"".join(blake2b(part, digest_size=KEY_BYTES, key=key).digest() for part in parts)
 
 
 def is_keyed(id_: bytes) -> bool:
-    """True for a result of `request_id`."""
+    """True if `request_id` has derived this id from an idempotency key."""
     return len(id_) == 2 * KEY_BYTES
 
 
@@ -43,7 +43,7 @@ def record_unchanged(node: Node, client: str, refusal: str = "") -> None:
 
 
 def repeated_refusal(code: str) -> PyesdbError:
-    """Return the error for the repetition of a refused request."""
+    """Return the error for a retry of a refused request."""
     return error_for(
         code,
         f"The first request with this Idempotency-Key was refused ({code}), so nothing was "

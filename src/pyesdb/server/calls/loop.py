@@ -1,6 +1,6 @@
-"""An event loop whose thread can leave the loop for a moment, to do blocking work itself.
+"""An event loop whose thread can pause the loop briefly to run blocking work.
 
-A lone call then needs no change of threads. If the work takes long, a standby thread runs the
+A lone call then needs no thread switch. If the work is slow, a standby thread runs the
 loop until the work has ended, so a stalled disk delays other clients by `AWAY_S` at most.
 
 Invariants:
@@ -34,7 +34,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         """True after `stop`. Distinguishes a real stop from a pause for `run_outside`."""
         self._mutex = threading.RLock()  # a signal handler may schedule a callback
         self._absent_thread_id: int | None = None
-        """The id of the loop's thread, while it works and no thread runs the loop."""
+        """The id of the loop's thread. It is set only while that thread has paused the loop."""
         self._left_at = 0.0
         self._standby: threading.Thread | None = None
         self._standby_needed = threading.Event()
@@ -59,7 +59,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         super().stop()
 
     def stop(self) -> None:
-        """Let `run_forever` return."""
+        """Make `run_forever` return."""
         self._must_return = True
         super().stop()
 
@@ -105,7 +105,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
     def call_soon_threadsafe(
         self, callback: Callable[..., object], *args: object, context: Context | None = None
     ) -> asyncio.Handle:
-        """Schedule a callback from any thread. A call from the work skips waking a stopped loop."""
+        """Schedule a callback from any thread. The running work need not wake the loop."""
         if self._absent_thread_id == threading.get_ident():
             with self._mutex:
                 if self._absent_thread_id is not None:

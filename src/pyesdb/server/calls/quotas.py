@@ -1,9 +1,9 @@
 """Limits the server resources that one token uses, so that its clients do not delay others.
 
-All clients of a token draw on one share of the server: half of the connections, a few threads for
+All clients of a token use one share of the server: half of the connections, a few threads for
 each kind of work, and the token's rate limit. Calls beyond the share wait or are refused.
 
-Python runs one thread at a time, and a small call changes threads several times. If one token
+Python runs one thread at a time, and a small call switches threads several times. If one token
 causes much more load than the others, its work is therefore split into steps. Each step yields to
 small calls of other tokens, but only for a limited time, so that the work always makes progress.
 """
@@ -31,10 +31,10 @@ QUERIES_PER_TOKEN, QUERIES_ALONE = 1, 4
 Queries are CPU-bound, so more threads would hardly be faster and would delay other tokens.
 """
 ALONE_S = 1.0
-"""A token counts as the only active token once no other token has made a call for this long."""
+"""A token is alone once all other tokens have been idle for this long."""
 LONE_CALLS = 16
-"""A token counts as a lone caller after this many consecutive calls that overlapped no other, or
-that were all commands for one store."""
+"""A token is a lone caller after this many consecutive calls that did not overlap, or after this
+many consecutive commands for one store."""
 WAITING_OF_ONE = THREADS // 2
 """The limit on a token's threads for calls that may wait for a new store or another process."""
 LONG_OF_ONE = 4
@@ -49,14 +49,14 @@ WINDOW_S = 0.5
 MUCH_S, MUCH_MORE = 0.05, 2
 """A token's work waits for another token if cost > MUCH_S + MUCH_MORE * the other's cost."""
 STEP_EVENTS, STEP_S = 100, 0.002
-"""The events per step (more if one call has more), and a step's assumed minimum duration."""
+"""The number of events per step, unless a single call has more, and a step's minimum duration."""
 PATIENCE = 8
 """A token's work waits for other tokens at most this many times as long as its last step took.
 
 The wait therefore scales with the machine's load.
 """
 RECENT_S = 0.5
-"""The longest wait for another token's small call, which may itself be blocked."""
+"""Work yields to another token's small call for at most this long, as that call may be blocked."""
 PAUSE_S = 0.0003
 """How often waiting work polls. A notification would slow down every small call."""
 
@@ -90,7 +90,7 @@ class _WorkQueue:
     def _start_once(self, work: Work) -> None:
         """Start work, or raise RuntimeError and never run the work.
 
-        An executor that cannot start a thread raises, but keeps the work for its other threads.
+        An executor that fails to start a thread raises, but its other threads may run the work.
         """
         claim = threading.Lock().acquire
         try:
@@ -110,7 +110,7 @@ class _WorkQueue:
                 next_work = self._start_next()
 
     def _start_next(self) -> Work | None:
-        """Start the oldest queued work, or return it for the caller to run if no thread starts."""
+        """Start the oldest queued work. If no thread can be started, return the work instead."""
         with self._mutex:
             can_continue = self._waiting and self._running <= self._max_running()
             next_work = self._waiting.popleft() if can_continue else None
@@ -132,7 +132,7 @@ class RecentTokens:
         self._previous: Share | None = None
         self._last_at = self._previous_at = -ALONE_S
         self.leader = threading.Lock()
-        """Lets only one write queue leader yield at a time, because leaders share few threads."""
+        """Only one leader of a write queue may yield at a time: all leaders share a few threads."""
 
     def record_call(self, share: Share, now: float) -> None:
         """Record a call of a token."""
@@ -175,10 +175,10 @@ class Share:
         self.small = 0
         """The number of the token's small calls in flight."""
         self._in_flight = self._serial_calls = 0
-        """The number of calls in flight, and of consecutive calls that overlapped no other."""
+        """The number of calls in flight, and the number of consecutive non-overlapping calls."""
         self._store_id: str | None = None
         self._writes = 0
-        """The store of the last call, if it was a command, and its number of commands in a row."""
+        """The store of the last command, and the number of consecutive commands for that store."""
         self._cost = self._previous_cost = self._window_start = 0.0
         """The token's cost in the current and previous windows, and the current window's start."""
         self._step_s = STEP_S
@@ -192,11 +192,11 @@ class Share:
 
     @property
     def is_sequential(self) -> bool:
-        """True if the token has lately made one call at a time."""
+        """True if the token's recent calls did not overlap."""
         return self._serial_calls > LONE_CALLS
 
     def is_lone(self) -> bool:
-        """True if no other token is active, and this one's latest calls cannot run in parallel.
+        """True if no other token is active, and this token's recent calls were not parallel.
 
         The calls came one at a time, or they were all commands for one store. Such commands wait
         for each other's commits anyway.
@@ -206,7 +206,7 @@ class Share:
     # -- yielding
 
     def on_calls_started(self, *sizes: int, written: str | None = None) -> None:
-        """Account for new calls by byte size. If all write to one store, `written` is its id."""
+        """Account for new calls of these sizes. If all write to one store, `written` is its id."""
         now, total = time.monotonic(), sum(sizes)
         self._recent.record_call(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
@@ -238,7 +238,7 @@ class Share:
         return self._cost if now < self._window_start + 2 * WINDOW_S else 0.0
 
     def is_expensive(self) -> bool:
-        """True if the token costs much more than another token that has just made a call."""
+        """True if this token causes much more load than another token that is active now."""
         other, last_call_at = self._recent.find_latest_other(self)
         now = time.monotonic()
         if other is None or now > last_call_at + RECENT_S:
@@ -309,7 +309,7 @@ def _start_thread(work: Work) -> None:
 
 
 class TokenShares:
-    """The shares of all tokens."""
+    """Holds the shares of all tokens, and enforces the connection limits."""
 
     def __init__(self, pool: Executor, connections_max: int) -> None:
         self._pool = pool

@@ -36,7 +36,7 @@ _DRAIN_CHECK_S = 0.02
 _RETRY_S, _CHECK_S = 1.0, 5.0
 """The delay after a failed read of the tokens, and the interval between connection checks."""
 _CHECK_IN_CLUSTER_S = 1.0
-"""A cluster's shorter interval: calls on a halted node wait for a check, then for any election."""
+"""Shorter in a cluster, where a halted node forwards its queued calls only at the next check."""
 
 
 class Service:
@@ -52,7 +52,7 @@ class Service:
         self._handlers = CommonHandlers(quick, RequestRunner(database), forwarding)
         self._watch_task: asyncio.Task[None] | None = None
         self._refresh_waiter: AsyncWaiter | None = None
-        """Registered for the tokens that `_watch_connections` read, until the catalog changes."""
+        """Stays registered with the catalog's signal as long as the cached tokens are current."""
 
     async def identify(self, scope: Scope) -> Identity:
         """Return the identity of the sender of an ASGI request.
@@ -64,8 +64,8 @@ class Service:
     async def identify_request(self, scope: Scope, digest: bytes | None) -> Identity:
         """Like `identify`, for the HTTP API and the console. For `digest`, see `Authenticator`.
 
-        Reads the catalog only if the tokens may have changed. Refuses other origins even with
-        an application's `authenticate`, which may accept cookies.
+        Reads the catalog only if the tokens may have changed. Refuses cross-origin requests even if
+        the application supplies `authenticate`, because that function may accept cookies.
         """
         return await self._identify(scope, digest, is_request=True)
 
@@ -151,7 +151,7 @@ class Service:
     def report_health(self, record: NodeHealth) -> None:
         """From any thread: record the node's health, and notify clients of a change.
 
-        A new outage ends the connections of forwarding nodes once. They then try this node last.
+        When an outage begins, forwarding nodes are disconnected. They then try this node last.
         """
         previous = self.shared.health.record
         self.shared.health.update(record)

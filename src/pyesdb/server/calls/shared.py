@@ -49,12 +49,12 @@ Authenticate = Callable[[Scope], Identity | None]
 """Returns the client that sent a request, or None if it is unknown."""
 
 FORGET_AT, FORGET_EVERY_S = 64, 60.0
-"""The server drops removed and closed stores from its cache when the cache has doubled and grown by
-this many stores, and at this interval."""
+"""The cache drops removed and closed stores once it has grown to twice its size plus FORGET_AT, and
+also every FORGET_EVERY_S."""
 
 
 class ServiceOptions(NamedTuple):
-    """Everything that configures a `Service`. The defaults describe a single server without TLS."""
+    """The configuration of a `Service`. The defaults describe a single server without TLS."""
 
     access: Access
     authenticate: Authenticate | None = None
@@ -68,7 +68,7 @@ class ServiceOptions(NamedTuple):
     recovery: LostLogRecovery | None = None
     members: MemberAdmin | None = None
     nodes: Callable[[int | None], Sequence[Address]] | None = None
-    """Returns the other nodes of the cluster, in the order to try for a store's incarnation."""
+    """Takes a store's incarnation, and returns the other nodes in the order to try them."""
     places: Callable[[int], Sequence[tuple[str, int]]] | None = None
     """Returns the host and port of each replica of a store's incarnation, home node first."""
     title: str = ""
@@ -114,20 +114,20 @@ class SharedState:
         return store
 
     def is_halted(self, call: Call) -> bool:
-        """Whether a call needs entries that this node cannot apply."""
+        """True if a call needs log entries that this node cannot apply."""
         store = self.cached_store(call.store, call.incarnation)
         is_halted = store is not None and store.runtime.health.is_halted
         return is_halted or self.needs_halted_catalog(call)
 
     def reads_halted_replica(self, call: Call) -> bool:
-        """Whether a query would read a halted replica, although other nodes host the store."""
+        """True if a query would read a halted replica, although other nodes host the store."""
         replication = self.database.node.replication
         if replication is None or call.kind != "query" or not self.is_halted(call):
             return False
         return not replication.hosts_only_replica(call.incarnation or 0)
 
     def needs_halted_catalog(self, call: Call) -> bool:
-        """Whether the catalog is halted, and a call may need the catalog to find a store's period.
+        """True if the catalog is halted, and the call may need it to find the store's period.
 
         False if only this node hosts the store, because no other node could answer.
         """
@@ -141,8 +141,8 @@ class SharedState:
     ) -> EmbeddedStore:
         """Return the running store with an id. May block while the store is being created.
 
-        If the store is still being copied from another node, wait if `copying` is True, and
-        otherwise raise StoreStarting.
+        While the store is being copied from another node, this waits if `copying` is True.
+        Otherwise it raises StoreStarting.
         """
         store = self._stores.get(store_id)
         if store is None or store.end_error is not None:
@@ -204,7 +204,7 @@ class SharedState:
     def administer(
         self, request: a.Request[object], on_progress: OnProgress | None, visible: Visible
     ) -> object:
-        """Answer a request. A handler of the server or its cluster replaces the database's."""
+        """Answer a request. Server and cluster handlers override the database's handlers."""
         for owner in self, self.options.overview, self.options.recovery, self.options.members:
             for handler in owner.handlers() if owner else ():
                 if handler.kind is type(request):
@@ -229,7 +229,7 @@ class SharedState:
         return local if overview is None else overview.statistics(local, visible)
 
     def workers(self, identity: Identity, store_ids: tuple[str, ...] | None = None) -> WorkerView:
-        """Return what the workers of all nodes have reported of these stores, or of all stores."""
+        """Return the worker reports of all nodes for these stores. None means all stores."""
         if store_ids is not None:
             store_ids = tuple(filter(identity.may_see, dict.fromkeys(store_ids)))
         request, overview = ListNodeWorkers(store_ids), self.options.overview

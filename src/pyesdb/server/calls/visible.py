@@ -1,4 +1,4 @@
-"""Hides the stores that a client may not see from lists, the audit and errors.
+"""Filters lists, the audit and errors, so that a client sees only the stores that it may read.
 
 A hidden store is skipped before anything is read from it, so the response time does not reveal it.
 """
@@ -28,7 +28,7 @@ from pyesdb.server.calls.shared import SharedState
 from pyesdb.server.monitoring.lists import MonitoringQueries
 
 DEFAULT = "default"
-"""The default store that is reported to a client that may not see the server's default store."""
+"""Replaces the id of the server's default store for a client that may not use that store."""
 _STORE_ID_FIELDS = ("as", "from")
 """The fields of StoreRecovered that hold the store's new id and its previous id."""
 
@@ -70,7 +70,7 @@ def administer(
 
 
 def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
-    """Return the token's only store, else the server's default if it is usable, else `DEFAULT`."""
+    """Choose the token's only store, or the server's default store if the token may use it."""
     stores = identity.stores
     if len(stores) == 1 and not set(stores[0]).intersection("*?"):
         return stores[0]
@@ -118,7 +118,7 @@ def _strip_hidden_ids(event: RecordedEvent, identity: Identity) -> RecordedEvent
 
 
 def hide_store_count(error: BaseException, identity: Identity) -> BaseException:
-    """Remove from an error the count of the stores that the client may not see."""
+    """Remove the number of stores from an error, unless the client is an administrator."""
     if "admin" in identity.rights:
         return error
     if isinstance(error, LimitExceeded) and error.setting == "max_stores":

@@ -1,6 +1,6 @@
 """Notifies a client of changes in a store, with at most one pending notice for each store.
 
-A notice carries no events; the client fetches them after the notice. No change can be missed,
+A notice carries no events; the client fetches the events afterwards. No change can be missed,
 because the watcher registers again before it reads the position.
 """
 
@@ -35,12 +35,12 @@ class ClientWatches:
     ) -> None:
         self._client, self._restart = client, restart
         self._watchers: dict[tuple[str, int], tuple[Watcher, int]] = {}
-        """The watcher of each store, and the number of the call that created the watcher."""
+        """Maps each store to its watcher, and to the number of the call that started the watch."""
         self._subscriptions = self._restarts = 0
         self._all_stores = _AllStoresWatcher(client)
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
-        """Begin, replace or end the watch on a store, whose replica may be on another node."""
+        """Start, replace or end the watch on a store. The replica may be on another node."""
         sent = call.message
         if sent.store != m.ALL_STORES:
             self._client.guard([("read", sent.store)])
@@ -124,7 +124,7 @@ class _AllStoresWatcher:
         client.feeds.notify = self._notify
 
     def switch(self, reply: Reply | None) -> None:
-        """Send notices to `reply`, beginning with a notice now. None ends the watch."""
+        """Send notices to `reply`, the first one immediately. None ends the watch."""
         self._reply, self._pending = reply, False
         listeners = self._client.shared.database.node.watch.listeners
         if reply is None:
@@ -184,7 +184,7 @@ class _Waiter:
         self.subscription = subscription
 
     def wake(self) -> None:
-        """Notify the watcher."""
+        """Pass the signal to the watcher."""
         self._watcher.notice(self)
 
 
@@ -244,7 +244,7 @@ class Watcher:
 
     @property
     def is_orphaned(self) -> bool:
-        """Return False, because a watcher does not belong to a database of this process."""
+        """Always False, because a watcher does not belong to a database of this process."""
         return False
 
     def release_undelivered(self) -> None:
@@ -263,7 +263,7 @@ class Watcher:
     def report(self, shown: Callable[[BaseException], PyesdbError]) -> m.Changed:
         """On the event loop: register for the next change, then return the store's position.
 
-        `shown(error)` filters an error for the client.
+        `shown(error)` removes private details from an error.
         """
         with self._mutex:
             woken, self._woken = self._woken, set()

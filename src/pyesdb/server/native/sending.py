@@ -33,7 +33,7 @@ class DirectSocket(Protocol):
     """A connection that receives and sends messages on the event loop, without a task."""
 
     def set_receiver(self, take: Callable[[bytes], bool]) -> None:
-        """Offer each message to `take` first. If it returns False, ASGI delivers the message."""
+        """Pass each message to `take` first. If `take` returns False, ASGI delivers the message."""
 
     def send_now(self, data: bytes) -> bool:
         """Send a message, unless earlier data is still buffered. Returns True if sent."""
@@ -53,7 +53,7 @@ class Sender:
         self.calls: dict[int, ClientCall] = {}
         """The unanswered calls, by their number on this connection."""
         self.may_receive = asyncio.Event()
-        """Set while the server may receive more from this client."""
+        """Set while the server may read more messages from this client."""
         self.may_receive.set()
         self.out: deque[bytes] = deque()
         self._unflushed: list[bytes] = []
@@ -62,7 +62,7 @@ class Sender:
         self._unread_bytes = 0
         """Bytes of answers that the client has not read."""
         self._sending_since: float | None = None
-        """When the server began to wait for the client to read."""
+        """When the current send began, or last made progress. None between sends."""
         self._unsent = 0
         """The number of unsent bytes at the last check."""
 
@@ -130,7 +130,7 @@ class Sender:
             self.may_receive.set()
 
     def is_stuck(self, now: float) -> bool:
-        """True if the client has read nothing for too long. A partial read counts as progress."""
+        """True if the client has not read for too long. A partial read counts as progress."""
         previous, self._unsent = self._unsent, self.direct.unsent_bytes() if self.direct else 0
         if self._sending_since is not None and self._unsent < previous:
             self._sending_since = now
@@ -153,7 +153,7 @@ class Sender:
             self._on_read(size)
 
     async def _next_frame(self) -> tuple[bytes, int]:
-        """Return the next frame, and the size of the answers in it."""
+        """Return the next frame, and the total size of its answers."""
         while not self.out and not self._reports:
             self._has_output.clear()
             await self._has_output.wait()

@@ -1,4 +1,4 @@
-"""The `pyesdb://` protocol over a WebSocket: the handshake, decoding, and limits on input."""
+"""Serves the `pyesdb://` protocol on a WebSocket: handshakes, decodes and limits the input."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TURN_S = 0.002
 AT_ONCE = 64
 """A message with more calls than this is handled by a task, which can yield to other clients."""
 _LIST_OF_ONE = b"\x91"
-"""The first byte of a message with one call. If that call is large, a thread decodes its body."""
+"""The first byte of a message with a single call. A thread decodes the body of a large call."""
 _NORMAL_CLOSE = 1000
 """The close code of a client that disconnects on purpose."""
 _FINAL_ERROR_S = 5.0
@@ -44,7 +44,7 @@ async def serve_websocket(service: Service, scope: Scope, receive: Receive, send
 
 
 class Session(Observer):
-    """One connection. It passes the calls that it receives to a `Caller`."""
+    """Serves one connection, and passes its calls to a `Caller`."""
 
     def __init__(self, service: Service, identity: Identity, address: str) -> None:
         self.caller = service.connect(identity, address, self)
@@ -56,7 +56,7 @@ class Session(Observer):
         """True while `_receive` handles a message. Later messages must wait."""
 
     async def run(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Accept and serve the WebSocket. If the server disconnects, the client gets the reason."""
+        """Accept and serve the WebSocket. If the server ends it, send the client the reason."""
         caller, sender = self.caller, self.sender
         tasks: list[asyncio.Task[None]] = []
         try:
@@ -115,7 +115,7 @@ class Session(Observer):
         return True
 
     def _handle_messages(self, messages: list[m.ToServer]) -> None:
-        """Handle messages in their order. Consecutive calls begin together."""
+        """Handle messages in order. Consecutive calls are started as one batch."""
         calls = self.sender.calls
         batch: dict[int, m.Call] = {}
         try:
@@ -157,7 +157,7 @@ class Session(Observer):
         return bool(self.sender.out)
 
     def check_progress(self) -> None:
-        """End the connection of a client that sends no Hello, or does not read."""
+        """End the connection if the client has sent no Hello, or has stopped reading."""
         now, hello_s = self.caller.client.loop.time(), limits.CLIENT_HELLO_MAX_S
         if self._protocol is None and now > self._connected_at + hello_s:
             self.caller.end(RequestError(f"The client sent nothing for {hello_s:.0f} s."))
@@ -216,7 +216,7 @@ async def _reject_handshake(scope: Scope, receive: Receive, send: Send, error: P
 
 
 async def _close_with_error(send: Send, error: PyesdbError) -> None:
-    """Send the error that ends a connection, unless the client does not read."""
+    """Send an error, and close the connection. Give up if the client has stopped reading."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_FINAL_ERROR_S):
             await send({"type": "websocket.send", "bytes": m.frame([encode_failure(0, error)])})

@@ -24,14 +24,14 @@ FRAGMENTS_MAX = 4096
 _LINGER_S = 10.0
 """How long a client may take to read the last message."""
 _PROGRESS_PING_S = 1.0
-"""The ping interval while a client sends a long message, which delays the client's own pings."""
+"""The server pings this often during a long incoming message, which delays the client's pings."""
 
 
 class ServerWebSocket(WebSocketsSansIOProtocol):
     """The WebSocket connection of one client."""
 
     listener: Listener
-    """Notified when a token is accepted."""
+    """The listener, which is notified when the client's token is accepted."""
     loop: AbstractEventLoop
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -107,7 +107,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
             super().keepalive_timeout()
 
     def handle_cont(self, event: Frame) -> None:
-        """Accept the next fragment, up to a limit, because even an empty fragment uses memory."""
+        """Accept the next fragment. Their number is limited, as even empty fragments use memory."""
         if len(self.frames) >= FRAGMENTS_MAX:
             self.conn.fail(CloseCode.MESSAGE_TOO_BIG, "too many fragments")
             self.handle_parser_exception()
