@@ -38,5 +38,5 @@ def test_the_answer_to_a_request_is_cached_unless_it_is_a_retryable_error() -> N
     for error in StoreStarting("try again"), StoreAlreadyExists("it exists"):
         request, is_new = requests.get("client", b"id")
         assert is_new
-        request.answer(b"", error)
+        request.finish(b"", error)
     assert not requests.get("client", b"id")[1]

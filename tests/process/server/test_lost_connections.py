@@ -98,7 +98,7 @@ def test_a_request_that_is_still_running_is_not_started_again() -> None:
     again, new = requests.get("client", b"id")
     assert not new
     again.wait(lambda value, error: answers.append((value, error)), lambda *_: None)
-    first.answer(b"done")
+    first.finish(b"done")
     assert answers == [(b"done", None)]
 
 

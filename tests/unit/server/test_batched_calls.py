@@ -52,7 +52,7 @@ def test_a_wrong_call_among_appends_fails_alone(database: Any, server: Serving) 
         assert exchange(socket, [m.Call(1, "find", "default", None, 60_000)]) == [""]
         assert exchange(socket, [replace(sent, n=n) for n, sent in enumerate(calls, 2)]) == expected
         share = server.sessions[0].caller.client.share
-        assert (share.small, share.bytes_in_flight) == (0, 0)
+        assert (share.small_calls, share.bytes_in_flight) == (0, 0)
     stored = [f"{number}{letter}" for number in range(len(wrong)) for letter in "ab"]
     assert [event.stream for event in database.store().read_all()] == ["first", *stored]
     appends = server.app.service.shared.meter.calls["append"]

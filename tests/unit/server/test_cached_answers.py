@@ -10,7 +10,7 @@ from pyesdb.server.calls.requests import RecentRequests, RunningRequest
 
 def answered(kept: RecentRequests, number: int) -> RunningRequest:
     request, _ = kept.get("client", b"%d" % number)
-    request.answer(b"")
+    request.finish(b"")
     return request
 
 
@@ -32,6 +32,6 @@ def test_the_oldest_answers_are_evicted_and_running_requests_stay(
 def test_expired_answers_are_forgotten() -> None:
     kept = RecentRequests()
     for request in [answered(kept, number) for number in range(3)][:2]:
-        request.answered -= requests.KEPT_S + 1
+        request.answered_at -= requests.KEPT_S + 1
     answered(kept, 3)
     assert [number for number in range(4) if is_known(kept, number)] == [2, 3]

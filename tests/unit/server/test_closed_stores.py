@@ -43,7 +43,7 @@ def test_the_number_of_runtimes_is_bounded_by_the_open_stores(
 ) -> None:
     node = node_of(database)
     node.open_stores.budget.stores = 2
-    monkeypatch.setattr(shared, "FORGET_AT", 2)
+    monkeypatch.setattr(shared, "PRUNE_GROWTH", 2)
     server.app.service.shared._prune_at = 2
     with pyesdb.open(server.url(token)) as db:
         stores = [db.create_store(f"s{number}") for number in range(20)]
@@ -59,7 +59,7 @@ def test_the_number_of_runtimes_is_bounded_by_the_open_stores(
 def test_short_reads_of_an_evicted_store_run_on_the_event_loop_again(
     database: Any, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shared, "FORGET_EVERY_S", 0.01)
+    monkeypatch.setattr(shared, "PRUNE_EVERY_S", 0.01)
     on_thread, real = list[None](), ClientQueries._answer_on_thread
     monkeypatch.setattr(
         ClientQueries, "_answer_on_thread", lambda *both: (on_thread.append(None), real(*both))

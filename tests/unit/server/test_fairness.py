@@ -98,7 +98,7 @@ def test_commits_are_small_while_other_tokens_make_calls(
     assert noisy.batch_size() == quotas.STEP_EVENTS
     assert clock.sleeps
     clock.sleeps = 0
-    with noisy._recent.leader:  # another leader waits: there must be a thread for small calls
+    with noisy._recent.leader_lock:  # another leader waits, and small calls need a thread
         assert noisy.batch_size() == quotas.STEP_EVENTS
     assert not clock.sleeps
     clock.now += quotas.ALONE_S + 0.001
@@ -129,7 +129,7 @@ def test_a_server_sets_the_batch_size_and_counts_calls(database: Any, server: Se
         share = session.caller.client.share
         assert database._backend.node.runtime("default").queue.batch_size == share.batch_size
         assert share._cost > 0.01
-    assert (share.small, share.bytes_in_flight) == (0, 0)
+    assert (share.small_calls, share.bytes_in_flight) == (0, 0)
 
 
 def test_a_token_is_a_lone_caller_while_its_calls_do_not_overlap_and_no_other_is_active(
@@ -153,7 +153,7 @@ def test_a_token_is_a_lone_caller_while_its_calls_do_not_overlap_and_no_other_is
     assert share.is_lone()
     share.on_calls_started(300, 30_000)
     assert not share.is_lone()
-    assert (share.small, share.bytes_in_flight) == (1, 30_300)
+    assert (share.small_calls, share.bytes_in_flight) == (1, 30_300)
 
 
 @pytest.mark.usefixtures("clock")

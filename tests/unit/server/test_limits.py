@@ -124,7 +124,7 @@ def test_all_bytes_of_a_call_count_towards_the_limit(server: Serving, token: str
                 found.caller.client.share.queries.put(over.wait)
             client.send(m.frame([m.encode(m.Call(1, "find", "x" * 1_000_000, None, 60_000))]))
             until(lambda: found.caller.client.calls)
-            assert found.caller.client.bytes >= 1_000_000
+            assert found.caller.client.bytes_in_flight >= 1_000_000
         finally:
             over.set()
 
@@ -262,7 +262,7 @@ def test_a_request_with_an_endless_body_is_answered_and_closed(server: Serving) 
 def test_a_server_forgets_removed_stores(
     database: Any, server: Serving, token: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shared, "FORGET_AT", 2)
+    monkeypatch.setattr(shared, "PRUNE_GROWTH", 2)
     server.app.service.shared._prune_at = 2
     with pyesdb.open(server.url(token)) as db:
         for number in range(20):

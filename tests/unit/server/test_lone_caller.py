@@ -67,7 +67,7 @@ def lone(database: Any, server: Serving) -> Iterator[Lone]:
 @pytest.fixture
 def stalled(lone: Lone, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Gate, int]]:
     """The gate at which a commit waits on the thread of the loop, and the number of its call."""
-    monkeypatch.setattr(quotas.Share, "is_lone", lambda share: share.small == 1)
+    monkeypatch.setattr(quotas.Share, "is_lone", lambda share: share.small_calls == 1)
     until(lambda: lone.answer(lone.append("warm")) and lone.committers[-1] == "test-server")
     gate = Gate(monkeypatch)
     n = lone.append("stalled")

@@ -38,10 +38,10 @@ def test_a_change_that_arrives_during_a_notification_is_not_lost(database: Any) 
             return found
 
     watcher._woken = Woken([head])
-    watcher.notice(external)
+    watcher.on_signal(external)
     loop.join()
     sent.clear()
-    watcher.notice(head)
+    watcher.on_signal(head)
     assert sent == [watcher]
 
 

@@ -116,7 +116,7 @@ def test_a_slow_reader_is_not_mistaken_for_a_stalled_one(served: Serving) -> Non
             return only.caller.ended.done()
 
         def check() -> list[bool]:
-            only.sender._unsent = 1000
+            only.sender._unsent_bytes = 1000
             return [is_ended_with(size) for size in (900, 800, 810)]
 
         assert on_loop(connection, check) == [False, False, True]

@@ -221,13 +221,13 @@ def test_a_disconnected_client_can_resume_for_a_while(
         transfer = sent(db, backup)
         (found,) = server.app.service.shared.transfers._transfers.values()
         proxy.cut()
-        until(lambda: found.client.closed)
+        until(lambda: found.client.is_closed)
         rest = files.new_part(files.PART_BYTES, backup.read_bytes()[files.PART_BYTES :][:1000])
         size = db._backend.administer(files.SendPart(transfer, rest))
         assert size == files.PART_BYTES + 1000
         proxy.target = 1
         proxy.cut()
-        until(lambda: found.client.closed)
+        until(lambda: found.client.is_closed)
         assert len(list(drafts.iterdir())) == 2
-        monkeypatch.setattr(backup_transfers, "AWAY_S", 0.0)
+        monkeypatch.setattr(backup_transfers, "RESUME_S", 0.0)
         until(lambda: not list(drafts.iterdir()))

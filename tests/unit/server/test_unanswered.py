@@ -203,7 +203,7 @@ def test_a_repeated_request_does_not_conflict_with_its_own_success_after_a_resta
 
         def lose(_: bytes) -> None:
             link.receive = receive
-            service._handlers.requests._running = RecentRequests()
+            service._handlers.requests._recent = RecentRequests()
             link.reconnector.leave_server()
 
         link.receive = lose

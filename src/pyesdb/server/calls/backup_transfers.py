@@ -48,13 +48,13 @@ TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
 """The limits on concurrent transfers, for all clients and for one token."""
 UNUSED_S = 600.0
 """A transfer is abandoned after this time without a call from its client."""
-AWAY_S = 60.0
+RESUME_S = 60.0
 """How long a disconnected client has to resume a transfer. Most clients give up sooner."""
 CHECK_S = 10.0
 """The interval between checks for abandoned transfers."""
 PARTS_AHEAD = 16
 """How many parts a client may send without waiting for an answer."""
-COPIES = 2
+FILES_PER_TRANSFER = 2
 """A restore has the backup and the new store; a backup has a copy and its compacted form."""
 
 
@@ -62,8 +62,8 @@ class TransferClient(Protocol):
     """The connected client that uses a transfer."""
 
     identity: Identity
-    closed: bool
-    gone: bool
+    is_closed: bool
+    has_left: bool
     """True if the client will not reconnect."""
 
     def guard(self, needs: list[Need]) -> None:
@@ -75,32 +75,32 @@ class Transfer:
 
     def __init__(self, node: Node, client: TransferClient) -> None:
         self.mutex = threading.Lock()
-        self.used = time.monotonic()
+        self.used_at = time.monotonic()
         """When the transfer's client last made a call, or lost its connection."""
         self.client = client
-        self.over = False
+        self.is_ended = False
         """True if the file is deleted, or will be once it is no longer in use."""
-        self.restoring = False
+        self.is_restoring = False
         """True while a store is restored from the file. A disconnect does not stop the restore."""
-        limited = "admin" not in client.identity.rights
-        self.claim = SpaceClaim(client.identity.name, is_limited=limited)
+        is_limited = "admin" not in client.identity.rights
+        self.claim = SpaceClaim(client.identity.name, is_limited=is_limited)
         self._stack = ExitStack()
         folder = self._stack.enter_context(staging.new_draft(node)).folder
         self.path = Path(os.path.abspath(folder / "backup"))
-        self.written: BackupInfo | None = None
+        self.backup_info: BackupInfo | None = None
         """The backup in the file, once it is complete."""
         self.size = 0
         """The number of contiguous bytes received from the start of the file."""
         self._out_of_order: dict[int, int] = {}
         """Maps the start offset of each part that arrived out of order to its end offset."""
 
-    def is_unused(self, now: float) -> bool:
+    def is_abandoned(self, now: float) -> bool:
         """True if the client will probably not resume."""
-        if self.restoring:
+        if self.is_restoring:
             return False
-        if self.client.closed:
-            return self.client.gone or now >= self.used + AWAY_S
-        return now >= self.used + UNUSED_S and not self.mutex.locked()
+        if self.client.is_closed:
+            return self.client.has_left or now >= self.used_at + RESUME_S
+        return now >= self.used_at + UNUSED_S and not self.mutex.locked()
 
     def read(self, offset: int) -> files.Part:
         """Return the part of the file that starts at an offset."""
@@ -122,15 +122,15 @@ class Transfer:
             )
         if part.offset >= self.size and part.offset not in self._out_of_order:
             if (min_size := max(total, end)) > self.claim.size:
-                space.claim(self.claim, min_size, COPIES * min_size)
+                space.claim(self.claim, min_size, FILES_PER_TRANSFER * min_size)
             space.check(len(data))
             with (
                 map_errors(self.path),
-                self.path.open("r+b" if self.claim.used else "wb") as file,
+                self.path.open("r+b" if self.claim.written_bytes else "wb") as file,
             ):
                 file.seek(part.offset)
                 file.write(data)
-            self.claim.used += len(data)
+            self.claim.written_bytes += len(data)
             self._out_of_order[part.offset] = end
         while self.size in self._out_of_order:
             self.size = self._out_of_order.pop(self.size)
@@ -206,14 +206,14 @@ class Transfers:
         node = self._database.node
         with self._lock(client, request) as transfer, _hide_path(transfer.path, request.name):
 
-            def step(done: int, total: int) -> None:
-                if transfer.over:
+            def report_progress(done: int, total: int) -> None:
+                if transfer.is_ended:
                     raise _abandoned_error()
-                transfer.claim.used = done
+                transfer.claim.written_bytes = done
                 self.space.check()
                 on_step(done, total)
 
-            if transfer.written is None:  # a repeated request reuses the file
+            if transfer.backup_info is None:  # a repeated request reuses the file
                 if isinstance(request, files.WriteTrashBackup):
                     record, source = find_in_trash(node, request.store_id, request.incarnation)
                     write = partial(write_trash_backup, node, record, source)
@@ -222,16 +222,16 @@ class Transfers:
                         refuse_outdated_backup(node, request.store_id)
                     source = node.layout.file(request.store_id)
                     write = partial(write_backup, node, request.store_id)
-                size, began = size_with_wal(source), time.monotonic()
-                self.space.claim(transfer.claim, size, COPIES * size)
-                transfer.written = replace(write(transfer.path, step), stale=is_stale)
-                size = transfer.written.bytes
-                transfer.claim.size = transfer.claim.needed = transfer.claim.used = size
+                size, started_at = size_with_wal(source), time.monotonic()
+                self.space.claim(transfer.claim, size, FILES_PER_TRANSFER * size)
+                backup = replace(write(transfer.path, report_progress), stale=is_stale)
+                transfer.backup_info, claim, size = backup, transfer.claim, backup.bytes
+                claim.size = claim.needed_bytes = claim.written_bytes = size
                 if not client.identity.is_peer:  # nodes also use this call to copy replicas
-                    work_s, position = time.monotonic() - began, transfer.written.position
-                    self._summary.add(request.store_id, position, work_s, bytes=size)
+                    work_s = time.monotonic() - started_at
+                    self._summary.add(request.store_id, backup.position, work_s, bytes=size)
                     self._summary.flush_if_due()
-            return replace(transfer.written, path=request.name)
+            return replace(transfer.backup_info, path=request.name)
 
     def _receive_part(self, client: TransferClient, request: files.SendPart) -> int:
         if "manage" not in client.identity.rights:
@@ -246,7 +246,7 @@ class Transfers:
     ) -> str:
         node = self._database.node
         with self._lock(client, request) as transfer, _hide_path(transfer.path, request.name):
-            transfer.restoring = True
+            transfer.is_restoring = True
             manifest = read_manifest(transfer.path)
             store_id = request.as_ or manifest.store_id
             client.guard([("manage", store_id)])
@@ -254,15 +254,15 @@ class Transfers:
                 check_template(node, client.identity, manifest.template)
             if node.keys.for_new(store_id) is not None:  # encryption may need one more copy
                 size = transfer.size
-                self.space.claim(transfer.claim, size, (COPIES + 1) * size)
+                self.space.claim(transfer.claim, size, (FILES_PER_TRANSFER + 1) * size)
 
-            def step(done: int, total: int) -> None:
-                transfer.claim.used = transfer.size + min(done, manifest.bytes)
+            def report_progress(done: int, total: int) -> None:
+                transfer.claim.written_bytes = transfer.size + min(done, manifest.bytes)
                 self.space.check()
                 on_step(done, total)
 
             restore_request = a.RestoreBackup(str(transfer.path), request.as_, request.FROZEN)
-            restored_id = self._database.administer(restore_request, step)
+            restored_id = self._database.administer(restore_request, report_progress)
         self._end((client.identity.name, request.transfer))
         return restored_id
 
@@ -288,14 +288,14 @@ class Transfers:
         transfer = self._transfers.get(key)
         if transfer is None:
             raise self._ended_error(key)
-        transfer.client, transfer.used = client, time.monotonic()
+        transfer.client, transfer.used_at = client, time.monotonic()
         with transfer.mutex:
-            if transfer.over:
+            if transfer.is_ended:
                 raise self._ended_error(key)
             try:
                 yield transfer
             finally:
-                transfer.used = time.monotonic()
+                transfer.used_at = time.monotonic()
 
     def _ended_error(self, key: tuple[str, bytes]) -> PyesdbError:
         error = self._failures.get(key)
@@ -306,7 +306,7 @@ class Transfers:
         transfer = self._transfers.get(key)
         if transfer is None:
             return
-        transfer.over = True
+        transfer.is_ended = True
         with transfer.mutex:
             transfer.close()
         self.space.release(transfer.claim)
@@ -319,16 +319,16 @@ class Transfers:
         now = time.monotonic()
         for transfer in list(self._transfers.values()):
             if transfer.client is client:
-                transfer.used = now
-        if client.gone:
-            self._end_unused()
+                transfer.used_at = now
+        if client.has_left:
+            self._end_abandoned()
 
-    def _end_unused(self) -> None:
-        now = time.monotonic()
-        unused = [key for key, t in self._transfers.copy().items() if t.is_unused(now)]
-        if unused:
+    def _end_abandoned(self) -> None:
+        now, transfers = time.monotonic(), self._transfers.copy()
+        abandoned = [key for key, transfer in transfers.items() if transfer.is_abandoned(now)]
+        if abandoned:
             with suppress(RuntimeError):  # if no thread can be started, the timer retries
-                spawn_thread("pyesdb-transfers", self._end_all, unused)
+                spawn_thread("pyesdb-transfers", self._end_all, abandoned)
 
     def _end_all(self, keys: Iterable[tuple[str, bytes]]) -> None:
         """On a thread: end transfers. Deleting a large file can be slow."""
@@ -337,7 +337,7 @@ class Transfers:
 
     def _on_timer(self) -> float | None:
         """On the timer's thread: end abandoned transfers. Returns the time of the next check."""
-        self._end_unused()
+        self._end_abandoned()
         self._summary.flush_if_due()
         with self._mutex:
             self._is_timer_set = bool(self._transfers) or self._summary.is_pending

@@ -50,7 +50,7 @@ class ClientCommands:
 
     def __init__(self, client: ClientState) -> None:
         self._client = client
-        self._opening: dict[_Key, list[tuple[ClientCall, Command]]] = {}
+        self._awaiting_store: dict[_Key, list[tuple[ClientCall, Command]]] = {}
         """Commands that wait, in arrival order, for their store to be looked up and opened."""
 
     def start(self, calls: list[ClientCall]) -> None:
@@ -60,7 +60,7 @@ class ClientCommands:
         """
         checked_store: EmbeddedStore | None = None
         for call in calls:
-            sent = call.message
+            message = call.message
             try:
                 if call.is_large:
                     call.run_on_thread(self._admit_large)
@@ -70,8 +70,8 @@ class ClientCommands:
                 if (
                     is_append
                     and checked_store is not None
-                    and sent.store == checked_store.store_id
-                    and sent.incarnation == checked_store.incarnation
+                    and message.store == checked_store.store_id
+                    and message.incarnation == checked_store.incarnation
                 ):
                     admit(command)
                     call.operation = "append"
@@ -93,36 +93,36 @@ class ClientCommands:
         if isinstance(command, full_disk.FREEING):
             call.run_on_thread(_submit, command)
             return None
-        if self._opening and (waiting := self._opening.get(_to_key(call))):
+        if self._awaiting_store and (waiting := self._awaiting_store.get(_to_key(call))):
             waiting.append((call, command))
             return None
         store = self._client.shared.cached_store(call.message.store, call.message.incarnation)
         if store is not None and store.runtime.applier.open:
             self._check_and_queue(call, command, store)
             return store
-        self._opening[key := _to_key(call)] = [(call, command)]
-        self._client.share.waiting.put(partial(self._prepare_store, call, key))
+        self._awaiting_store[key := _to_key(call)] = [(call, command)]
+        self._client.share.blocking.put(partial(self._prepare_store, call, key))
         return None
 
     def _prepare_store(self, call: ClientCall, key: _Key) -> None:
         """On a thread: look up a store, and close other stores if necessary so that it can open."""
-        on_loop = self._client.loop.call_soon_threadsafe
+        post = self._client.loop.call_soon_threadsafe
         try:
             store = call.store()
         except BaseException as error:  # noqa: BLE001  (every call is answered)
-            on_loop(self._fail_all, key, error)
+            post(self._fail_all, key, error)
             return
         try:
             store.runtime.make_room()
         finally:  # queue even after an error: the leader retries, and reports any new failure
-            on_loop(self._queue_all, key, store)
+            post(self._queue_all, key, store)
 
     def _fail_all(self, key: _Key, error: BaseException) -> None:
-        for call, _ in self._opening.pop(key):
+        for call, _ in self._awaiting_store.pop(key):
             call.fail(error)
 
     def _queue_all(self, key: _Key, store: EmbeddedStore) -> None:
-        for call, command in self._opening.pop(key):
+        for call, command in self._awaiting_store.pop(key):
             call.attempt(self._check_and_queue, command, store)
 
     def _check_and_queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
@@ -131,7 +131,7 @@ class ClientCommands:
         self._queue(call, command, store)
 
     def _queue(self, call: ClientCall, command: Command, store: EmbeddedStore) -> None:
-        if call.cancelled:
+        if call.is_cancelled:
             raise deadline_error()
         client, queue = self._client, store.runtime.queue
         if call.message.trace:
@@ -139,7 +139,7 @@ class ClientCommands:
         call.pending = queued = _QueuedCommand(call, store, command, self._on_settled)
         remaining_s = min(call.message.left_ms / 1000, limits.TIMEOUT_MAX_S)
         client.deadlines.add(call, client.loop.time() + remaining_s)
-        if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.available_loop()):
+        if isinstance(queue, WriteQueue) and queue.is_idle and (loop := client.get_free_loop()):
             queue.batch_size = client.share.batch_size
             queue.post_alone(queued, loop.run_outside)
         else:

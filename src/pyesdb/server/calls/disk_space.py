@@ -14,7 +14,7 @@ from shutil import disk_usage
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.model.errors import DiskFull, LimitExceeded
 
-RESERVE_BYTES, RESERVE_PART = 1 << 30, 20
+RESERVE_BYTES, RESERVE_DIVISOR = 1 << 30, 20
 """The default amount of disk space that stays free: 1 GiB or 5 % of the disk, whichever is less."""
 
 
@@ -28,8 +28,8 @@ class SpaceClaim:
         """True if the per-token limit applies. Administrators are exempt."""
         self.size = 0
         """The size of the backup in bytes."""
-        self.needed = 0
-        self.used = 0
+        self.needed_bytes = 0
+        self.written_bytes = 0
         """The bytes that are already written."""
 
 
@@ -45,12 +45,12 @@ class TransferSpace:
         self._mutex = threading.Lock()
         self._claims: set[SpaceClaim] = set()
 
-    def _available_bytes(self) -> int:
+    def _measure_available(self) -> int:
         """Return the number of bytes that may still be written."""
         with map_errors(self._folder):
             disk = disk_usage(self._folder)
         reserve = (
-            min(RESERVE_BYTES, disk.total // RESERVE_PART)
+            min(RESERVE_BYTES, disk.total // RESERVE_DIVISOR)
             if self.keep_free is None
             else self.keep_free
         )
@@ -65,19 +65,19 @@ class TransferSpace:
                 total_size = size + sum(other.size for other in owner_claims)
                 if total_size > self.max_transfer_bytes:
                     raise _limit_error(claim, self.max_transfer_bytes, total_size)
-            available = self._available_bytes() + claim.used
-            available -= sum(max(0, other.needed - other.used) for other in others)
+            available = self._measure_available() + claim.written_bytes
+            available -= sum(max(0, other.needed_bytes - other.written_bytes) for other in others)
             if claim.is_limited and self.max_transfer_bytes is None:
-                owner_bytes = sum(other.needed for other in owner_claims)
+                owner_bytes = sum(other.needed_bytes for other in owner_claims)
                 available = min(available, (available + owner_bytes) // 2 - owner_bytes)
             if needed > available:
                 raise _disk_full_error(f"a backup of {size:,} bytes")
-            claim.size, claim.needed = size, needed
+            claim.size, claim.needed_bytes = size, needed
             self._claims.add(claim)
 
     def check(self, size: int = 0) -> None:
         """Raise DiskFull if writing `size` more bytes would use the reserve."""
-        if size > self._available_bytes():
+        if size > self._measure_available():
             raise _disk_full_error("this backup any more")
 
     def release(self, claim: SpaceClaim) -> None:
@@ -97,8 +97,8 @@ def _limit_error(claim: SpaceClaim, limit: int, total_size: int) -> LimitExceede
     )
 
 
-def _disk_full_error(what: str) -> DiskFull:
+def _disk_full_error(backup: str) -> DiskFull:
     return DiskFull(
-        f"The server has no disk space for {what}. Nothing was stored. Wait until "
+        f"The server has no disk space for {backup}. Nothing was stored. Wait until "
         "other backups have ended, or ask an administrator to free disk space."
     )

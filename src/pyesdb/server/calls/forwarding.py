@@ -132,18 +132,18 @@ class CallRouter:
 
     def __init__(
         self,
-        forwarding: PeerTracker,
+        peers: PeerTracker,
         client: ClientState,
-        begin_here: Callable[[ClientCall], None],
+        begin_locally: Callable[[ClientCall], None],
         watch: Callable[[ClientCall, RemoteStore], None],
     ) -> None:
-        self.forwarder = Forwarder(forwarding, client.identity)
-        self._forwarding, self._client = forwarding, client
-        self._begin_locally, self._watch = begin_here, watch
+        self.forwarder = Forwarder(peers, client.identity)
+        self._peers, self._client = peers, client
+        self._begin_locally, self._watch = begin_locally, watch
 
     def try_forward(self, call: ClientCall, *, is_halted: bool) -> bool:
         """Forward a call if this node is known to lack a working replica. True if forwarded."""
-        elsewhere = self._forwarding.elsewhere_error(call.message.incarnation)
+        elsewhere = self._peers.find_elsewhere_error(call.message.incarnation)
         if elsewhere is None and not is_halted:
             return False
         self.forward(call, elsewhere)
@@ -151,14 +151,14 @@ class CallRouter:
 
     def forward(self, call: ClientCall, error: BaseException | None) -> None:
         """Forward a call to other nodes. `error` says why this node could not answer."""
-        if call.forward is None or self._client.closed:
+        if call.forward is None or self._client.is_closed:
             return
         call.forward = None
         elsewhere = error if isinstance(error, StoreElsewhere) else None
         if elsewhere is not None:
-            self._forwarding.mark_elsewhere(elsewhere)
+            self._peers.mark_elsewhere(elsewhere)
             error = None  # this node did not run the call
-        if _remaining_s(call) <= 0:
+        if _time_left_s(call) <= 0:
             call.refuse(error or deadline_error())
         elif self._client.shared.health.is_stopping and error is None:
             call.refuse(shutdown_error())  # the client tries the next node
@@ -169,18 +169,18 @@ class CallRouter:
         self, call: ClientCall, error: BaseException | None, elsewhere: StoreElsewhere | None
     ) -> None:
         if call.message.kind == "watch":
-            sent = replace(call.message, kind="find", body=b"")
+            message = replace(call.message, kind="find", body=b"")
         else:
             is_begun = error is not None and getattr(error, "begun", True)
-            sent = replace(call.message, again=call.message.again or is_begun)
+            message = replace(call.message, again=call.message.again or is_begun)
         tried = bool(elsewhere or (error and not isinstance(error, StoreStarting)))
-        incarnation = elsewhere.incarnation if elsewhere else sent.incarnation
+        incarnation = elsewhere.incarnation if elsewhere else message.incarnation
         self._client.deadlines.discard(call)
         call.pending = forwarded = ForwardedCall(
             self.forwarder,
-            self.forwarder.choose_nodes(sent, incarnation),
-            sent,
-            _remaining_s(call),
+            self.forwarder.choose_nodes(message, incarnation),
+            message,
+            _time_left_s(call),
             partial(call.attempt, partial(self._on_node_answer, tried=tried)),
             call.report_progress,
             patient=elsewhere is not None,
@@ -202,7 +202,7 @@ class CallRouter:
         forwarded, call.pending = call.pending, None
         if not isinstance(forwarded, ForwardedCall):
             return
-        left_s = _remaining_s(call)
+        left_s = _time_left_s(call)
         can_retry = is_error_of_one_node(error) and not isinstance(error, OutcomeUnknown)
         if can_retry and not tried and left_s > 0:
             call.message = replace(call.message, left_ms=max(1, int(left_s * 1000)), again=True)
@@ -216,9 +216,9 @@ class CallRouter:
             self._client.post(call.finish, value, applied)
 
 
-def _remaining_s(call: ClientCall) -> float:
+def _time_left_s(call: ClientCall) -> float:
     """Return the seconds until the client's deadline."""
-    return call.message.left_ms / 1000 - (time.perf_counter() - call.began)
+    return call.message.left_ms / 1000 - (time.perf_counter() - call.started_at)
 
 
 class _CommandId(msgspec.Struct):
@@ -241,14 +241,14 @@ class PeerTracker:
         self._elsewhere: dict[int, tuple[float, StoreElsewhere]] = {}
         """For each incarnation without a local replica: the cache entry's expiry, and the error."""
 
-    def nodes(self, incarnation: int | None) -> list[Address]:
+    def order_nodes(self, incarnation: int | None) -> list[Address]:
         """Return the nodes to try, in order."""
         now = asyncio.get_running_loop().time()
         return sorted(
             self._nodes(incarnation), key=lambda node: self._unreachable_until.get(node, 0.0) > now
         )
 
-    def elsewhere_error(self, incarnation: int | None) -> StoreElsewhere | None:
+    def find_elsewhere_error(self, incarnation: int | None) -> StoreElsewhere | None:
         """Return the cached error if this node recently had no replica of the store."""
         until, error = self._elsewhere.get(incarnation or 0, (0.0, None))
         return error if until > asyncio.get_running_loop().time() else None
@@ -268,27 +268,27 @@ class PeerTracker:
 class Forwarder:
     """The connections of one client to other nodes."""
 
-    def __init__(self, forwarding: PeerTracker, client: Identity) -> None:
-        self.all = forwarding
+    def __init__(self, peers: PeerTracker, client: Identity) -> None:
+        self.peers = peers
         self._caller = m.ForwardedClient(
             client.name, client.stores, tuple(client.rights), client.host, client.calls_per_second
         )
         self._connections: dict[Address, asyncio.Task[RemoteConnection]] = {}
         self._transfers: dict[bytes, Address] = {}
         """The node that holds each transfer's file, by transfer id."""
-        self._closing: set[asyncio.Task[None]] = set()
+        self._close_tasks: set[asyncio.Task[None]] = set()
         self._queries: deque[ForwardedCall] = deque()
         """Queries that have not been forwarded yet."""
         self._in_flight = 0
         """The number of queries in flight."""
-        self.closed = False
+        self.is_closed = False
 
     def choose_nodes(self, call: m.Call, incarnation: int | None) -> list[Address]:
         """Return the nodes to try, in order. For a transfer, return only the node with its file."""
-        transfer = self._transfer_id(call)
+        transfer = self._parse_transfer_id(call)
         if transfer in self._transfers:
             return [self._transfers[transfer]]
-        return self.all.nodes(incarnation)
+        return self.peers.order_nodes(incarnation)
 
     def has_file_of(self, request: a.Request[object]) -> bool:
         """True if a request belongs to a transfer whose file is on another node."""
@@ -296,10 +296,10 @@ class Forwarder:
 
     def record_transfer_node(self, call: m.Call, node: Address) -> None:
         """Remember which node has the file of a transfer."""
-        if transfer := self._transfer_id(call):
+        if transfer := self._parse_transfer_id(call):
             self._transfers[transfer] = node
 
-    def _transfer_id(self, call: m.Call) -> bytes:
+    def _parse_transfer_id(self, call: m.Call) -> bytes:
         """Return the id of the transfer that a request belongs to, or b"" for none."""
         if call.kind != "request":
             return b""
@@ -326,7 +326,7 @@ class Forwarder:
 
     # -- connections
 
-    def connection(self, address: Address) -> asyncio.Task[RemoteConnection]:
+    def get_connection(self, address: Address) -> asyncio.Task[RemoteConnection]:
         """Return the task that connects, or has connected, to a node."""
         task = self._connections.get(address)
         if task is None or (task.done() and not _is_usable(task)):
@@ -343,23 +343,23 @@ class Forwarder:
             if welcome is None or welcome.caller != self._caller.name:
                 raise Unavailable(f"{address} does not accept forwarded calls. Upgrade that node.")
         except BaseException as error:
-            self.all.mark_unreachable(address)
+            self.peers.mark_unreachable(address)
             logger.debug("No connection to %s for a client: %r", address, error)
             await connection.link.close()
             raise
-        if self.closed:
+        if self.is_closed:
             await connection.link.close()
         return connection
 
     def close(self) -> None:
         """Close the connections, because the client has disconnected."""
-        self.closed = True
+        self.is_closed = True
         self._queries.clear()
         for task in self._connections.values():
             if task.done() and _is_usable(task):
-                closing = asyncio.create_task(task.result().link.close())
-                self._closing.add(closing)  # loops keep no reference to their tasks
-                closing.add_done_callback(self._closing.discard)
+                close_task = asyncio.create_task(task.result().link.close())
+                self._close_tasks.add(close_task)  # loops keep no reference to their tasks
+                close_task.add_done_callback(self._close_tasks.discard)
 
 
 def _is_usable(task: asyncio.Task[RemoteConnection]) -> bool:
@@ -398,7 +398,7 @@ class ForwardedCall:
         """True if a node may have stored the command, but its answer was lost."""
         self._failed_rounds = 0
         self._call = call
-        self._sent = OutgoingCall(
+        self._outgoing = OutgoingCall(
             call.kind,
             call.store,
             call.incarnation,
@@ -413,13 +413,13 @@ class ForwardedCall:
         """True if a node may have run the call, but its answer was lost."""
         self._loop = asyncio.get_running_loop()
         self._deadline = self._loop.time() + timeout_s
-        self._patient = patient
+        self._is_patient = patient
         self._retry_until: float | None = None
         """No new round begins after this time."""
         self._on_answer = on_answer
         self._on_step = on_step
         self._withdraw: Callable[[], None] | None = None
-        self._cancelled = False
+        self._is_cancelled = False
         self._error: PyesdbError | None = None
         self.is_slow: Callable[[], bool] = bool
         """Returns True while the client has too many unread answers."""
@@ -438,40 +438,40 @@ class ForwardedCall:
 
     def cancel(self) -> None:
         """Withdraw the call. A command that is still queued on the other node is not stored."""
-        self._cancelled = True
+        self._is_cancelled = True
         if self._withdraw is not None:
             self._withdraw()
 
-    def _end_with(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
+    def _finish(self, value: bytes, applied: int, error: PyesdbError | None) -> None:
         self._on_answer(value, applied, error)
         if self._call.kind == "query":
             self._forwarder.on_query_ended()
 
     def try_next_node(self) -> None:
         """Send the call to the next node, unless the call was withdrawn."""
-        is_abandoned = self._cancelled or self._forwarder.closed
+        is_abandoned = self._is_cancelled or self._forwarder.is_closed
         must_stop = is_abandoned or self._loop.time() >= self._deadline
         if self._untried_nodes and not must_stop:
             self.node = self._untried_nodes.pop(0)
-            self._forwarder.connection(self.node).add_done_callback(self._on_connected)
+            self._forwarder.get_connection(self.node).add_done_callback(self._on_connected)
         elif not must_stop and self._should_retry():
             self._untried_nodes, self._permanent_errors = list(self._nodes), 0
             self._postponed.clear()
             self._failed_rounds += 1
             self._loop.call_later(_BACKOFF.after(self._failed_rounds), self.try_next_node)
         else:
-            self._end_with(b"", 0, self._error or _no_replica_error(self._sent.store))
+            self._finish(b"", 0, self._error or _no_replica_error(self._outgoing.store))
 
     def _should_retry(self) -> bool:
         """True if trying all nodes again may produce an answer."""
         now = self._loop.time()
         self._retry_until = self._retry_until or now + PATIENCE_S
         return now < self._retry_until and (
-            self._is_outcome_unknown or (self._patient and not self._permanent_errors)
+            self._is_outcome_unknown or (self._is_patient and not self._permanent_errors)
         )
 
     def _on_connected(self, task: asyncio.Task[RemoteConnection]) -> None:
-        if self._cancelled or not _is_usable(task):
+        if self._is_cancelled or not _is_usable(task):
             self.try_next_node()
             return
         if task.result().link.moving.outage and self.node and self.node not in self._postponed:
@@ -480,10 +480,10 @@ class ForwardedCall:
             self.try_next_node()
             return
         self.connection = task.result()
-        sent = self._sent.within(max(0.001, self._deadline - self._loop.time()))
+        outgoing = self._outgoing.within(max(0.001, self._deadline - self._loop.time()))
         try:
             self._withdraw = self.connection.call(
-                sent, self._on_node_answer, self._on_step, again=self._is_repeat
+                outgoing, self._on_node_answer, self._on_step, again=self._is_repeat
             )
         except PyesdbError as error:  # the connection has just ended
             self._on_node_answer(b"", 0, error)
@@ -493,7 +493,7 @@ class ForwardedCall:
         if error is None and self.node is not None:
             self._forwarder.record_transfer_node(self._call, self.node)
         if error is None or not is_error_of_one_node(error):
-            self._end_with(value, applied, error)
+            self._finish(value, applied, error)
             return
         if isinstance(error, OutcomeUnknown):  # only a later answer can settle the outcome
             self._is_repeat = self._is_outcome_unknown = True

@@ -37,15 +37,15 @@ class HistoryCheck:
 
     def defer_call(self, call: ClientCall) -> bool:
         """True if the call must wait for a check. The call is then resumed or failed later."""
-        sent = call.message
-        key = sent.store, sent.incarnation
+        message = call.message
+        key = message.store, message.incarnation
         if key in self._waiting:
             self._waiting[key].append(call)
-        elif sent.mark is None or key in self._confirmed:
+        elif message.mark is None or key in self._confirmed:
             return False
         else:
             self._waiting[key] = [call]
-            call.client.share.waiting.put(partial(self._check, call, key, sent.mark))
+            call.client.share.blocking.put(partial(self._check, call, key, message.mark))
         return True
 
     def _check(self, call: ClientCall, key: _Key, mark: m.Mark) -> None:

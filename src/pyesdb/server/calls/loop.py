@@ -35,7 +35,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
         self._mutex = threading.RLock()  # a signal handler may schedule a callback
         self._absent_thread_id: int | None = None
         """The id of the loop's thread. It is set only while that thread has paused the loop."""
-        self._left_at = 0.0
+        self._paused_at = 0.0
         self._standby: threading.Thread | None = None
         self._standby_needed = threading.Event()
         """Set while the standby thread must check the loop."""
@@ -76,7 +76,7 @@ class StandbyLoop(asyncio.SelectorEventLoop):
             self._must_return = False
 
     def _run_with_standby(self, work: Callable[[], None]) -> None:
-        self._left_at = time.monotonic()
+        self._paused_at = time.monotonic()
         self._absent_thread_id = threading.get_ident()
         if not self._standby_needed.is_set():
             self._standby_needed.set()
@@ -114,18 +114,18 @@ class StandbyLoop(asyncio.SelectorEventLoop):
 
     def _stand_by(self) -> None:
         while self._standby_needed.wait() and not self.is_closed():
-            left_at = self._left_at
-            time.sleep(max(0.0, left_at + AWAY_S - time.monotonic()))
-            if self._left_at != left_at:
+            paused_at = self._paused_at
+            time.sleep(max(0.0, paused_at + AWAY_S - time.monotonic()))
+            if self._paused_at != paused_at:
                 continue
             self._standby_needed.clear()  # before the check, so that new work sets the flag again
             with self._mutex:
-                is_late = self._absent_thread_id is not None and self._left_at == left_at
+                is_late = self._absent_thread_id is not None and self._paused_at == paused_at
                 if is_late:
                     self._absent_thread_id = None
             if is_late:
                 self._take_over()
-            elif self._left_at != left_at or self.is_closed():
+            elif self._paused_at != paused_at or self.is_closed():
                 self._standby_needed.set()
 
     def _take_over(self) -> None:

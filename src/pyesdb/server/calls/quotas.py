@@ -35,9 +35,9 @@ ALONE_S = 1.0
 LONE_CALLS = 16
 """A token is a lone caller after this many consecutive calls that did not overlap, or after this
 many consecutive commands for one store."""
-WAITING_OF_ONE = THREADS // 2
+BLOCKING_PER_TOKEN = THREADS // 2
 """The limit on a token's threads for calls that may wait for a new store or another process."""
-LONG_OF_ONE = 4
+JOBS_PER_TOKEN = 4
 """The limit on a token's concurrent jobs and long requests."""
 
 SMALL_BYTES = 16 << 10
@@ -46,8 +46,8 @@ CALL_S, BYTE_S, ANSWER_BYTE_S = 5e-4, 1.3e-7, 1e-8
 """A call's estimated cost in seconds: fixed, per byte of the call, and per byte of its answer."""
 WINDOW_S = 0.5
 """The length of a time window. A token's cost is the sum over this window and the previous one."""
-MUCH_S, MUCH_MORE = 0.05, 2
-"""A token's work waits for another token if cost > MUCH_S + MUCH_MORE * the other's cost."""
+EXPENSIVE_S, EXPENSIVE_FACTOR = 0.05, 2
+"""A token yields if its cost exceeds EXPENSIVE_S + EXPENSIVE_FACTOR * the other token's cost."""
 STEP_EVENTS, STEP_S = 100, 0.002
 """The number of events per step, unless a single call has more, and a step's minimum duration."""
 PATIENCE = 8
@@ -66,8 +66,8 @@ Work = Callable[[], None]
 class _WorkQueue:
     """A queue of work with limited concurrency."""
 
-    def __init__(self, most: Callable[[], int], start: Callable[[Work], object]) -> None:
-        self._max_running = most
+    def __init__(self, max_running: Callable[[], int], start: Callable[[Work], object]) -> None:
+        self._max_running = max_running
         self._start = start
         self._mutex = threading.Lock()
         self._running = 0
@@ -128,24 +128,24 @@ class RecentTokens:
     """Tracks the two most recently active tokens."""
 
     def __init__(self) -> None:
-        self._last: Share | None = None
+        self._latest: Share | None = None
         self._previous: Share | None = None
-        self._last_at = self._previous_at = -ALONE_S
-        self.leader = threading.Lock()
+        self._latest_at = self._previous_at = -ALONE_S
+        self.leader_lock = threading.Lock()
         """Only one leader of a write queue may yield at a time: all leaders share a few threads."""
 
     def record_call(self, share: Share, now: float) -> None:
         """Record a call of a token."""
-        if self._last is not share:
-            self._previous, self._previous_at = self._last, self._last_at
-            self._last = share
-        self._last_at = now
+        if self._latest is not share:
+            self._previous, self._previous_at = self._latest, self._latest_at
+            self._latest = share
+        self._latest_at = now
 
     def find_latest_other(self, share: Share) -> tuple[Share | None, float]:
         """Return the most recently active token other than `share`, and its last call's time."""
-        if self._last is share:
+        if self._latest is share:
             return self._previous, self._previous_at
-        return self._last, self._last_at
+        return self._latest, self._latest_at
 
     def is_alone(self, share: Share) -> bool:
         """True if no other token has made a call recently."""
@@ -163,8 +163,8 @@ class Share:
     ) -> None:
         self._recent = recent
         self.queries = _WorkQueue(self._max_concurrent_queries, pool.submit)
-        self.waiting = _WorkQueue(lambda: WAITING_OF_ONE, pool.submit)
-        self.long = _WorkQueue(lambda: LONG_OF_ONE, _start_thread)
+        self.blocking = _WorkQueue(lambda: BLOCKING_PER_TOKEN, pool.submit)
+        self.jobs = _WorkQueue(lambda: JOBS_PER_TOKEN, _start_thread)
         self.sql = _WorkQueue(lambda: 1, start_sql or _start_thread)
         """Admits one SQL statement at a time to the server's queue, so that tokens take turns."""
         self.connections = 0
@@ -172,12 +172,12 @@ class Share:
         """Bytes of answers that the token's clients have not read."""
         self.bytes_in_flight = 0
         """Bytes of the token's calls in flight."""
-        self.small = 0
+        self.small_calls = 0
         """The number of the token's small calls in flight."""
-        self._in_flight = self._serial_calls = 0
+        self._calls_in_flight = self._serial_calls = 0
         """The number of calls in flight, and the number of consecutive non-overlapping calls."""
         self._store_id: str | None = None
-        self._writes = 0
+        self._consecutive_writes = 0
         """The store of the last command, and the number of consecutive commands for that store."""
         self._cost = self._previous_cost = self._window_start = 0.0
         """The token's cost in the current and previous windows, and the current window's start."""
@@ -201,7 +201,8 @@ class Share:
         The calls came one at a time, or they were all commands for one store. Such commands wait
         for each other's commits anyway.
         """
-        return max(self._serial_calls, self._writes) > LONE_CALLS and self._recent.is_alone(self)
+        streak = max(self._serial_calls, self._consecutive_writes)
+        return streak > LONE_CALLS and self._recent.is_alone(self)
 
     # -- yielding
 
@@ -210,20 +211,22 @@ class Share:
         now, total = time.monotonic(), sum(sizes)
         self._recent.record_call(self, now)
         self.add_cost(now, len(sizes) * CALL_S + total * BYTE_S)
-        self._in_flight += len(sizes)
-        self._serial_calls = self._serial_calls + 1 if self._in_flight == 1 else 0
+        self._calls_in_flight += len(sizes)
+        self._serial_calls = self._serial_calls + 1 if self._calls_in_flight == 1 else 0
         is_same = written is not None and written == self._store_id
-        self._store_id, self._writes = (written, self._writes + len(sizes) if is_same else 0)
+        self._store_id = written
+        self._consecutive_writes = self._consecutive_writes + len(sizes) if is_same else 0
         self.bytes_in_flight += total
-        self.small += len(sizes) if total <= SMALL_BYTES else sum(n <= SMALL_BYTES for n in sizes)
+        is_small = total <= SMALL_BYTES
+        self.small_calls += len(sizes) if is_small else sum(size <= SMALL_BYTES for size in sizes)
 
-    def on_call_ended(self, size: int, answer: int = 0) -> None:
-        """Account for the end of a call of `size` bytes, whose answer has `answer` bytes."""
-        self._cost += answer * ANSWER_BYTE_S
-        self._in_flight -= 1
+    def on_call_ended(self, size: int, answer_bytes: int = 0) -> None:
+        """Account for the end of a call of `size` bytes."""
+        self._cost += answer_bytes * ANSWER_BYTE_S
+        self._calls_in_flight -= 1
         self.bytes_in_flight -= size
         if size <= SMALL_BYTES:
-            self.small -= 1
+            self.small_calls -= 1
 
     def add_cost(self, now: float, cost: float) -> None:
         """Account for `cost` seconds of work."""
@@ -243,19 +246,19 @@ class Share:
         now = time.monotonic()
         if other is None or now > last_call_at + RECENT_S:
             return False
-        return self._cost_at(now) > MUCH_S + MUCH_MORE * other._cost_at(now)
+        return self._cost_at(now) > EXPENSIVE_S + EXPENSIVE_FACTOR * other._cost_at(now)
 
     def must_yield(self) -> bool:
         """True if the token's next step must wait for a small call of another token."""
         other = self._recent.find_latest_other(self)[0]
-        return other is not None and other.small > 0 and self.is_expensive()
+        return other is not None and other.small_calls > 0 and self.is_expensive()
 
     def step(self, work: Work) -> None:
         """On a thread: yield to small calls of other tokens, then run one step of large work."""
         self.yield_to_others()
-        began = time.monotonic()
+        started_at = time.monotonic()
         work()
-        self._step_s = max(STEP_S, time.monotonic() - began)
+        self._step_s = max(STEP_S, time.monotonic() - started_at)
 
     def yield_to_others(self, step_s: float | None = None) -> None:
         """On a thread: yield to other tokens before a step. `step_s` is the duration of a step."""
@@ -274,11 +277,11 @@ class Share:
         """Return the batch size for the leader of a write queue, after yielding to other tokens."""
         if self._recent.is_alone(self):
             return limits.BATCH_EVENTS_MAX
-        if self._recent.leader.acquire(blocking=False):
+        if self._recent.leader_lock.acquire(blocking=False):
             try:
                 self.yield_to_others()
             finally:
-                self._recent.leader.release()
+                self._recent.leader_lock.release()
         return STEP_EVENTS
 
     # -- limits

@@ -163,7 +163,7 @@ class Service:
                     # The other node then forwards the calls and watches to its next choice.
                     caller.client.post(caller.end, ConnectionLost(record.outage))
                 else:
-                    caller.client.post(caller.observer.cluster_changed)
+                    caller.client.post(caller.observer.on_health_changed)
 
     async def drain(self, is_forced: Callable[[], bool]) -> None:
         """Refuse new calls, ask clients to reconnect, and wait for the calls in flight."""
@@ -171,7 +171,7 @@ class Service:
         for caller in self.callers:
             caller.observer.leave()
         deadline = time.monotonic() + DRAIN_S
-        while any(caller.busy for caller in self.callers) and not is_forced():
+        while any(caller.is_busy for caller in self.callers) and not is_forced():
             if time.monotonic() > deadline:
                 logger.warning("The server is stopping before all calls were answered.")
                 return

@@ -48,9 +48,9 @@ if TYPE_CHECKING:
 Authenticate = Callable[[Scope], Identity | None]
 """Returns the client that sent a request, or None if it is unknown."""
 
-FORGET_AT, FORGET_EVERY_S = 64, 60.0
-"""The cache drops removed and closed stores once it has grown to twice its size plus FORGET_AT, and
-also every FORGET_EVERY_S."""
+PRUNE_GROWTH, PRUNE_EVERY_S = 64, 60.0
+"""The cache drops removed and closed stores once it has doubled and grown by PRUNE_GROWTH stores,
+and also every PRUNE_EVERY_S."""
 
 
 class ServiceOptions(NamedTuple):
@@ -90,7 +90,7 @@ class SharedState:
         self.refusals = RefusalRecorder(database.node)
         self.paths = PathRedactor(database.node)
         self._stores: dict[str, EmbeddedStore] = {}
-        self._prune_at = FORGET_AT
+        self._prune_at = PRUNE_GROWTH
         self.meter = CallMeter(self._stores, options.certificate, options.backups)
         overview = options.overview
         self.sampler = Sampler(database, self.meter, overview and overview.samples)
@@ -99,12 +99,12 @@ class SharedState:
         )
         self.transfers = Transfers(database, space)
         self.health = HealthMonitor(database.node, self.pool.submit)
-        self.closed = False
+        self.is_closed = False
         """True once long-running work must be aborted."""
         self._tasks = ExitStack()
         name = f"store cache {id(self)}"  # several applications may serve one directory
         periodic_tasks = database.node.periodic_tasks
-        self._tasks.enter_context(periodic_tasks.running(name, self._prune_cache, FORGET_EVERY_S))
+        self._tasks.enter_context(periodic_tasks.running(name, self._prune_cache, PRUNE_EVERY_S))
 
     def cached_store(self, store_id: str, incarnation: int | None) -> EmbeddedStore | None:
         """Return a cached store that is still running, or None if it must be looked up."""
@@ -182,7 +182,7 @@ class SharedState:
             )
             if store.end_error is not None or not (must_follow or store.runtime.files.open):
                 self._stores.pop(store_id, None)
-        self._prune_at = 2 * len(self._stores) + FORGET_AT
+        self._prune_at = 2 * len(self._stores) + PRUNE_GROWTH
 
     def store(
         self, store_id: str, incarnation: int | None, *, copying: bool = True
@@ -250,7 +250,7 @@ class SharedState:
 
     def close(self) -> None:
         """Stop the threads once their queries finish, and delete the transfers' files."""
-        self.closed = True
+        self.is_closed = True
         self._tasks.close()
         self.sampler.close()
         self.pool.shutdown()

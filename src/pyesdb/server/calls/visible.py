@@ -74,8 +74,8 @@ def default_store(database: EmbeddedDatabase, identity: Identity) -> str:
     stores = identity.stores
     if len(stores) == 1 and not set(stores[0]).intersection("*?"):
         return stores[0]
-    usable = any(identity.may(right, database.default) for right in RIGHTS)
-    return database.default if usable else DEFAULT
+    is_usable = any(identity.may(right, database.default) for right in RIGHTS)
+    return database.default if is_usable else DEFAULT
 
 
 def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, object]]:

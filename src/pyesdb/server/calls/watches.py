@@ -36,34 +36,35 @@ class ClientWatches:
         self._client, self._restart = client, restart
         self._watchers: dict[tuple[str, int], tuple[Watcher, int]] = {}
         """Maps each store to its watcher, and to the number of the call that started the watch."""
-        self._subscriptions = self._restarts = 0
+        self._subscription_count = self._restart_count = 0
         self._all_stores = _AllStoresWatcher(client)
 
     def start(self, call: ClientCall, store: EmbeddedStore | RemoteStore | None = None) -> None:
         """Start, replace or end the watch on a store. The replica may be on another node."""
-        sent = call.message
-        if sent.store != m.ALL_STORES:
-            self._client.guard([("read", sent.store)])
+        message = call.message
+        if message.store != m.ALL_STORES:
+            self._client.guard([("read", message.store)])
         try:
-            watch = _watch_decoder.decode(sent.body)
+            watch = _watch_decoder.decode(message.body)
         except msgspec.MsgspecError as error:
             raise RequestError(f"Invalid watch: {error}") from None
-        if sent.store == m.ALL_STORES:
-            self._all_stores.switch(call.reply if watch.on else None)
+        if message.store == m.ALL_STORES:
+            self._all_stores.set_reply(call.reply if watch.on else None)
             call.succeed(None)
             return
-        store = store or self._client.shared.cached_store(sent.store, sent.incarnation)
+        store = store or self._client.shared.cached_store(message.store, message.incarnation)
         if store is None:
             call.run_on_thread(self._look_up_store)
             return
-        if sent.incarnation not in (None, store.incarnation):
+        if message.incarnation not in (None, store.incarnation):
             raise StoreRemoved(
-                f"Store {sent.store!r} was removed, and another store has its id now."
+                f"Store {message.store!r} was removed, and another store has its id now."
             )
         key, limit = (store.store_id, store.incarnation), limits.CLIENT_SUBSCRIPTIONS_MAX
-        if key not in self._watchers or self._watchers[key][1] <= sent.n:  # else a newer call won
+        is_superseded = key in self._watchers and self._watchers[key][1] > message.n
+        if not is_superseded:
             self._stop(key)
-            if self._subscriptions + len(watch.subscriptions) > limit:
+            if self._subscription_count + len(watch.subscriptions) > limit:
                 raise RequestError(f"A client may watch at most {limit:,} subscriptions.")
             if watch.on:
                 self._add(call, store, watch)
@@ -77,39 +78,39 @@ class ClientWatches:
         reply = call.reply.original if isinstance(call.reply, _RestartReply) else call.reply
 
         def report() -> m.Changed | None:
-            halted = isinstance(store, EmbeddedStore) and store.runtime.health.is_halted
-            if self._restart is None or not (halted or is_error_of_one_node(store.end_error)):
+            is_halted = isinstance(store, EmbeddedStore) and store.runtime.health.is_halted
+            if self._restart is None or not (is_halted or is_error_of_one_node(store.end_error)):
                 return watcher.report(client.redact_error)
             if key in self._watchers and self._watchers[key][0] is watcher:
                 self._stop(key)
-                pause = RETRY_S if call.message.n < 0 else 0.0  # other replicas may be unusable too
-                client.loop.call_later(pause, self.restart_watch, call.message, reply)
+                delay_s = RETRY_S if call.message.n < 0 else 0.0  # other replicas may fail, too
+                client.loop.call_later(delay_s, self.restart_watch, call.message, reply)
             return None
 
         watcher = Watcher(
             store, watch.subscriptions, lambda _: client.post(reply.on_change, report)
         )
         self._watchers[key] = watcher, call.message.n
-        self._subscriptions += watcher.count
+        self._subscription_count += watcher.subscription_count
         watcher.start()
 
     def _stop(self, key: tuple[str, int]) -> None:
         if key in self._watchers:
             watcher, _ = self._watchers.pop(key)
-            self._subscriptions -= watcher.count
+            self._subscription_count -= watcher.subscription_count
             watcher.stop()
 
-    def restart_watch(self, sent: m.Call, reply: Reply) -> None:
+    def restart_watch(self, message: m.Call, reply: Reply) -> None:
         """Restart a watch under a negative call number, unless the client sent a newer watch."""
-        is_replaced = (sent.store, sent.incarnation) in self._watchers
-        if self._restart is not None and not is_replaced and not self._client.closed:
-            self._restarts += 1
-            retry = replace(sent, n=-self._restarts, left_ms=SEARCH_MS)
+        is_replaced = (message.store, message.incarnation) in self._watchers
+        if self._restart is not None and not is_replaced and not self._client.is_closed:
+            self._restart_count += 1
+            retry = replace(message, n=-self._restart_count, left_ms=SEARCH_MS)
             self._restart(retry, _RestartReply(self, reply))
 
     def close(self) -> None:
         """End all watches."""
-        self._all_stores.switch(None)
+        self._all_stores.set_reply(None)
         for key in list(self._watchers):
             self._stop(key)
 
@@ -120,12 +121,12 @@ class _AllStoresWatcher:
     def __init__(self, client: ClientState) -> None:
         self._client = client
         self._reply: Reply | None = None
-        self._pending = False
+        self._is_pending = False
         client.feeds.notify = self._notify
 
-    def switch(self, reply: Reply | None) -> None:
+    def set_reply(self, reply: Reply | None) -> None:
         """Send notices to `reply`, the first one immediately. None ends the watch."""
-        self._reply, self._pending = reply, False
+        self._reply, self._is_pending = reply, False
         listeners = self._client.shared.database.node.watch.listeners
         if reply is None:
             listeners.discard(self._on_change)
@@ -139,12 +140,12 @@ class _AllStoresWatcher:
 
     def _notify(self) -> None:
         reply = self._reply
-        if reply is not None and not self._pending:
-            self._pending = True
+        if reply is not None and not self._is_pending:
+            self._is_pending = True
             self._client.post(reply.on_change, self._report)
 
     def _report(self) -> m.Changed:
-        self._pending = False
+        self._is_pending = False
         return m.Changed(m.ALL_STORES, 0, 0)
 
 
@@ -167,12 +168,12 @@ class _RestartReply:
     result = progress = _do_nothing
 
     def error(self, call: ClientCall, error: PyesdbError) -> None:
-        sent = call.message
+        message, loop = call.message, call.client.loop
         if isinstance(error, Ended):
-            ended = encode_error(sent.n, error)
-            self.on_change(lambda: m.Changed(sent.store, sent.incarnation or 0, 0, ended=ended))
+            incarnation, ended = message.incarnation or 0, encode_error(message.n, error)
+            self.on_change(lambda: m.Changed(message.store, incarnation, 0, ended=ended))
         else:
-            call.client.loop.call_later(RETRY_S, self._watches.restart_watch, sent, self.original)
+            loop.call_later(RETRY_S, self._watches.restart_watch, message, self.original)
 
 
 class _Waiter:
@@ -185,7 +186,7 @@ class _Waiter:
 
     def wake(self) -> None:
         """Pass the signal to the watcher."""
-        self._watcher.notice(self)
+        self._watcher.on_signal(self)
 
 
 class Watcher:
@@ -198,7 +199,7 @@ class Watcher:
         send: Callable[[Watcher], None],
     ) -> None:
         """`store` may be the replica of another node."""
-        self.count = len(subscriptions)
+        self.subscription_count = len(subscriptions)
         self.store = store
         self._send = send
         changes = store.changes
@@ -216,9 +217,9 @@ class Watcher:
             group.join(self)
         # reentrant: garbage collection may end a consumer while this thread holds the lock
         self._mutex = threading.RLock()
-        self._reset = False
+        self._is_reset = False
         self._woken: set[_Waiter] = set()
-        self._stopped = False
+        self._is_stopped = False
 
     def start(self) -> None:
         """Begin watching, and send a first notice with the store's position."""
@@ -228,16 +229,16 @@ class Watcher:
 
     def stop(self) -> None:
         """Stop watching the store."""
-        self._stopped = True
+        self._is_stopped = True
         for waiter in self._waiters:
             waiter.signal.discard(waiter)
 
-    def notice(self, waiter: _Waiter) -> None:
+    def on_signal(self, waiter: _Waiter) -> None:
         """Record a signal without blocking, because a write queue's leader may call this."""
         with self._mutex:
-            pending = bool(self._woken)
+            is_pending = bool(self._woken)
             self._woken.add(waiter)
-        if not pending and not self._stopped:
+        if not is_pending and not self._is_stopped:
             self._send(self)
 
     # -- the interface `concurrency.groups.GroupMember`, on behalf of the client's consumers
@@ -249,8 +250,8 @@ class Watcher:
 
     def release_undelivered(self) -> None:
         """Notify the client that the subscriptions were reset, so that it discards its claims."""
-        self._reset = True
-        if not self._stopped:
+        self._is_reset = True
+        if not self._is_stopped:
             self._send(self)
 
     def leave(self) -> bool:
@@ -260,22 +261,22 @@ class Watcher:
     def wait_until_left(self, end: float) -> None:
         """Do nothing, because a watcher holds no events."""
 
-    def report(self, shown: Callable[[BaseException], PyesdbError]) -> m.Changed:
+    def report(self, redact_error: Callable[[BaseException], PyesdbError]) -> m.Changed:
         """On the event loop: register for the next change, then return the store's position.
 
-        `shown(error)` removes private details from an error.
+        `redact_error(error)` removes private details from an error.
         """
         with self._mutex:
             woken, self._woken = self._woken, set()
-            reset, self._reset = self._reset, False
+            is_reset, self._is_reset = self._is_reset, False
         store = self.store
-        ended = store.end_error
-        if ended is None and not self._stopped:
+        end_error = store.end_error
+        if end_error is None and not self._is_stopped:
             for waiter in woken:
                 waiter.signal.add(waiter)
         subscriptions = tuple(w.subscription for w in woken if w.subscription is not None)
-        encoded_error = None if ended is None else encode_error(0, shown(ended))
+        encoded_error = None if end_error is None else encode_error(0, redact_error(end_error))
         position = store.changes.head.position
         return m.Changed(
-            store.store_id, store.incarnation, position, subscriptions, encoded_error, reset
+            store.store_id, store.incarnation, position, subscriptions, encoded_error, is_reset
         )

@@ -141,7 +141,7 @@ class Handle:
                 future.set_exception(error)
 
         future.set_running_or_notify_cancel()  # a cancelled request must not drop the entry
-        self._client.share.waiting.put(work)
+        self._client.share.blocking.put(work)
         await asyncio.wrap_future(future)
 
     async def administer_once(self, request: Request[T], id_: bytes) -> T:

@@ -123,10 +123,10 @@ class _ServerEnd:
     def __init__(self, deliver: Callable[[bytes], None], traffic: Traffic) -> None:
         self._deliver, self._traffic = deliver, traffic
         self._queued: asyncio.Queue[bytes] = asyncio.Queue()
-        self._take: Callable[[bytes], bool] | None = None
+        self._receiver: Callable[[bytes], bool] | None = None
 
     def put(self, frame: bytes) -> None:
-        if self._take is None or not self._queued.empty() or not self._take(frame):
+        if self._receiver is None or not self._queued.empty() or not self._receiver(frame):
             self._queued.put_nowait(frame)
 
     async def receive(self) -> Message:
@@ -141,8 +141,8 @@ class _ServerEnd:
             asyncio.get_running_loop().call_soon(self._deliver, message["bytes"])
             await asyncio.sleep(0)
 
-    def set_receiver(self, take: Callable[[bytes], bool]) -> None:
-        self._take = take
+    def set_receiver(self, receiver: Callable[[bytes], bool]) -> None:
+        self._receiver = receiver
 
     def send_now(self, data: bytes) -> bool:
         self._deliver(data)

@@ -70,7 +70,7 @@ class _CallStatistics:
 class ListedClient(Protocol):
     """A connection that appears in the list of clients."""
 
-    def statistics(self) -> ClientFigures:
+    def to_statistics(self) -> ClientFigures:
         """Return the client's row in the list of clients."""
         ...
 
@@ -133,7 +133,7 @@ class CallMeter:
 
     def clients(self) -> list[ClientFigures]:
         """Return the connected clients. Thread-safe."""
-        return [client.statistics() for client in list(self.connected)]
+        return [client.to_statistics() for client in list(self.connected)]
 
     def operations(self) -> list[OperationStatistics]:
         """Return call counts and durations by kind of call. Thread-safe."""

@@ -32,8 +32,8 @@ DIRECT = "pyesdb.direct"
 class DirectSocket(Protocol):
     """A connection that receives and sends messages on the event loop, without a task."""
 
-    def set_receiver(self, take: Callable[[bytes], bool]) -> None:
-        """Pass each message to `take` first. If `take` returns False, ASGI delivers the message."""
+    def set_receiver(self, receiver: Callable[[bytes], bool]) -> None:
+        """Pass each message to `receiver` first. If that returns False, ASGI delivers it."""
 
     def send_now(self, data: bytes) -> bool:
         """Send a message, unless earlier data is still buffered. Returns True if sent."""
@@ -55,7 +55,7 @@ class Sender:
         self.may_receive = asyncio.Event()
         """Set while the server may read more messages from this client."""
         self.may_receive.set()
-        self.out: deque[bytes] = deque()
+        self.queue: deque[bytes] = deque()
         self._unflushed: list[bytes] = []
         self._reports: dict[Report, None] = {}
         self._has_output = asyncio.Event()
@@ -63,7 +63,7 @@ class Sender:
         """Bytes of answers that the client has not read."""
         self._sending_since: float | None = None
         """When the current send began, or last made progress. None between sends."""
-        self._unsent = 0
+        self._unsent_bytes = 0
         """The number of unsent bytes at the last check."""
 
     @property
@@ -118,7 +118,7 @@ class Sender:
     def put(self, message: bytes) -> None:
         """Add a message to the buffer."""
         if not self._client.closed:
-            self.out.append(message)
+            self.queue.append(message)
             self._count_unread(len(message))
             self._has_output.set()
 
@@ -131,12 +131,11 @@ class Sender:
 
     def is_stuck(self, now: float) -> bool:
         """True if the client has not read for too long. A partial read counts as progress."""
-        previous, self._unsent = self._unsent, self.direct.unsent_bytes() if self.direct else 0
-        if self._sending_since is not None and self._unsent < previous:
+        unsent_bytes = self.direct.unsent_bytes() if self.direct else 0
+        if self._sending_since is not None and unsent_bytes < self._unsent_bytes:
             self._sending_since = now
-        return (
-            self._sending_since is not None and now > self._sending_since + limits.CLIENT_READ_MAX_S
-        )
+        self._unsent_bytes, since = unsent_bytes, self._sending_since
+        return since is not None and now > since + limits.CLIENT_READ_MAX_S
 
     async def write(self, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Send the buffered messages until cancelled.
@@ -154,15 +153,15 @@ class Sender:
 
     async def _next_frame(self) -> tuple[bytes, int]:
         """Return the next frame, and the total size of its answers."""
-        while not self.out and not self._reports:
+        while not self.queue and not self._reports:
             self._has_output.clear()
             await self._has_output.wait()
         reports, self._reports = self._reports, {}
         messages = [m.encode(changed) for report in reports if (changed := report()) is not None]
         size = 0
-        while self.out and (not size or size + len(self.out[0]) <= PART_BYTES):
-            size += len(self.out[0])
-            messages.append(self.out.popleft())
+        while self.queue and (not size or size + len(self.queue[0]) <= PART_BYTES):
+            size += len(self.queue[0])
+            messages.append(self.queue.popleft())
         return m.frame(messages), size
 
     def _on_read(self, size: int) -> None:

@@ -22,7 +22,7 @@ from pyesdb.wire import messages as m
 
 TURN_S = 0.002
 """How long the server may spend starting one message's calls before it serves other clients."""
-AT_ONCE = 64
+BATCH_MESSAGES_MAX = 64
 """A message with more calls than this is handled by a task, which can yield to other clients."""
 _LIST_OF_ONE = b"\x91"
 """The first byte of a message with a single call. A thread decodes the body of a large call."""
@@ -52,7 +52,7 @@ class Session(Observer):
         self._connected_at = self.caller.client.loop.time()
         self._protocol: int | None = None
         """The agreed version of the protocol; None before Hello."""
-        self._receiving = False
+        self._is_receiving = False
         """True while `_receive` handles a message. Later messages must wait."""
 
     async def run(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -84,11 +84,11 @@ class Session(Observer):
             if (data := message.get("bytes")) is None:
                 raise RequestError("A client must send binary messages.")
             await self._receive(data)
-        self.caller.client.gone |= message.get("code") == _NORMAL_CLOSE
+        self.caller.client.has_left |= message.get("code") == _NORMAL_CLOSE
 
     async def _receive(self, data: bytes) -> None:
         """Handle a message of any size. Waits while the client does not read its answers."""
-        self._receiving = True
+        self._is_receiving = True
         await self.sender.may_receive.wait()
         turn_end = time.perf_counter() + TURN_S
         for group in _batch_messages(_decode_messages(data)):
@@ -98,12 +98,12 @@ class Session(Observer):
             self._handle_messages(group)
         self.sender.apply_backpressure()
         await self.sender.may_receive.wait()
-        self._receiving = False
+        self._is_receiving = False
 
     def _handle_directly(self, data: bytes) -> bool:
         """Handle a small message without a task. Returns False if `_receive` is needed."""
-        is_small = len(data) <= SMALL_BYTES and m.count(data) <= AT_ONCE
-        if self._receiving or not (is_small or data.startswith(_LIST_OF_ONE)):
+        is_small = len(data) <= SMALL_BYTES and m.count(data) <= BATCH_MESSAGES_MAX
+        if self._is_receiving or not (is_small or data.startswith(_LIST_OF_ONE)):
             return False
         if not self.sender.may_receive.is_set() or self.caller.ended.done():
             return False
@@ -147,14 +147,14 @@ class Session(Observer):
                 if message.caller is not None:
                     self.caller.adopt_identity(message.caller)
                 self._protocol = min(message.protocol, m.PROTOCOL)
-                self.cluster_changed()
+                self.on_health_changed()
             case _:
                 raise RequestError("A connection must begin with Hello.")
 
     @property
     def has_unsent(self) -> bool:
         """See `Observer`."""
-        return bool(self.sender.out)
+        return bool(self.sender.queue)
 
     def check_progress(self) -> None:
         """End the connection if the client has sent no Hello, or has stopped reading."""
@@ -165,7 +165,7 @@ class Session(Observer):
             read_s = limits.CLIENT_READ_MAX_S
             self.caller.end(Unavailable(f"The client read nothing for {read_s:.0f} s."))
 
-    def cluster_changed(self) -> None:
+    def on_health_changed(self) -> None:
         """Send Welcome, which carries the node's health."""
         if self._protocol is not None:
             self.sender.put(m.encode(self.caller.welcome(self._protocol)))
@@ -183,11 +183,11 @@ def _decode_messages(data: bytes) -> list[m.ToServer]:
 
 
 def _batch_messages(messages: list[m.ToServer]) -> Iterator[list[m.ToServer]]:
-    """Batch messages, ending each batch at `SMALL_BYTES` bytes or `AT_ONCE` messages."""
+    """Batch messages, ending each batch at `SMALL_BYTES` bytes or `BATCH_MESSAGES_MAX` messages."""
     start = size = 0
     for end, message in enumerate(messages, 1):
         size += len(message.body) if isinstance(message, m.Call) else 0
-        if size >= SMALL_BYTES or end - start == AT_ONCE or end == len(messages):
+        if size >= SMALL_BYTES or end - start == BATCH_MESSAGES_MAX or end == len(messages):
             yield messages[start:end]
             start, size = end, 0
 

@@ -38,14 +38,14 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         super().__init__(*arguments, **options)
         self.conn.debug = False  # the debug log of the handshake would contain the token
         self._incoming = FrameSplitter(masked=True)
-        self._take: Callable[[bytes], bool] | None = None
+        self._receiver: Callable[[bytes], bool] | None = None
         self._has_received = False
         """True if anything was received since the last keepalive ping."""
         self._ping_timer: TimerHandle | None = None
 
-    def set_receiver(self, take: Callable[[bytes], bool]) -> None:
+    def set_receiver(self, receiver: Callable[[bytes], bool]) -> None:
         """See `sending.DirectSocket`."""
-        self._take = take
+        self._receiver = receiver
 
     def send_now(self, data: bytes) -> bool:
         """See `sending.DirectSocket`."""
@@ -67,12 +67,12 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         self._has_received = True
         for is_whole, part in self._incoming.split(data):
             if not is_whole:
-                if self._ping_timer is None and self._take and len(part) > CONTROL_BYTES_MAX:
+                if self._ping_timer is None and self._receiver and len(part) > CONTROL_BYTES_MAX:
                     self._ping_timer = self.loop.call_later(_PROGRESS_PING_S, self._send_ping)
                 super().data_received(part)
             elif self.conn.state in (State.CLOSING, State.CLOSED):
                 return
-            elif self._take is None or not self.queue.empty() or not self._take(part):
+            elif self._receiver is None or not self.queue.empty() or not self._receiver(part):
                 self.curr_msg_data_type, self.frames = "bytes", [part]
                 self.send_receive_event_to_app()
 
