@@ -245,7 +245,9 @@ def test_reads_stay_monotonic_with_a_new_handle_on_a_lagging_node(served: Served
             until(lambda: link.reconnector.place == place and link.connected)
             version = pool.submit(lambda: db.store("shop").version("s"))
             waiting = served.servers[second].app.service.callers
-            until(lambda: version.done() or any(one._queries._catch_up_tasks for one in list(waiting)))
+            until(
+                lambda: version.done() or any(one._queries._catch_up_tasks for one in list(waiting))
+            )
             going_on.set()
             assert version.result() == 1
 

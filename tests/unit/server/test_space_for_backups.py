@@ -12,7 +12,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, operations
-from pyesdb.server.calls import backup_transfers, disk_space
+from pyesdb.server.calls import backup_transfers
 from pyesdb.wire import files
 from tests.support.server.proxy import Proxy, through_proxy
 from tests.support.server.tools import Serving
@@ -64,7 +64,7 @@ def free(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], None]:
     """Sets the free space of the disk."""
 
     def become(free: int) -> None:
-        monkeypatch.setattr(disk_space, "disk_usage", lambda _: Disk(100 * GIB, 0, free))
+        monkeypatch.setattr(backup_transfers, "disk_usage", lambda _: Disk(100 * GIB, 0, free))
 
     return become
 

@@ -12,8 +12,10 @@ import threading
 import time
 from collections.abc import Generator, Iterable
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from shutil import disk_usage
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -34,14 +36,21 @@ from pyesdb.engine.sqlite.files import size_with_wal
 from pyesdb.model.access import Need
 from pyesdb.model.calls import administration as a
 from pyesdb.model.error_text import to_message
-from pyesdb.model.errors import AccessDenied, PyesdbError, RequestError, Unavailable, error_for
+from pyesdb.model.errors import (
+    AccessDenied,
+    DiskFull,
+    LimitExceeded,
+    PyesdbError,
+    RequestError,
+    Unavailable,
+    error_for,
+)
 from pyesdb.model.results import BackupInfo
 from pyesdb.runtime.concurrency.threads import spawn_thread
 from pyesdb.runtime.concurrency.timer import timer
 from pyesdb.runtime.telemetry.log import Summary, backup_logger
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.access.templates import check_template
-from pyesdb.server.calls.disk_space import SpaceClaim, TransferSpace
 from pyesdb.wire import files
 
 TRANSFERS_MAX, TOKEN_TRANSFERS_MAX = 32, 8
@@ -56,6 +65,94 @@ PARTS_AHEAD = 16
 """How many parts a client may send without waiting for an answer."""
 FILES_PER_TRANSFER = 2
 """A restore has the backup and the new store; a backup has a copy and its compacted form."""
+RESERVE_BYTES, RESERVE_DIVISOR = 1 << 30, 20
+"""The default amount of disk space that stays free: 1 GiB or 5 % of the disk, whichever is less."""
+
+
+@dataclass(eq=False)
+class SpaceClaim:
+    """The disk space that one backup may use."""
+
+    owner: str
+    """The name of the token that owns the backup."""
+    is_limited: bool
+    """True if the per-token limit applies. Administrators are exempt."""
+    size: int = 0
+    """The size of the backup in bytes."""
+    needed_bytes: int = 0
+    written_bytes: int = 0
+
+
+class TransferSpace:
+    """Divides the free disk space among concurrent transfers, so that they never fill the disk.
+
+    A backup claims its space before it begins, because concurrent backups would each see the same
+    free space. Appends can still consume the claimed space, so each write also checks that the
+    reserve (the space that must stay free) is intact.
+    """
+
+    def __init__(self, folder: Path, max_transfer_bytes: int | None, keep_free: int | None) -> None:
+        self._folder = folder
+        self.max_transfer_bytes = max_transfer_bytes
+        """The maximum total size of one token's concurrent transfers (`max_transfer_bytes`)."""
+        self.keep_free = keep_free
+        """Bytes that stay free on the disk (`keep_free_bytes`)."""
+        self._mutex = threading.Lock()
+        self._claims: set[SpaceClaim] = set()
+
+    def _measure_available(self) -> int:
+        """Return the number of bytes that may still be written."""
+        with map_errors(self._folder):
+            disk = disk_usage(self._folder)
+        default_reserve = min(RESERVE_BYTES, disk.total // RESERVE_DIVISOR)
+        return disk.free - (default_reserve if self.keep_free is None else self.keep_free)
+
+    def claim(self, claim: SpaceClaim, size: int, needed: int) -> None:
+        """Reserve `needed` bytes for a backup of `size` bytes. Raises LimitExceeded or DiskFull."""
+        with self._mutex:
+            others = self._claims - {claim}
+            owner_claims = [other for other in others if other.owner == claim.owner]
+            if claim.is_limited and self.max_transfer_bytes is not None:
+                total_size = size + sum(other.size for other in owner_claims)
+                if total_size > self.max_transfer_bytes:
+                    raise _limit_error(claim, self.max_transfer_bytes, total_size)
+            available = self._measure_available() + claim.written_bytes
+            available -= sum(max(0, other.needed_bytes - other.written_bytes) for other in others)
+            if claim.is_limited and self.max_transfer_bytes is None:
+                owner_bytes = sum(other.needed_bytes for other in owner_claims)
+                available = min(available, (available + owner_bytes) // 2 - owner_bytes)
+            if needed > available:
+                raise _disk_full_error(f"a backup of {size:,} bytes")
+            claim.size, claim.needed_bytes = size, needed
+            self._claims.add(claim)
+
+    def check(self, size: int = 0) -> None:
+        """Raise DiskFull if writing `size` more bytes would use the reserve."""
+        if size > self._measure_available():
+            raise _disk_full_error("this backup any more")
+
+    def release(self, claim: SpaceClaim) -> None:
+        """Release the space of a backup that was deleted or restored."""
+        with self._mutex:
+            self._claims.discard(claim)
+
+
+def _limit_error(claim: SpaceClaim, limit: int, total_size: int) -> LimitExceeded:
+    return LimitExceeded(
+        f"The concurrent backup transfers of {claim.owner!r} would have {total_size:,} "
+        f"bytes, but the limit is {limit:,}. Wait until the other transfers have ended,"
+        " or ask an administrator to raise max_transfer_bytes.",
+        limit=limit,
+        value=total_size,
+        setting="max_transfer_bytes",
+    )
+
+
+def _disk_full_error(backup: str) -> DiskFull:
+    return DiskFull(
+        f"The server has no disk space for {backup}. Nothing was stored. Wait until "
+        "other backups have ended, or ask an administrator to free disk space."
+    )
 
 
 class TransferClient(Protocol):

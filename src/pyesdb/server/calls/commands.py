@@ -170,15 +170,11 @@ class ClientCommands:
         waiting.sort(key=lambda command: command.call.message.n)
         # Newest first, because another thread may take commands from the queue meanwhile.
         withdrawn = {
-            command
-            for command in reversed(waiting)
-            if command.store.runtime.queue.withdraw(command)
+            queued for queued in reversed(waiting) if queued.store.runtime.queue.withdraw(queued)
         }
         for queued in waiting:
-            call, error = (
-                queued.call,
-                halted_error() if queued in withdrawn else outcome_unknown(queued),
-            )
+            call = queued.call
+            error = halted_error() if queued in withdrawn else outcome_unknown(queued)
             if call.forward:
                 call.forward(call, error)
             else:

@@ -16,6 +16,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor
+from functools import partial
 
 from pyesdb.model import limits
 from pyesdb.model.errors import RateLimited, Unavailable
@@ -61,6 +62,7 @@ PAUSE_S = 0.0003
 """How often waiting work polls. A notification would slow down every small call."""
 
 Work = Callable[[], None]
+_start_thread = partial(spawn_thread, "pyesdb-job")
 
 
 class _WorkQueue:
@@ -305,10 +307,6 @@ class Share:
             )
         self._rate_allowance -= 1
         return max(0.0, (1 - allowance) / rate)
-
-
-def _start_thread(work: Work) -> None:
-    spawn_thread("pyesdb-job", work)
 
 
 class TokenShares:

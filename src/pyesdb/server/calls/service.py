@@ -54,22 +54,15 @@ class Service:
         self._refresh_waiter: AsyncWaiter | None = None
         """Stays registered with the catalog's signal as long as the cached tokens are current."""
 
-    async def identify(self, scope: Scope) -> Identity:
-        """Return the identity of the sender of an ASGI request.
+    async def identify(
+        self, scope: Scope, digest: bytes | None = None, *, is_request: bool = False
+    ) -> Identity:
+        """Return the sender's identity. Audits a refusal, and raises AccessDenied.
 
-        Raises Unauthenticated or AccessDenied, and records the refusal in the audit.
+        For `digest`, see `Authenticator`. The HTTP API and the console set `is_request`. The
+        catalog is then read only if the tokens may have changed. Cross-origin requests are refused
+        even if the application supplies `authenticate`, because that function may accept cookies.
         """
-        return await self._identify(scope, None, is_request=False)
-
-    async def identify_request(self, scope: Scope, digest: bytes | None) -> Identity:
-        """Like `identify`, for the HTTP API and the console. For `digest`, see `Authenticator`.
-
-        Reads the catalog only if the tokens may have changed. Refuses cross-origin requests even if
-        the application supplies `authenticate`, because that function may accept cookies.
-        """
-        return await self._identify(scope, digest, is_request=True)
-
-    async def _identify(self, scope: Scope, digest: bytes | None, *, is_request: bool) -> Identity:
         identity = await self._find_identity(scope, digest, is_request=is_request)
         if identity.expires and (error := identity.expiry_error(to_datetime(now_us()))):
             loop = asyncio.get_running_loop()

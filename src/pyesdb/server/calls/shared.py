@@ -23,8 +23,7 @@ from pyesdb.server.access.audit import RefusalRecorder
 from pyesdb.server.access.paths import PathRedactor
 from pyesdb.server.access.rights import Identity
 from pyesdb.server.asgi import Scope
-from pyesdb.server.calls.backup_transfers import Transfers
-from pyesdb.server.calls.disk_space import TransferSpace
+from pyesdb.server.calls.backup_transfers import Transfers, TransferSpace
 from pyesdb.server.calls.quotas import THREADS, TokenShares
 from pyesdb.server.health import HealthMonitor
 from pyesdb.server.monitoring.load import measure_server
@@ -177,9 +176,8 @@ class SharedState:
         """Drop removed and closed stores, because the cache keeps their runtimes in memory."""
         node = self.database.node
         for store_id, store in self._stores.copy().items():
-            must_follow = store.may_lag and not replica_files.may_lack_runtime(
-                node, store.incarnation
-            )
+            incarnation = store.incarnation
+            must_follow = store.may_lag and not replica_files.may_lack_runtime(node, incarnation)
             if store.end_error is not None or not (must_follow or store.runtime.files.open):
                 self._stores.pop(store_id, None)
         self._prune_at = 2 * len(self._stores) + PRUNE_GROWTH

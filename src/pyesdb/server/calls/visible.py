@@ -86,20 +86,16 @@ def _list_templates(node: Node, identity: Identity) -> dict[str, dict[str, objec
 
 def _summarize_catalog(node: Node, identity: Identity) -> CatalogSummary:
     """Return the catalog summary without tokens and without stores that the client may not see."""
-    erased = {
-        id_: purged for id_, purged in node.catalog.purged_by_id().items() if identity.may_see(id_)
-    }
+    purged = node.catalog.purged_by_id()
+    erased = {store_id: purged[store_id] for store_id in filter(identity.may_see, purged)}
     return CatalogSummary(node.catalog.is_guarded(), None, _list_templates(node, identity), erased)
 
 
 def _read_audit_page(node: Node, identity: Identity, request: a.Audit) -> Page:
     """Return the next audit events of the stores that the client may see."""
     page = listing.list_audit_events(node, request)
-    events = [
-        _strip_hidden_ids(event, identity)
-        for event in page.events
-        if _may_see_event(identity, event)
-    ]
+    visible = [event for event in page.events if _may_see_event(identity, event)]
+    events = [_strip_hidden_ids(event, identity) for event in visible]
     return msgspec.structs.replace(page, events=events)
 
 

@@ -216,7 +216,7 @@ class HandlePool:
 
         `digest` replaces the token of the Authorization header; b"" stands for no token.
         """
-        identity = await self._service.identify_request(scope, digest)
+        identity = await self._service.identify(scope, digest, is_request=True)
         exchange: BaseExchange = scope[SCOPE_KEY]
         traffic = self._get_or_create_traffic(identity)
         if exchange.traffic is None:

@@ -117,7 +117,7 @@ class Sender:
 
     def put(self, message: bytes) -> None:
         """Add a message to the buffer."""
-        if not self._client.closed:
+        if not self._client.is_closed:
             self.queue.append(message)
             self._count_unread(len(message))
             self._has_output.set()
