@@ -99,9 +99,9 @@ def test_the_parts_of_an_upload_count_as_bytes_in_flight(database: Any) -> None:
     async def body(client: Direct) -> None:
         state = client.caller.client
         answer = client.ask(files.SendPart(b"t" * 16, files.new_part(0, bytes(100_000))))
-        assert state.bytes == state.share.bytes_in_flight >= 100_000
+        assert state.bytes_in_flight == state.share.bytes_in_flight >= 100_000
         await answer
-        assert state.bytes == state.share.bytes_in_flight == 0
+        assert state.bytes_in_flight == state.share.bytes_in_flight == 0
 
     run(database, body, may=["manage"])
 
