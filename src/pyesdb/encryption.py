@@ -36,7 +36,7 @@ def is_encrypted(db: Database, store_id: str) -> bool:
 
 
 def rekey_store(db: Database, store_id: str, *, timeout: Duration = 60.0) -> bool:
-    """Encrypt a plain or encrypted store with the first key that the key source offers.
+    """Encrypt or re-encrypt a store with the first key from the key source.
 
     The source must offer the old key after the new key until this call has returned. The file is
     rewritten while the store is in use: writers wait, readers continue. After an error, the store

@@ -25,14 +25,14 @@ if TYPE_CHECKING:  # asyncio would take a third of the package's import time
     from pyesdb.embedded.database import EmbeddedDatabase
 
 _DEFAULT_TIMEOUT = float("15")
-"""Compared by identity, because for a server `timeout=15` differs from omitting the argument."""
+"""A sentinel, compared by identity: for a server, `timeout=15` differs from omitting it."""
 
 
 T = TypeVar("T")
 
 
 def resolve_target(target: T | None) -> T | str | None:
-    """Return the target, or the environment's target if it is None."""
+    """Return the target. If it is None, return PYESDB_URL or PYESDB_DATA_DIR."""
     if target is None:
         return os.environ.get("PYESDB_URL") or os.environ.get("PYESDB_DATA_DIR") or None
     return target
@@ -49,7 +49,7 @@ def resolve_remote(
     """Return a server's address, and the timeout if the caller passed one.
 
     Raises RequestError for options that apply only to directories, and if the extra `client` is
-    missing. So call it before importing the client.
+    missing. So call this function before importing the client.
     """
     from importlib.util import find_spec
 
@@ -86,8 +86,8 @@ def open(  # noqa: A001  (binding name)
             PYESDB_DATA_DIR.
         create: Create the directory and the database if they are missing.
         read_only: Refuse writes. No file is created or changed.
-        exclusive: No other process may open the directory while it is open here. On Windows, this
-            always holds.
+        exclusive: No other process may open the directory while it is open here. On Windows, access
+            is always exclusive.
         durability: The default for stores that this handle creates. With "os", a write survives a
             killed process, but not a power cut.
         timeout: Seconds, at most 120. For a directory, it is the default for stores that this
@@ -112,7 +112,7 @@ def open(  # noqa: A001  (binding name)
         ConnectionLost: The server cannot be reached.
         Unauthenticated: The server needs an access token, or does not know this one.
     """
-    resolve_types(types)  # reports their problems before anything is opened
+    resolve_types(types)  # report invalid types before anything is opened
     if is_address(target := resolve_target(target)):
         address, limit = resolve_remote(target, exclusive, durability, config, timeout)
         from pyesdb.client.database import open_server
@@ -172,7 +172,7 @@ class Opening:
         future: Future[EmbeddedDatabase] = Future()
 
         def open_on_thread() -> AsyncEmbeddedDatabase:
-            """Import the engine here too, because that would block the loop for 100 ms."""
+            """Import the engine on this thread too, as the import would block the loop 100 ms."""
             from pyesdb.embedded.aio import AsyncEmbeddedDatabase
             from pyesdb.embedded.database import open_directory
 

@@ -35,7 +35,7 @@ Items = NewEvent | list[object]
 def events_of(events: Any, stream: object, expected: object, types: EventEncoder | None) -> Items:
     """Return an append's events as a new list, or the event itself if it is a single NewEvent.
 
-    An iterator is consumed only if the stream and its expected version are valid.
+    The stream and its expected version are validated before an iterator is consumed.
     """
     if events.__class__ is list:
         items = events.copy()
@@ -120,7 +120,7 @@ def _set_ids(
 ) -> c.StreamAppend:
     """Return `part` with its final event ids. An event that was appended before gets a new id.
 
-    With `keep_ids`, the call detects duplicates in another way, so all events keep their ids.
+    With `keep_ids`, all ids are kept, because the call does not rely on them to detect duplicates.
     """
     records = assign_ids(_to_list(events), part.events, place, same=keep_ids)
     if records is part.events:
@@ -139,7 +139,7 @@ def release_ids(
     store: Store, command: c.AppendEvents, events: Sequence[Items], command_id: object
 ) -> None:
     """Record a failed append, so a retry reuses its event ids. `events` has one item per part."""
-    if is_effect_id(command_id):  # reusing these ids would make another append a duplicate
+    if is_effect_id(command_id):  # another append with these ids would count as a duplicate
         return
     for part, part_events in zip(command.appends, events, strict=True):
         record_failure(_to_list(part_events), part.events, (store, part.stream))

@@ -49,9 +49,9 @@ class Binding(Generic[S]):
         return info
 
     def _check_history(self) -> None:
-        """Raise HistoryChanged if the server no longer has the store history that this handle saw.
+        """Raise HistoryChanged if the server has lost events that this handle has seen.
 
-        The incarnation does not reveal this, because an older copy has the same incarnation.
+        Comparing incarnations is not enough, because an older copy has the same incarnation.
         """
         if self.store is not None and isinstance(ended := self.store.end_error, HistoryChanged):
             raise ended.with_traceback(None)

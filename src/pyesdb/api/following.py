@@ -3,7 +3,7 @@
 Invariants:
 - No event is skipped or returned twice, even if an exception interrupts a call. The position
   advances over all examined events, selected or not, and only together with the fetched events.
-- At most one part of the store is in memory.
+- At most one page of events is in memory.
 """
 
 import time
@@ -63,7 +63,7 @@ class FollowState:
         self.scanned = head if after is None else after
         """The last position examined."""
         self._failures = store.changes.failures
-        """The store's count of failed change polls at the time of the last fetch."""
+        """The value of `store.changes.failures` at the last fetch."""
         self._page = _FIRST_PAGE
         self._events: Sequence[RecordedEvent] = ()
         self._next = 0
@@ -97,9 +97,9 @@ class FollowState:
         return min(self.store.timeout_s, max(_SERVER_WAIT_MIN_S, end - time.monotonic()))
 
     def next_query(self) -> tuple[q.Examine, int]:
-        """Return the query for the next part of the store, and the failure count for `put`.
+        """Return the query for the next range of positions, and the failure count for `put`.
 
-        Nothing changes before `put`. If the query fails, the same part is examined again.
+        Only `put` advances the position, so a failed query is repeated for the same range.
         """
         query = q.Examine(self.scanned, self._selector, self._system, self._page, self._hidden)
         return query, self.store.changes.failures

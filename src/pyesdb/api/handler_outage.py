@@ -23,9 +23,9 @@ _OUTAGE_NAMES = {
     "NoServersError", "NoStreamResponseError", "ConnectionClosedError", "StaleConnectionError",
     "ConnectionReconnectingError", "OutboundBufferLimitError", "ServiceUnavailableError",
 }  # fmt: skip
-"""The names of the classes that clients raise if their service is down, or of their bases."""
+"""The exception classes, or their base classes, that clients raise if their service is down."""
 _MESSAGE_NAMES = {"FrameTooLargeError", "MessageBodyTooLargeError"}
-"""pika derives these from its connection error, although the message is the cause."""
+"""In pika these subclass the connection error, although an oversized message causes them."""
 _KAFKA_CODES = {
     "_ALL_BROKERS_DOWN", "_TRANSPORT", "_RESOLVE", "_TIMED_OUT", "_TIMED_OUT_QUEUE",
     "_MSG_TIMED_OUT", "_QUEUE_FULL", "BROKER_NOT_AVAILABLE", "LEADER_NOT_AVAILABLE",
@@ -58,7 +58,7 @@ def stray_cancellation_error() -> RuntimeError:
 def is_outage(error: BaseException | None) -> bool:
     """Return True if the error, or an error in its chain of causes, indicates an outage.
 
-    A group of errors does so if all of its errors do.
+    An exception group indicates an outage if all of its members do.
     """
     return _is_outage(error, ())
 

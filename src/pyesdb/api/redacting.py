@@ -44,7 +44,7 @@ def plan_reads(job: Redaction) -> list[dict[str, Any]]:
 
 
 def check_still_readable(event: RecordedEvent, job: Redaction) -> None:
-    """Raise InvalidEvent if an event's class can read it now, but not after the redaction."""
+    """Raise InvalidEvent if the redaction would make a readable event invalid for its class."""
     result = redaction.redact(event.data, raw_metadata(event), job.replacements)
     if result is None:
         return

@@ -1,4 +1,4 @@
-"""Builds commands and queries from a call's arguments, in the caller and without any lock."""
+"""Builds commands and queries from a call's arguments. This runs in the caller, without locks."""
 
 from __future__ import annotations
 
@@ -319,7 +319,7 @@ def stream_names(prefix: object, after: object, limit: object, *, system: object
 PARKED_PAGE = 200
 """The number of parked events fetched per query."""
 _CLOCK_SKEW_US = 5_000_000
-"""A time that is at most this far ahead may be the present of another machine."""
+"""The tolerated clock skew: a start time may be this far in the future."""
 
 
 def check_subscription(name: object) -> str:
@@ -328,7 +328,7 @@ def check_subscription(name: object) -> str:
 
 
 def position_at(after: datetime) -> PositionsAt:
-    """Build the query for the position after which a subscription starts at a time."""
+    """Build the query that converts a subscription's start time into a position."""
     from pyesdb.model.calls.browsing import PositionsAt  # few programs need this large module
 
     moment_us = to_us(after, "after")

@@ -18,7 +18,7 @@ PORT = 2115
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _OPTIONS = ("tls", "tls_ca", "consistency", "spread", "path")
 _SECRET_AS_HOST = re.compile(r"pyesdb_[\w-]{30}|[\w+=-]{64}")
-"""Matches a token, even truncated, or a cluster secret. A DNS label has at most 63 characters."""
+"""Matches a token, even truncated, or a cluster secret, which is too long for a DNS label."""
 
 
 class Address(NamedTuple):
@@ -132,7 +132,7 @@ def _parse_tls(
     if not ca_file or "\0" in ca_file:
         raise InvalidTarget("tls_ca needs the path of a file with the authority's certificate.")
     ca_file = _make_absolute(ca_file)
-    get_tls_context(ca_file)  # fail early on a wrong path; later the client waits for the file
+    get_tls_context(ca_file)  # report a wrong path now; a reconnect waits for the file instead
     return True, ca_file
 
 

@@ -87,7 +87,7 @@ def back_up(
     """Ask the server to write a backup, and download it into a new file.
 
     `own` allows a path inside a data directory, for a file that this database itself needs.
-    `removed` is the incarnation of a store in the trash.
+    To back up a store in the trash, pass its incarnation as `removed`.
     Progress reaches 50 % when the server has written the backup, and 100 % when the download is
     complete.
     """

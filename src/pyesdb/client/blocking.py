@@ -1,4 +1,4 @@
-"""A second connection, on which the calling thread itself sends a call and reads the answer.
+"""A second connection, which the calling thread uses directly to send a call and read its answer.
 
 A call through the link needs two thread switches. This connection handles only ordinary answers.
 Any other message closes the connection, and the link then resends the call.
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from pyesdb.client.websocket import WebSocket
 
 OPEN_AFTER = 50
-"""The connection is opened after this many consecutive calls that could have used it."""
+"""The connection is opened after this many consecutive calls without concurrency."""
 _OPEN_S, _RETRY_S = 2.0, 60.0
 """The timeout for opening the connection, and the pause before a retry after a failure."""
 _OPEN_SHARE = 0.25
@@ -89,10 +89,10 @@ class BlockingConnection:
         self._follows = False
         """See `OutgoingCall.follows`."""
         self._half_sent = False
-        """Whether only the beginning of a frame was sent."""
+        """Whether a frame was only partly sent."""
 
     def call(self, sent: OutgoingCall) -> Value | None:
-        """Make a call; None if the link must be used. Raises LostError or the server's error."""
+        """Make a call, or return None to use the link. Raises LostError or the server's error."""
         if self._link.busy or not self._mutex.acquire(blocking=False):
             self._eligible_calls = 0
             return None
@@ -130,7 +130,7 @@ class BlockingConnection:
             logger.debug("The blocking connection is closing: %r", error)
             self._close_socket()
             raise LostError from None
-        except BaseException:  # the caller has given up, so a queued command must not be stored
+        except BaseException:  # the caller was interrupted, so cancel its queued command
             self._deadline = 0.0
             with suppress(OSError):
                 if not self._half_sent:
@@ -176,7 +176,7 @@ class BlockingConnection:
         self._deadline, self._follows = now + limit, False
         try:
             self._welcome, reconnector = self._link.welcome, self._link.reconnector
-            first = cast("WebSocket | None", reconnector.socket)  # only a server has other sockets
+            first = cast("WebSocket | None", reconnector.socket)  # only a server's own links differ
             url, token, peer = reconnector.dialer.second_endpoint(first, *reconnector.place)
             self._socket = open_socket(url, token, peer, reconnector.address.context(), limit)
             self._unparsed, self._half_sent = b"", False

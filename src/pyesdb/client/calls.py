@@ -1,4 +1,4 @@
-"""Lets threads and tasks make a call and wait for its answer."""
+"""Sends a call and waits for its answer, on a thread or in a task."""
 
 from __future__ import annotations
 

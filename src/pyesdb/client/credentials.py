@@ -65,7 +65,7 @@ def _system_ca_fingerprint() -> tuple[object, ...]:
 
 @lru_cache(maxsize=8)
 def _cached_tls_context(authority: str | None, state: bytes | tuple[object, ...]) -> ssl.SSLContext:
-    """Create a context. It is cached per `state`, because loading CAs takes longer than a call."""
+    """Create a TLS context. Loading CAs is slow, so it is cached until `state` changes."""
     if isinstance(state, bytes) and state.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         pem = decode_file(state, "replace").encode("ascii", "replace")  # OpenSSL reads no UTF-16
         if pem:  # an empty `cadata` would select the system's CAs

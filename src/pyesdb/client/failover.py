@@ -19,7 +19,7 @@ from pyesdb.wire import transports
 from pyesdb.wire.messages import Welcome
 
 PAUSE_S, PAUSE_MAX_S = 1.5, 30.0
-"""The pause before other nodes are probed; it doubles each time. The first pause is long enough for
+"""The first and the maximum pause between probes of other nodes. The first pause is long enough for
 all nodes to notice that a node has stopped."""
 OUTAGE_PAUSE_MAX_S = 5.0
 """The longest pause while the node reports an outage."""
@@ -115,7 +115,7 @@ class LinkMover:
         return self._reconnector.switch_to(host, cause)
 
     async def _fetch_welcome(self, host: HostPort, min_timeout_s: float = 0.0) -> Welcome | None:
-        """Probe another node over a new connection. Return its greeting, or None on failure.
+        """Probe a node over a new connection. Return its `Welcome`, or None on failure.
 
         `min_timeout_s` extends the timeout, because even a busy node is better than an outage.
         """
@@ -132,7 +132,7 @@ class LinkMover:
 
     @contextmanager
     def postpone(self) -> Generator[None]:
-        """Postpone moves during a transfer, because this node holds the file. Thread-safe."""
+        """Postpone failovers during a transfer, because the file is on this node. Thread-safe."""
         self._transfers.append(None)
         try:
             yield

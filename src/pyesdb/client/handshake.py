@@ -69,7 +69,7 @@ class Dialer:
         self._file_problem = ""
         """Why the last read of the token file returned no token."""
         self._stale_token = Secret("")
-        """A local token that the server has refused. A killed server left the file behind."""
+        """A local token that the server has refused, because a killed server wrote it."""
         self._refusal: PyesdbError | None = None
         """The last refusal of a handshake."""
         self._proxied: WeakSet[WebSocket] = WeakSet()
@@ -178,7 +178,7 @@ class Dialer:
 
 
 async def _try_all_addresses(url: str, port: int, end: float) -> dict[str, Any]:
-    """Return options for `connect`, with which a silent address does not hide a name's others."""
+    """Return `connect` options that try a host's other IP addresses if one does not answer."""
     loop = asyncio.get_running_loop()
     if _has_happy_eyeballs(loop):
         return {"happy_eyeballs_delay": NEXT_ADDRESS_S}
@@ -199,7 +199,7 @@ async def _try_all_addresses(url: str, port: int, end: float) -> dict[str, Any]:
 
 
 def _has_happy_eyeballs(loop: asyncio.AbstractEventLoop) -> bool:
-    """True for the loops of asyncio. uvloop tries one address after the other."""
+    """True for asyncio's own loops. uvloop tries a host's addresses sequentially."""
     return isinstance(loop, asyncio.BaseEventLoop)
 
 

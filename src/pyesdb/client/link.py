@@ -6,7 +6,7 @@ and resends the unanswered calls. Commands have ids, so the server stores each o
 Invariants:
 - Every call is answered once: by the server, or with an error at its deadline.
 - The error says whether the call may have been stored.
-- A call that the server may not have received is resent, with the same bytes.
+- A call that the server may not have received is resent unchanged.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ _LOST = "the connection was lost before the answer arrived"
 GRACE_S = 1.0
 """How long past its deadline the client still waits for the answer to a command in flight."""
 _BATCH_CALLS = 32
-"""Once tasks have queued this many calls, the calls are sent before the loop's iteration ends. The
+"""A batch of this many calls is sent at once, instead of at the end of the loop's iteration. The
 server processes them while the other tasks prepare their calls. Smaller batches cost both sides
-more CPU time, without a higher rate."""
+more CPU time, and do not raise throughput."""
 _CONNECTION_WAIT_S = 1.0
 """How long the query of a follower or consumer waits for a connection. Its caller then checks
 whether the follower or consumer was stopped, and retries."""
@@ -141,7 +141,7 @@ class PendingCall:
         self.is_cancelled = False
         """Whether a `Cancel` was sent, because the deadline passed or the caller cancelled."""
         self.doubtful = False
-        """Whether the call was sent on an earlier connection. If so, the call may have run."""
+        """Whether the call was sent on an earlier connection, and so may already have run."""
 
     @property
     def changes(self) -> bool:
@@ -209,7 +209,7 @@ class Link:
 
     @property
     def end_error(self) -> PyesdbError | None:
-        """The error that all calls raise from now on; None while the database is open."""
+        """The error that ended the link, which all calls raise. None while the link is open."""
         if not self._mark[0]:
             return Forked("This database was opened before a fork. Open it in the child process.")
         if self.closed is None and self.loop.is_closed():
@@ -242,7 +242,7 @@ class Link:
             )
         try:
             with self._mutex:
-                if self.closed is not None:  # closed a moment ago, so the call would never be sent
+                if self.closed is not None:  # closed concurrently, so the call would never be sent
                     raise self.closed.with_traceback(None)
                 self._new.append(call)
                 self._started_calls += 1
@@ -253,13 +253,13 @@ class Link:
                 else:
                     self.loop.call_soon_threadsafe(self._dispatch_new_calls)
             elif len(self._new) >= _BATCH_CALLS and threading.get_ident() == self._thread:  # noqa: SIM102
-                # a user's task cannot interrupt the link in the middle of a step
+                # safe in a user's task, which never runs in the middle of the link's own code
                 if asyncio.current_task(self.loop) not in (None, self.reconnector.task):
                     self._dispatch_new_calls()
-        except RuntimeError:  # the loop was closed a moment ago
+        except RuntimeError:  # the loop was closed concurrently
             self.check()
             raise
-        except BaseException:  # from a signal handler; later calls would rely on this wake-up
+        except BaseException:  # an interrupt: later calls rely on this wake-up, so send it
             with suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(self._dispatch_new_calls)
             raise
@@ -303,7 +303,7 @@ class Link:
         self._send_waiting()
 
     def _limit_connection_wait(self, call: PendingCall) -> None:
-        """Fail the query of a follower or consumer if disconnected after `_CONNECTION_WAIT_S`."""
+        """Fail a follower's or consumer's query after `_CONNECTION_WAIT_S` without a connection."""
 
         def check() -> None:
             if not self.connected:

@@ -144,7 +144,7 @@ class _GreenLoop(asyncio.SelectorEventLoop):
 
 
 class _NonBlockingSelector(selectors.BaseSelector):
-    """Stops its loop instead of blocking. `wait` then blocks for the timeout, outside the loop."""
+    """A selector that stops its loop instead of blocking. `wait` blocks outside the loop."""
 
     def __init__(self, stop_loop: Callable[[], None]) -> None:
         self._real = selectors.DefaultSelector()

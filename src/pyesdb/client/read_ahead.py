@@ -92,5 +92,5 @@ class ReadAhead:
         with suppress(PyesdbError):  # the caller gets the error with this page or the next
             if error is None and (state := codec.next_read_state(value)) is not None:
                 self._next = _Prefetch(self._connection, self._call_for(state))
-        # send the prefetch first, or the caller would hold the GIL and delay sending until it waits
+        # send the prefetch before waking the caller, which would otherwise hold the GIL
         self._connection.link.run_after_send(partial(done, value, applied, error))

@@ -69,9 +69,9 @@ MakeReconnector = Callable[["Address", Calls], "Reconnector"]
 
 
 class Reconnector:
-    """Opens one network connection after another, and attaches each to `calls`.
+    """Opens a link's successive network connections, and attaches each one to `calls`.
 
-    If `caller` is given, it never reconnects, because another node can answer the forwarded calls.
+    A link that forwards calls for a `caller` never reconnects, because another node can answer.
     """
 
     def __init__(self, address: Address, calls: Calls, caller: m.ForwardedClient | None) -> None:
@@ -94,7 +94,7 @@ class Reconnector:
         """Whether the application has cancelled `task`, and no new task is running yet."""
         self._started: asyncio.Future[None] = calls.loop.create_future()
         self._host_timeout_s = float("inf")
-        """How much of the first connection's timeout each host may use."""
+        """Each host's share of the timeout for the first connection."""
         self._next_host = 0
         self._is_additional = False
         """Whether this is one of the client's additional links, and not its first link.
@@ -151,7 +151,7 @@ class Reconnector:
             self.socket.transport.close()
 
     def shut_down(self, error: PyesdbError) -> None:
-        """Start closing the connection permanently. Calls in flight raise `error`."""
+        """Close the link permanently, without blocking. Calls in flight raise `error`."""
         self._calls.end(error)
         if self.task is not None and not self.task.cancelling():
             self.task.cancel()
@@ -262,7 +262,7 @@ class Reconnector:
         except ConnectionClosed as error:
             if watchdog.done():
                 self.last_error = TimeoutError(f"{host} does not answer")
-            # else the cause is already recorded
+            # otherwise `last_error` already has the cause
             elif self.socket is None or self.last_error is None:
                 self.last_error = error
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:

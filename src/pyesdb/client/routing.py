@@ -83,7 +83,7 @@ class HomeLinks:
             self._by_store.pop(store_id, None)
 
     def assign(self, store_id: str, incarnation: int, host: int | None) -> Link:
-        """Cache the home node that the cluster chose for a store, unless one is already cached.
+        """Cache the home that the cluster chose for a store, unless the store already has one.
 
         `host` is an index into the address's hosts. Return the store's link.
         """

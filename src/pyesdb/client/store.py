@@ -58,7 +58,7 @@ class RemoteStore:
 
     @property
     def end_error(self) -> PyesdbError | None:
-        """The error that ended the store; None while it runs."""
+        """The error that ended the store, or None while it is running."""
         return self.history.end_error or self.connection.link.end_error
 
     @property
@@ -68,7 +68,7 @@ class RemoteStore:
         return welcome is None or welcome.shared
 
     def token(self, applied: int = 0) -> Token:
-        """Return a token for the last log entry seen by this client, or `applied` if later."""
+        """Return a token for the last log entry seen by this client, or for a later `applied`."""
         return Token(self.incarnation, max(applied, self.history.seen.entry))
 
     def is_unreachable(self, error: BaseException) -> bool:
@@ -181,14 +181,14 @@ class RemoteStore:
                 self.history.record_event(outcome.results[-1][3], events[-1][1])
 
     def _record_read(self, answer: q.Page | q.Examined | q.PollResult) -> None:
-        """Record the newest event of an answer, whose events may be in reverse order."""
+        """Record the newest event of an answer. It is the first or the last one."""
         for event in answer.events[:1] + answer.events[-1:]:
             self.history.record_event(event.position, event._id)  # pyright: ignore[reportPrivateUsage]
         if isinstance(answer, q.Examined) and answer.scanned_id:
             self.history.record_event(answer.scanned, answer.scanned_id)
 
     def _decode_job_result(self, job: Job[T], value: Value) -> T:
-        """Decode a job's result, and correct `erased`, which older nodes set wrongly."""
+        """Decode a job's result. Older cluster nodes wrongly report `erased`, so correct that."""
         result, welcome = self._answer(job, value), self.connection.link.welcome
         if isinstance(result, ScavengeResult) and result.erased and welcome and welcome.shared:
             is_older = "kept_by_cluster" not in msgpack.decode(value.body)

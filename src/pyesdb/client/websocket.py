@@ -21,7 +21,7 @@ BytesLike = bytes | bytearray | memoryview
 TICK_S = 0.5
 """Silence is counted in ticks, not clock time, because a blocked event loop receives nothing."""
 KEEPALIVE_TICKS, DEAD_TICKS = 10, 30
-"""The ticks between pings, and the silent ticks after which the client abandons a server.
+"""The ping interval, and the silence after which the client disconnects, both in ticks.
 
 While the client receives a long message, the pings also show the server that the client is alive.
 """
@@ -92,10 +92,10 @@ class WebSocket(ClientConnection):
             super().process_event(Frame(Opcode.BINARY, data))
 
     def send_data(self) -> None:
-        """Write what the protocol has queued. Called by `websockets`.
+        """Write the protocol's queued data. Called by `websockets`.
 
         A TLS transport must not be closed twice, because `websockets` aborts it later: see
-        `transports.abort`. That error would replace the reason for which the connection ended.
+        `transports.abort`. The error of that abort would hide why the connection ended.
         """
         if self.transport.is_closing() and not self.transport.can_write_eof():
             self.protocol.data_to_send()

@@ -21,15 +21,15 @@ _CODECS_MAX = 16
 
 
 class Decider(Generic[S]):
-    """How a state is computed: `initial()` without events, `evolve(state, event)` for each event.
+    """Computes a state: it starts from `initial()`, and calls `evolve(state, event)` per event.
 
     (The decider pattern is J. Chassaing's.)
 
     Args:
         initial: Returns the state without events.
-        evolve: Called with the state and an event, and returns the new state. The event is its body
-            if the store has its type registered, else the RecordedEvent. `evolve` must be
-            deterministic and must have no side effects, because it runs again for every decision.
+        evolve: Called with the state and an event, and returns the new state. It receives the
+            event's body if the type is registered, and otherwise the RecordedEvent. `evolve` must
+            be deterministic and must have no side effects, because every decision reruns it.
         version: Determines when snapshots (`snapshot_every`) are outdated. If it is None, snapshots
             are used as long as the code of `evolve` and of the upcasters is unchanged. If it is a
             number, the code may change freely, and you increase the number when the same events
@@ -73,7 +73,7 @@ def _is_async_or_generator(function: object) -> bool:
 
 
 def is_first_warning(decider: Decider[S]) -> bool:
-    """Return True at the first call for a decider."""
+    """Return True only the first time that this is called for a decider."""
     has_warned, decider._has_warned = decider._has_warned, True  # pyright: ignore[reportPrivateUsage]
     return not has_warned
 
@@ -115,8 +115,8 @@ class CurrentState(msgspec.Struct, Generic[S], frozen=True):
     For a stream, `version` is the version that the state is based on: pass it as `expected=`. For a
     selector, `version` is the store's last position: pass it as `after=` of an `AppendCondition`.
 
-    `etag` is the version as the value of an ETag header, also for a missing stream. As `expected=`
-    of `handle`, it is refused after a restore of the store, too. Comparisons ignore it.
+    `etag` is the version as the value of an ETag header, also for a missing stream. If it is passed
+    as `expected=` of `handle`, a restore of the store is detected too. Comparisons ignore `etag`.
     """
 
     state: S
@@ -129,7 +129,7 @@ class CurrentState(msgspec.Struct, Generic[S], frozen=True):
         current = cast("CurrentState[object]", other)
         return (self.state, self.version) == (current.state, current.version)
 
-    def __ne__(self, other: object) -> bool:  # a Struct's own would compare all fields
+    def __ne__(self, other: object) -> bool:  # the inherited method would compare all fields
         return not self == other
 
     def __hash__(self) -> int:

@@ -43,7 +43,7 @@ class Fold(Generic[S]):
         codec = self._codec
         if snapshot is None or codec is None:
             return True
-        if not codec.fits(snapshot):  # it has just replaced a snapshot that was usable
+        if not codec.fits(snapshot):  # another process has just replaced the usable snapshot
             return False
         try:
             self.state = codec.state(snapshot)
@@ -59,8 +59,8 @@ class Fold(Generic[S]):
     def find_substitute(self, snapshots: list[Snapshot], first: int) -> str | None:
         """Return the source of a substitute snapshot, for a stream that starts at version `first`.
 
-        The stream has no snapshot under the decider's own source. The substitute must cover the
-        missing events, and must hold the state that the decider would compute from them today.
+        Use this if the stream has no snapshot under the decider's own source. The substitute must
+        cover the missing events, and hold the state that the decider would now compute from them.
         """
         codec = self._codec
         candidates = [s for s in snapshots if s.version + 1 >= first]
@@ -107,7 +107,7 @@ class Fold(Generic[S]):
     def extent(self) -> tuple[int | None, ...]:
         """A value that identifies which events were folded.
 
-        A version is not enough: deletion leaves it unchanged; any append moves a selector's head.
+        A version is not enough: a deletion keeps it, and any append moves a selector's head.
         """
         return self.base, self._first, self._next, self._count, self._position
 

@@ -1,6 +1,6 @@
 """A queue for the calls of one process that conflict over the same target.
 
-The queue only saves attempts and makes them fair; the append's condition keeps decisions correct.
+The queue only reduces retries and makes them fair; the append's condition keeps decisions correct.
 So the queue needs no lock, and a call may stop waiting at any time.
 """
 
@@ -39,7 +39,7 @@ class QueueTicket(Generic[E]):
     def join(self, *, conflicted: bool) -> E | None:
         """Join the queue if it exists or the call has had a conflict, unless already queued.
 
-        A call from the `decide` of a queued call joins no queue, or it could wait for its caller.
+        A nested call from a queued call's `decide` does not queue, because that could deadlock.
         Returns the event that the preceding call sets when it leaves, or None.
         """
         previous = _tails.get(self._key) if _tails else None

@@ -144,7 +144,7 @@ class SnapshotCodec(Generic[S]):
 
 
 def _encodes_alike(decoded: object, state: object, encoded: bytes) -> bool:
-    """Return True if a state whose class has no `__eq__` is encoded alike after a round trip."""
+    """Return True if a state without `__eq__` has the same encoding after a round trip."""
     if type(state).__eq__ is not object.__eq__ or type(decoded) is not type(state):
         return False
     data = {"kind": type(decoded).__name__, "state": decoded}

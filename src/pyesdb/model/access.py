@@ -1,4 +1,4 @@
-"""Access tokens of a server: who has one, which stores it opens, and what it may do there.
+"""Access tokens of a server: their names, the stores that they can access, and their rights.
 
 A token is random and cannot be guessed, so its digest needs no slow hash. The client that adds a
 token generates it, and only the digest is sent and stored.
@@ -19,7 +19,7 @@ from pyesdb.model.patterns import compile_lazily
 
 Right = Literal["read", "write", "manage", "admin"]
 Need = tuple[Right, str]
-"""A right and the store on which it is needed. SYSTEM stands for the whole database."""
+"""A right and the store on which it is needed. SYSTEM means the whole database."""
 RIGHTS: tuple[Right, ...] = get_args(Right)
 _INCLUDED: dict[Right, tuple[Right, ...]] = {"manage": RIGHTS[:3], "admin": RIGHTS}
 """The rights that a right implies. "write" does not imply "read"."""
@@ -31,12 +31,12 @@ _IN_ADDRESS = compile_lazily(
     r"((?i:(?:esdb|kurrentdb|kdb)(?:\+discover)?):/+)"
     r"(?!/|(?:USER:PASSWORD|STORE:TOKEN|TOKEN)@[^\s@]*(?!\S))\S*@"
 )
-"""The secret in an address of PyESDB or KurrentDB, but not the placeholders of a message."""
+"""Matches the secret in a PyESDB or KurrentDB address, but not a placeholder such as TOKEN."""
 _NAME = compile_lazily(r"[a-z][a-z0-9_-]{0,62}\Z")
 LOCAL, PEER, CLUSTER = "local", "node", "cluster-secret"
 ANYBODY, UNKNOWN = "anybody", "unknown"
-"""Audit names of clients without their own token: a client with the local token, another
-node, a client with the cluster's secret, one that needs no token, and one without a valid token."""
+"""The audit names of clients without their own token. They mean the local token, another node, the
+cluster secret, a server that needs no token, and an invalid or missing token."""
 _PATTERN = compile_lazily(r"[a-z0-9_*?-]{1,63}\Z")
 _PATTERNS_MAX = 100
 
@@ -55,11 +55,11 @@ class AccessToken(msgspec.Struct, frozen=True):
 
     name: str
     stores: tuple[str, ...]
-    """Store ids; `*` stands for any characters, `?` for one."""
+    """Patterns of store ids. `*` matches any characters, and `?` matches one."""
     may: tuple[Right, ...]
-    """`manage` includes reading and writing, `admin` everything."""
+    """The token's rights. `manage` includes `read` and `write`, and `admin` includes all rights."""
     calls_per_second: int | None
-    """Limits the calls of all the token's clients together."""
+    """A rate limit that all clients of the token share."""
     created: datetime
     """When the token was added, or rotated."""
     expires: datetime | None = None
@@ -82,7 +82,7 @@ def mask_secrets(text: str) -> str:
 
 
 def digest_of(secret: str) -> bytes:
-    """The digest that is stored in place of a token."""
+    """Return the digest that is stored instead of a token."""
     return sha256(secret.encode("utf-8", "replace")).digest()
 
 
@@ -92,7 +92,7 @@ def matches(store_id: str, patterns: Iterable[str]) -> bool:
 
 
 def expand_rights(may: Iterable[Right]) -> frozenset[Right]:
-    """The granted rights, and the rights that they imply."""
+    """Return the granted rights and the rights that they imply."""
     return frozenset(implied for right in may for implied in _INCLUDED.get(right, (right,)))
 
 

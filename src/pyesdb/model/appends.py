@@ -30,7 +30,7 @@ class Append:
     Args:
         stream: The stream's name, or None for events without a stream.
         events: As in `Store.append`. Objects of registered classes are converted during the append,
-            because the store has the types.
+            because only the store handle knows the types.
         expected: The version that the stream must have, or a `StreamState`.
         first_version: Replaces `expected` when you move events from another store. The first event
             gets this version, so the stream must either be at the version before, or never have had
@@ -68,9 +68,9 @@ class Append:
     def part(
         self, types: EventEncoder | None, command_id: object, earlier: int = 0
     ) -> c.StreamAppend:
-        """The part for the command. Raises InvalidEvent for objects of unregistered classes.
+        """Build this part of the command. Raises InvalidEvent for unregistered classes.
 
-        `earlier` is the number of events that earlier parts of the call have for this stream.
+        `earlier` counts this stream's events in the earlier parts of the call.
         """
         if types is not None:
             events = types.new_events(self.events, self.stream, command_id, earlier)

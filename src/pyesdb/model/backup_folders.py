@@ -1,4 +1,4 @@
-"""The folders of continuous backup, and how restores link them. The bucket stores these structs.
+"""The folders of continuous backup, and their lineage across restores, as the bucket stores them.
 
 Times are microseconds since 1970.
 """
@@ -24,7 +24,7 @@ class BackupFolder(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """Equal for all spellings of a folder: a final slash and the region do not matter."""
+        """Identifies the folder, ignoring a trailing slash and the region in its URL."""
         path, _, query = self.url.partition("?")
         options = dict(parse_qsl(query))
         server = options.get("endpoint") or options.get("account_name", "")
@@ -35,7 +35,7 @@ class BackupFolder(msgspec.Struct, frozen=True):
         return BackupFolder(url, self.database).key == self.key
 
     def to_options(self) -> str:
-        """The URL and the id, as commands take them."""
+        """Format the URL and the database id as command-line arguments."""
         return f"{shlex.quote(self.url)} --database {self.database}"
 
 
@@ -51,14 +51,14 @@ def check_folder(folder: BackupFolder) -> BackupFolder:
 
 
 class Lineage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Where a database came from."""
+    """The databases and folders from which a database was restored."""
 
     ancestors: dict[str, int] = {}
-    """The databases that it continues, each with the time of its last pack at the restore."""
+    """Maps each ancestor database to the time of its last pack when it was restored."""
     formers: tuple[BackupFolder, ...] = ()
-    """The other folders that may have data of its stores."""
+    """The other folders that may contain data of this database's stores."""
     chosen: str = ""
-    """The value of `--database` with which a server has restored it."""
+    """The value of `--database` with which a server restored this database."""
     finished: int = 0
     """The catalog position at which the restore finished; 0 if it has not finished."""
 
@@ -72,8 +72,8 @@ class BackedUpDatabase(msgspec.Struct, frozen=True):
     written: datetime | None
     """When the folder last received a change."""
     empty: bool
-    """True if the database has never had more than an unused default store."""
+    """True if the database has only ever contained an unused default store."""
     finished: bool = True
     """False if its restore was interrupted, or if its first backup lacks stores."""
     continued_by: tuple[str, ...] = ()
-    """The finished databases that were restored from its last state, also indirectly."""
+    """The databases that were fully restored from its last state, directly or indirectly."""

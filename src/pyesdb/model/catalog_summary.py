@@ -8,7 +8,7 @@ import msgspec
 
 
 class TokenDigest(msgspec.Struct, frozen=True):
-    """An access token as the catalog has it: its rights, and the digest of its secret."""
+    """An access token as the catalog stores it: its rights, and the digest of its secret."""
 
     name: str
     digest: bytes
@@ -19,7 +19,7 @@ class TokenDigest(msgspec.Struct, frozen=True):
 
 
 class CatalogSummary(msgspec.Struct, frozen=True):
-    """Templates, access tokens and erasures of a database, as far as the caller may know them."""
+    """Templates, access tokens and erasures of a database, limited to what the caller may see."""
 
     guarded: bool
     """True if the database has ever had an access token."""
@@ -28,9 +28,9 @@ class CatalogSummary(msgspec.Struct, frozen=True):
     templates: dict[str, dict[str, Any]]
     """The settings of each template, by name."""
     erased: dict[str, tuple[int, ...]] = {}
-    """The incarnations that were erased with `purge=True`, under each id that they have had."""
+    """The incarnations that were erased with `purge=True`, listed under each id that they had."""
 
 
 def has_expiry(tokens: Iterable[TokenDigest] | None) -> bool:
-    """True if an earlier release must not get these tokens, because it would ignore an expiry."""
+    """True if any token expires. An earlier release would ignore that, so it must not get them."""
     return any(token.expires is not None for token in tokens or ())

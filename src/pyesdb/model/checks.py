@@ -1,4 +1,4 @@
-"""Checks of plain arguments. Each raises RequestError and says what to pass instead."""
+"""Validates simple arguments. Each check raises a RequestError that says what to pass instead."""
 
 from uuid import UUID
 

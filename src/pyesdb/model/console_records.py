@@ -1,7 +1,7 @@
 """The catalog's streams that the console writes.
 
-`$action-<store>` has the audit of actions inside a store. `$session-<token>` has the logouts in a
-cluster, whose nodes all accept the same cookies.
+`$action-<store>` audits the actions inside a store. `$session-<token>` records logouts in a
+cluster, because all of its nodes accept the same cookies.
 """
 
 ACTION_PREFIX, SESSION_PREFIX = "$action-", "$session-"
@@ -19,7 +19,7 @@ class Logouts:
         self._expiries: dict[str, dict[str, int]] = {}
 
     def add(self, token: str, session: str, until: int, now: int) -> None:
-        """Remember a logout until a time in microseconds. `token` is the token's name."""
+        """Record a logout until `until` (microseconds). `token` is the token's name."""
         self._expiries[token] = self._unexpired_logouts(token, now) | {session: until}
 
     def refuses(self, token: str, session: str, now: int) -> bool:

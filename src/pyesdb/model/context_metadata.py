@@ -1,8 +1,8 @@
-"""The metadata that a store handle adds to each new event: who acts, and because of what.
+"""The metadata that a store handle adds to each new event, such as the actor and the cause.
 
-The keys travel beside the events (`AppendEvents.context`), so that no digest covers them. The
-machine calls `apply_context` and `ends_with_own_keys`, so their results must never change. They
-work on bytes, because the limits of a parser differ between nodes.
+The keys are sent separately from the events (`AppendEvents.context`), so that no digest covers
+them. The machine calls `apply_context` and `ends_with_own_keys`, so their results must never
+change. Both work on bytes, because JSON parsers have different limits on different nodes.
 """
 
 from collections.abc import Iterator, Mapping
@@ -35,7 +35,7 @@ class ContextMetadata:
             )
 
     def add_to(self, command: AppendEvents) -> AppendEvents:
-        """Give each event of a command the keys that it lacks. Raises LimitExceeded."""
+        """Add the keys that each event of a command lacks. Raises LimitExceeded."""
         own = [record[5] for part in command.appends for record in part.events]
         missing = {metadata: self._find_missing(metadata) for metadata in set(own)}
         context = [missing[metadata] for metadata in own]
@@ -60,7 +60,7 @@ def to_context(metadata: Mapping[str, object] | None) -> ContextMetadata | None:
 
 
 def apply_context(command: AppendEvents) -> AppendEvents:
-    """Return the command with its events as they are stored: the context precedes their keys."""
+    """Merge the context into a command's events, as they are stored. Context keys come first."""
     if not command.context:
         return command
     contexts = iter(command.context)

@@ -11,7 +11,7 @@ from pyesdb.platform.files import url_to_path
 
 ROUND_S, WINDOW_S = 10.0, 7 * 86_400.0
 _LATE_S = 300.0
-"""Warn only above this lag. Less is normal in a cluster, and during the upload of a base."""
+"""Warn only above this lag. A smaller lag is normal in a cluster, or while a base is uploaded."""
 _OPTIONS = {"s3": ("endpoint", "region"), "az": ("endpoint", "account_name"), "gs": (), "file": ()}
 
 
@@ -33,13 +33,13 @@ class BackupStatus(msgspec.Struct, frozen=True):
     overdue: bool = False
     """Whether a change has waited longer than both a day and twice the usual interval of rounds."""
     notices: tuple[str, ...] = ()
-    """What needs attention although shipping works, such as a window that is about to shrink."""
+    """Warnings that apply although shipping works, such as a window that is about to shrink."""
     copied: bool = False
     """Whether the directory is a copy that has never shipped. `error` then says so."""
 
     @property
     def warning(self) -> tuple[str, str] | None:
-        """What needs attention, and its cause or remedy. None if shipping works, or is off."""
+        """The current problem, and its cause or remedy. None if shipping works, or is off."""
         if self.error:
             return "Continuous backup fails.", self.error
         if self.url and not self.running:
@@ -74,7 +74,7 @@ class RestoredStore(msgspec.Struct, frozen=True):
 
     store_id: str
     reached: datetime | None
-    """The time of its last change, or of its base. None in the answer to a resent request."""
+    """The time of the last restored change, or of the base. None for a resent request."""
     warnings: tuple[str, ...] = ()
 
 
@@ -83,9 +83,9 @@ class PlannedStore(msgspec.Struct, frozen=True):
 
     store_id: str
     reached: datetime
-    """The store would have its state of this time."""
+    """The time to which the store would be restored."""
     bytes: int
-    """How much the restore would read. For a time before the last change, it may read less."""
+    """The bytes that the restore would read. A restore to an earlier time may read fewer."""
     warnings: tuple[str, ...] = ()
 
 
@@ -105,7 +105,7 @@ def is_bucket_url(text: str) -> bool:
 
 
 def parse_bucket_url(url: object) -> BucketAddress:
-    """Parse a bucket URL. Raises InvalidConfig without the URL, which may hold a secret."""
+    """Parse a bucket URL. Raises InvalidConfig, which omits the URL to protect secrets."""
     if not isinstance(url, str) or not is_bucket_url(url):
         raise InvalidConfig("The URL of a bucket must begin with s3://, gs://, az:// or file://.")
     try:

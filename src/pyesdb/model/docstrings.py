@@ -1,6 +1,6 @@
 """Gives the async API the docstrings of the sync API, so that `help()` shows the full text.
 
-In the source, an async method's docstring is "See `Store.read`.", followed by what differs.
+In the source, an async method's docstring is "See `Store.read`.", followed by any differences.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ def documented_like(original: object) -> Callable[[T], T]:
 
 
 def _expand(twin: object, original: object) -> None:
-    """Replace a leading "See `...`." with the original's text. The rest precedes its sections."""
+    """Replace a leading "See `...`." with the original's text. Other text precedes "Args:"."""
     if not (twin.__doc__ or "").startswith("See `"):  # `python -OO` has no docstrings
         return
     note = _dedent(twin.__doc__ or "").partition("`.")[2].strip()

@@ -1,4 +1,4 @@
-"""Durations and times as users pass them (float seconds or timedelta; aware datetimes)."""
+"""Converts users' durations (seconds or a timedelta) and times (aware datetimes)."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -20,7 +20,7 @@ LAST_US = (datetime(9999, 12, 31, 23, 59, 59, 999_999, tzinfo=UTC) - _EPOCH) // 
 def to_us(moment: object, what: str = "time") -> int:
     """Convert an aware datetime to microseconds since the epoch. Raises RequestError.
 
-    Also raises it if the year in UTC is outside the range of datetime: it could not be read again.
+    A time whose UTC year is outside the range of datetime is refused, as it could not be read back.
     """
     if not isinstance(moment, datetime):
         raise RequestError(f"{what} must be a datetime, not {type(moment).__name__}.")
@@ -93,7 +93,7 @@ def delay_us(value: object) -> int:
 
 
 def wait_s(value: object) -> float | None:
-    """The timeout of `get(timeout=)` in seconds. 0: return without blocking, None: no limit."""
+    """Convert the timeout of `get` to seconds. 0 does not block, and None has no limit."""
     if value is None:
         return None
     if type(value) is int and value == 0:  # a projection passes this for each event of a backlog

@@ -16,7 +16,7 @@ import msgspec
 
 
 class Part(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A piece of a message, as Python shows it. Fields and names belong to the wire protocol."""
+    """A part of a message, worded for Python. Its fields and names are in the wire protocol."""
 
     text: str
     name: str = ""
@@ -59,7 +59,7 @@ class Message(str):
         return Message(msgspec.structs.replace(part, text=change(part.text)) for part in self.parts)
 
     def render(self, terms: Mapping[str, str]) -> str:
-        """Return the text in an interface's terms. Omit advice for Python that has no term."""
+        """Return the text in an interface's terms. Python advice without a term is omitted."""
         return "".join(
             terms.get(part.name, "" if part.is_advice and part.name else part.text)
             for part in self.parts
@@ -82,17 +82,17 @@ def to_message(error: BaseException | str) -> Message:
 
 
 def advice(text: str, code: str = "") -> Message:
-    """Mark what to do, including the punctuation before it. Advice for Python needs a code."""
+    """Mark advice, including the punctuation before it. Python-specific advice needs a code."""
     return Message([Part(text, code, is_advice=True)])
 
 
 def named(name: str, text: str) -> Message:
-    """Mark a value that an interface may read, or write differently."""
+    """Mark a value that an interface may extract, or replace with its own term."""
     return Message([Part(text, name)])
 
 
 def literal(value: object) -> str:
-    """Return the `repr` of a value. For None and an enum's member, that is also its name."""
+    """Return the `repr` of a value. None and enum members are marked with that name."""
     text = repr(value)
     return named(text, text) if value is None or isinstance(value, Enum) else text
 
@@ -113,7 +113,7 @@ def mark_group(match: re.Match[str], marked: Message) -> Message:
 
 
 RECORDED = "recorded"
-"""The name of a text that was stored without its marks. A server searches it for private values."""
+"""Marks a text that was stored without its marks. A server searches it for private values."""
 AN_INT = named("int", "an int")
 A_STR = named("str", "a str")
 THE_CALL = named("call", "the call")

@@ -1,4 +1,4 @@
-"""Which classes can be events: dataclasses, attrs classes, msgspec Structs, pydantic models.
+"""Recognizes event classes: dataclasses, attrs classes, msgspec Structs, pydantic models.
 
 attrs and pydantic are recognised by attributes of a class, without importing them.
 """
@@ -36,12 +36,12 @@ def _kind_by_attributes(cls: type) -> Kind | None:
 
 
 def split_union(item: object) -> tuple[object, ...]:
-    """Return the classes of a union such as `A | B`. Anything else is its own only member."""
+    """Return the classes of a union such as `A | B`. Any other value is returned alone."""
     return get_args(item) if get_origin(item) in (UnionType, Union) else (item,)
 
 
 def name_of(cls: type) -> str:
-    """The full name of a class: module and qualified name."""
+    """Return a class's qualified name, including its module."""
     return f"{cls.__module__}.{cls.__qualname__}"
 
 

@@ -1,10 +1,10 @@
 """Ids of NewEvents that are appended to one stream more than once.
 
-An event without `id=` may be a constant. Each append of it is a new event, and needs a new id. But
-the retry of a failed append is the same event. So after a success the event gets a new id in that
-stream, and after an error it keeps the id of the failed append.
+An event without `id=` may be a constant. Each time it is appended, it needs a new id. But the retry
+of a failed append must reuse the id. So after a success the event gets a new id in that stream, and
+after an error it keeps the id of the failed append.
 
-Invariants: an event is never mistaken for a repetition and dropped. A call that is repeated after
+Invariants: a new event is never dropped as a duplicate. A call that is repeated after
 an error never stores its events twice.
 """
 
@@ -19,7 +19,7 @@ from pyesdb.platform.forks import on_fork
 from pyesdb.platform.mutexes import new_rlock
 
 _PLACES_MAX = 1000
-"""An event remembers at most this many streams. After that, any other stream gets a new id."""
+"""An event tracks at most this many streams. Beyond that, it gets a new id in each stream."""
 
 _lock = new_rlock()  # reentrant: a signal handler may append the very same event
 
@@ -38,8 +38,8 @@ def assign_ids(
     """Return an append's records, giving new ids to events that are being reused.
 
     `records` and `events` are parallel lists; an event that occurs twice has one id. `place` must
-    be a new object for each call. `same`: the call identifies repetitions itself, so its events
-    keep their ids.
+    be a new object for each call. With `same`, all ids are kept, because the call does not rely on
+    them to detect duplicates.
     """
     result = records
     assigned_ids: dict[int, bytes | None] = {}
@@ -48,7 +48,7 @@ def assign_ids(
             if type(event) is NewEvent and event._reuse is None:
                 event._reuse = place  # threads cannot switch between the check and this line
                 continue
-            # an object of a registered class is always new; otherwise the event occurs twice
+            # skip objects of registered classes, and an event's second occurrence in this call
             if not isinstance(event, NewEvent) or event._reuse is place:
                 continue
             if id(event) not in assigned_ids:
@@ -69,9 +69,9 @@ def derive_ids(
     stream: str | None,
     offset: int,
 ) -> list[Record]:
-    """Like `assign_ids`, for an append under an effect id, whose retry has new NewEvents.
+    """Like `assign_ids`, for an effect id, whose retry creates its NewEvents again.
 
-    `offset` is the number of events before these that the call has for the same stream.
+    `offset` counts the call's earlier events for the same stream.
     """
     return [
         (record[0], derived_id(effect_id, stream, number).bytes, *record[2:])

@@ -29,7 +29,7 @@ def filter_selector(filters: Mapping[str, Sequence[str]], invalid: Invalid) -> S
 
 
 def _prefix_selector(prefix: str, invalid: Invalid) -> Selector:
-    """An empty prefix is refused, because it is usually a shell variable that is not set."""
+    """Select by prefix. An empty one is refused, as it usually is an unset shell variable."""
     if not prefix or "*" in prefix:
         raise invalid(f"prefix {prefix!r} must not be empty or contain *")
     return select.pattern(stream=f"{prefix}*")

@@ -1,11 +1,11 @@
-"""Stable descriptions of what a computed state depends on: functions, their inputs, classes.
+"""Stable descriptions of the functions, inputs and classes that a computed state depends on.
 
-Snapshots are named by a digest of such text and outlive a version of Python. So the text comes from
-the source code, without comments, layout and annotations, and from our own description of classes.
-Both are the same on every version of Python and of the libraries.
+A snapshot's name has a digest of these descriptions, and must survive a Python upgrade. So the text
+comes from the source code, without comments, layout and annotations, and from our own description
+of classes. Both are the same on every version of Python and of the libraries.
 
 Invariant: functions with different behaviour have different texts. The source file may change under
-a running program, so it is used only if it compiles to the function.
+a running program, so the file is used only if it compiles to the running function's code.
 """
 
 import ast
@@ -50,7 +50,7 @@ def digest(*texts: str) -> str:
 def describe_value(value: object, *, code: bool) -> str:
     """Describe a function with its inputs: defaults, enclosed values, its object, decorators.
 
-    `code`: also its code, with the functions and constants of its module that it uses.
+    With `code`, also describe its code, and the module-level functions and constants that it uses.
     """
     return _Describer(code=code).of(value)
 
@@ -113,7 +113,7 @@ class _Describer:
         return f"({', '.join(texts)})"
 
     def _describe_object(self, owner: object) -> str:
-        """Describe an object by its class and its own values; nested objects by their class."""
+        """Describe an object by its class and attributes, and nested objects only by class."""
         if isinstance(owner, type):
             return name_of(owner)
         slots = [getattr(cls, "__slots__", ()) for cls in type(owner).__mro__]
@@ -183,7 +183,7 @@ def _bound_objects(method: object) -> list[object]:
 def _normalize_source(code: CodeType) -> tuple[str, list[str]]:
     """The normalised source of a function, and the names in it.
 
-    Without a file that compiles to it (interactive code, bytecode only) the result is the bytecode,
+    If no source file compiles to the function, as in interactive code, the result is its bytecode,
     which differs between versions of Python.
     """
     lines = "".join(linecache.getlines(code.co_filename))
@@ -280,9 +280,9 @@ def bytecode(code: CodeType) -> Iterator[bytes]:
 
 
 def of_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False) -> str:
-    """Describe a type by the names, types and defaults of its fields, as far as JSON shows them.
+    """Describe a type by the names, types and defaults of the fields in its JSON.
 
-    `code`: also with the functions that change values of a new object.
+    With `code`, also describe the functions that set the values of a new object.
     """
     origin, parts = get_origin(hint), get_args(hint)
     if origin is Annotated:
@@ -315,7 +315,7 @@ def of_shape(hint: object, within: tuple[type, ...] = (), *, code: bool = False)
 
 
 def _find_init_hooks(cls: Any) -> Iterator[object]:
-    """Functions in a class's own module that set or change values of a new object."""
+    """Yield the functions in a class's own module that set the values of a new object."""
     functions = [getattr(cls, name, None) for name in _POST_INIT]
     match kind_of(cls):
         case "struct":
@@ -355,7 +355,7 @@ def _raw_annotations(cls: type) -> dict[str, object]:
     try:
         return dict(getattr(cls, "__annotations__", None) or {})
     except (NameError, TypeError, AttributeError):
-        if sys.version_info >= (3, 14):  # it evaluates them at this access
+        if sys.version_info >= (3, 14):  # annotations are evaluated lazily, on access
             from annotationlib import Format, get_annotations
 
             return get_annotations(cls, format=Format.STRING)

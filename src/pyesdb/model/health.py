@@ -6,14 +6,14 @@ import msgspec
 
 
 class NodeHealth(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node knows about itself. The defaults also describe a single server."""
+    """A node's view of its own health. The defaults also describe a single server."""
 
     unreachable: int = 0
     """The number of nodes whose heartbeats do not arrive."""
     is_cut_off: bool = False
     """True if the node has been unable to reach a majority for several seconds."""
     is_disk_slow: bool = False
-    """True while a sync takes seconds. This only keeps other nodes from relying on this node."""
+    """True while a sync takes seconds. Its only effect is that peers stop relying on this node."""
     is_disk_stalled: bool = False
     """True if a sync hangs, and the other nodes can continue without this node."""
     lacks_replicas: bool = False

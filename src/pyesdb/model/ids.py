@@ -1,6 +1,6 @@
 """Event and command ids: UUID version 7, time-ordered (RFC 9562, section 5.7).
 
-After the millisecond comes its fraction in 1/4096 (section 6.2, method 3), so the ids of one
+The timestamp has a resolution of 1/4096 millisecond (section 6.2, method 3), so the ids of one
 process are ordered. The table of recorded commands therefore grows at its end, and an id larger
 than all recorded ones need not be looked up. With 62 random bits, the chance of two equal ids in
 the same fraction is about 1 in 10^18.
@@ -36,7 +36,7 @@ _mark = fork_mark()
 
 
 def uuid7_bytes() -> bytes:
-    """A new UUID version 7 as 16 bytes."""
+    """Generate a UUID of version 7, as 16 bytes."""
     if not _mark[0]:  # a child process must not repeat the ids of its parent
         _random.clear()
         _mark[0] = 1
@@ -69,8 +69,8 @@ def derived_id(command_id: UUID, stream: object, number: int) -> UUID:
 def to_effect_id(id_: UUID) -> UUID:
     """Mark a UUID of version 8 as an effect id, without changing its value or its class.
 
-    The version alone would include users' own ids, and sqlite3's adapters reject a subclass.
-    Python sets `is_safe` only for version 1, and keeps it in copies and pickles.
+    The version cannot be the mark, as users have such ids too, and sqlite3 rejects a subclass.
+    So the mark is `is_safe`, which Python sets only for version 1, and keeps in copies and pickles.
     """
     return UUID(int=id_.int, is_safe=SafeUUID.safe)
 

@@ -1,4 +1,4 @@
-"""A key: 32 bytes that encrypt a store's file.
+"""Encryption keys: the 32 bytes that encrypt a store's file.
 
 Invariant: a repr, a pickle or an error text never contains key material.
 """
@@ -41,7 +41,7 @@ class Key:
 
 
 def new_key() -> str:
-    """A new random key as 64 hexadecimal digits."""
+    """Generate a random key, as 64 hexadecimal digits."""
     return secrets.token_hex(KEY_BYTES)
 
 

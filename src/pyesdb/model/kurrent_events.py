@@ -1,4 +1,4 @@
-"""How the events of KurrentDB are stored, so that its clients read back the bytes that they wrote.
+"""Converts KurrentDB's events for storage, so that its clients read back the same bytes.
 
 The server's protocol and the import both use this module. KurrentDB checks neither an event's data
 nor its metadata, but a store requires declared JSON to be valid, and metadata to be a JSON object.
@@ -63,7 +63,7 @@ def _is_json_object(metadata: bytes) -> bool:
 
 
 def original_metadata(stored: bytes) -> bytes:
-    """Return the metadata that a client of KurrentDB reads."""
+    """Unwrap stored metadata into the bytes that a KurrentDB client wrote."""
     if not stored.startswith(_WRAP_START):
         return stored
     encoded, _, rest = stored[len(_WRAP_START) :].partition(b'"')

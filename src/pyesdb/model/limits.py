@@ -1,4 +1,4 @@
-"""Every limit with its reason. A setting may only lower the limit that names it."""
+"""All limits, each with its reason. A setting can lower its limit, but not raise it."""
 
 EVENT_BYTES_MAX = 1 << 20
 """One event (data, metadata, names), 1 MiB: a page of events stays in memory."""
@@ -28,31 +28,31 @@ TAGS_MAX = 100
 """Tags of one event: each is an index row."""
 
 CLAUSES_MAX = 1_000
-"""Alternatives of one selector after & and | are multiplied out."""
+"""The clauses of one selector, after & and | are expanded into disjunctive form."""
 
 SELECTOR_NAMES_MAX = 10_000
 """Streams, types and tags in one selector: each is a bound parameter."""
 
 CONDITION_SCAN_MAX = 200_000
-"""Index rows that one append condition may examine while it holds the store."""
+"""The index rows that one append condition may examine while it holds the store's write lock."""
 
 CLAIM_EVENTS_MAX = 1_000
-"""Events of one claim: a few milliseconds, and one page of a consumer."""
+"""The events of one claim, which takes a few milliseconds and fills one page of a consumer."""
 
 FEED_CONSUMERS_MAX = 100
-"""Consumers of a worker for which a node claims events. With more, the worker polls for all."""
+"""A node claims events for at most this many consumers of a worker. With more, the worker polls."""
 
 SUBSCRIPTION_WINDOW_MAX = 10_000
-"""In flight over all consumers of a subscription: each claim reads all of them."""
+"""The events in flight over all consumers of a subscription. Each claim reads all of them."""
 
 SUBSCRIPTION_RETRIES_MAX = 1_000
 """A higher number would in practice mean endless retries."""
 
 ACK_TIMEOUT_MIN_US = 100_000
-"""A claim must be stored within a quarter of it, even on a busy disk, or it is returned unseen."""
+"""Even on a busy disk, a claim must commit within a quarter of this, or its events are returned."""
 
 ACK_TIMEOUT_MAX_US = 86_400_000_000
-"""A day. More is a mistake in the unit, and a lost consumer would hold its events for that long."""
+"""One day. A larger value is probably in the wrong unit, and delays a lost consumer's events."""
 
 REASON_CHARACTERS_MAX = 2_000
 """A nack's reason. Longer text is truncated, as it is stored with each unacknowledged event."""
@@ -64,8 +64,8 @@ COMMAND_BYTES_MAX = 5 << 20
 """One command as encoded, 5 MiB: its events, the names of its streams, its condition."""
 
 ENTRY_BYTES_MAX = 11 << 19
-"""One entry, 5.5 MiB: a message of a replicated log has 6 MiB. An entry has either commands of up
-to BATCH_BYTES_MAX or a single larger one, and those that the catalog requires.
+"""One entry, 5.5 MiB, to fit a 6 MiB message of a replicated log. An entry holds commands up to
+BATCH_BYTES_MAX or one larger command, plus the commands that the catalog requires.
 """
 
 BATCH_COMMANDS_MAX = 1_000
@@ -78,36 +78,36 @@ QUEUE_BYTES_MAX = 32 << 20
 """The limits of one store's write queue. Further callers wait for space until their deadline."""
 
 TIMEOUT_MAX_S = 120.0
-"""Seconds. More is a mistake in the unit."""
+"""A larger timeout is probably in milliseconds instead of seconds."""
 
 EXPIRES_US = 120_000_000
 """A command is refused if it arrives this much log time after its creation."""
 
 DEDUP_WINDOW_S = 900.0
 DEDUP_WINDOW_MIN_S = 600.0
-"""A command may arrive 120 s after its creation, and a repetition must still find its record."""
+"""A command may arrive 120 s after its creation, and a retry must still find its record."""
 
 CONNECTIONS_MAX = 10_000
-"""Lower if the server's limit of open files is below 40,000. One token may use at most half."""
+"""Reduced if the server may open fewer than 40,000 files. One token may use at most half."""
 
 CLIENT_CALLS_MAX = 1024
 CLIENT_BYTES_MAX = 16 << 20
 """Bounds the server's memory. It stops receiving from a client that has twice as much in flight."""
 
 TOKEN_BYTES_MAX = 128 << 20
-"""Beyond it, only clients without a call in flight may send one."""
+"""Beyond this size, a token's client may send a call only if it has none in flight."""
 
 CLIENT_UNREAD_BYTES_MAX = 16 << 20
 """An answer can have megabytes, so the server pauses a connection until its client reads."""
 
 TOKEN_UNREAD_BYTES_MAX = 64 << 20
-"""Beyond it, only clients that have read everything get another large answer."""
+"""Beyond this size, a token's client gets a large answer only after reading all earlier ones."""
 
 TOKEN_LIFETIME_MAX_S = 3660 * 86_400
-"""A longer lifetime is probably a timestamp, or in milliseconds. A date may be later."""
+"""A longer lifetime is probably a timestamp, or in milliseconds. An expiry date may be later."""
 
 TOKEN_WARNING_S = 14 * 86_400
-"""This long before a token expires, lists, the console and `doctor` warn."""
+"""Token lists, the console and `doctor` warn this long before a token expires."""
 
 CLIENT_HELLO_MAX_S = 10.0
 CLIENT_READ_MAX_S = 60.0
@@ -135,7 +135,7 @@ SQL_MEMORY_BYTES_MAX = 256 << 20
 SQL_ROWS_MAX = 1_000
 SQL_COLUMNS_MAX = 100
 SQL_RESULT_BYTES_MAX = 4 << 20
-"""A result is one message."""
+"""A result must fit into one message."""
 
 SQL_PROCESSES_MAX = 2
 """Each statement can occupy a CPU. A token runs one statement at a time."""

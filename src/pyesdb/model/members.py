@@ -29,7 +29,7 @@ class MemberList(msgspec.Struct, frozen=True):
     cluster: str
     database: str
     number: int
-    """Each change raises it by one. 0: the catalog holds no list, and this one is a `--nodes`."""
+    """Incremented by each change. 0 if the catalog has no list, and this one is from `--nodes`."""
     nodes: tuple[ListedNode, ...]
 
     def find(self, name: str) -> ListedNode | None:
@@ -46,7 +46,7 @@ class MemberList(msgspec.Struct, frozen=True):
         return ",".join([f"{n.name}={host}:{n.port}:{n.log_port}" for n, host in hosts.items()])
 
     def summary(self) -> str:
-        """Return the nodes for people, such as "a, b, c, d (joining)"."""
+        """Format the nodes for display, such as "a, b, c, d (joining)"."""
         return ", ".join(
             [
                 node.name if node.state == "active" else f"{node.name} ({node.state})"

@@ -1,4 +1,4 @@
-"""Names of streams, types, tags and stores: validation, and the nearest legal spelling."""
+"""Validates the names of streams, types, tags and stores."""
 
 import re
 from collections.abc import Iterable
@@ -120,7 +120,7 @@ def check_label(name: object, what: str) -> str:
 
 
 def check_store_id(store_id: object) -> str:
-    """Check a store id. Raises InvalidStoreId with the nearest legal spelling."""
+    """Check a store id. Raises InvalidStoreId, which suggests the nearest valid id."""
     if not isinstance(store_id, str):
         raise InvalidStoreId(f"A store id must be a str, not {type(store_id).__name__}.")
     if store_id.startswith("$"):
@@ -134,7 +134,7 @@ def check_store_id(store_id: object) -> str:
 
 
 def check_template_name(name: object) -> str:
-    """Check that a template's name is spelt like a store id; raises InvalidConfig."""
+    """Check that a template's name follows the rules for store ids; raises InvalidConfig."""
     try:
         return check_store_id(name)
     except RequestError as error:

@@ -1,7 +1,7 @@
-"""Finds the events and values that a filter or a redaction misses, although it probably means them.
+"""Finds the events and values that a filter or a redaction was probably meant to match.
 
-Matching stays literal, because subscriptions and indexes depend on it. So this module only words
-warnings. A path or a name that some event has literally is never taken for another notation.
+Matching stays literal, because subscriptions and indexes depend on it. So this module only builds
+warnings. A path or name that occurs literally in an event is never treated as another notation.
 """
 
 import json
@@ -45,7 +45,7 @@ def to_dotted_path(path: str) -> str:
 
 
 def swap_json_type(key: str) -> str | None:
-    """Return the `payload_key` of a number's text, or of the number or boolean in a text."""
+    """Convert a `payload_key` from a number or boolean to a string, or the other way round."""
     value = key_to_scalar(key)
     if not isinstance(value, str):
         return payload_key(json.dumps(value))
@@ -59,7 +59,7 @@ def _decode(text: bytes) -> object:
 
 
 def _find_alike(document: object, path: str) -> list[tuple[str, object]]:
-    """Return the values that a path may mean, each with its path as a redaction writes it."""
+    """Return the values that a path may refer to, each with its path in redaction syntax."""
     keys = to_dotted_path(path).split(".")
     spellings = [keys, keys[1:]] if keys[0] == DATA and keys[1:] else [keys]
     with suppress(RecursionError):
@@ -85,13 +85,13 @@ def _walk(value: object, keys: list[str], trail: tuple[str, ...]) -> Iterator[tu
 
 
 class AbsentPaths:
-    """The paths of a redaction's new values that none of its selected events has."""
+    """Tracks the paths of a redaction that occur in none of its selected events."""
 
     def __init__(self, paths: Iterable[str]) -> None:
         self._working_forms = {path: "" for path in paths if path != DATA}
 
     def examine(self, event: RecordedEvent) -> None:
-        """Look for the paths, and for other notations of them, in a selected event."""
+        """Search a selected event for the paths, and for other notations of them."""
         for path, working_form in list(self._working_forms.items()):
             part, _, inner = path.partition(".")
             text = event.data if part == DATA else raw_metadata(event)
@@ -113,7 +113,7 @@ def explain_misses(
 ) -> list[str]:
     """Return warnings about the events that a selector nearly matches.
 
-    `selected` has some events of the selector, if the caller knows any. They save a search.
+    Pass any known matches as `selected`, which may save a search.
     """
     return _Comparison(selector, search, selected).warnings()[:_WARNINGS_MAX]
 
@@ -128,7 +128,7 @@ class _Comparison:
         clauses = selector.clauses
         starred = {part for clause in clauses for part in _wildcard_clauses(clause)}
         self._wildcards = {part for part in starred if not _finds(search, part)}
-        """Each has one name or value with a *, which no event has literally."""
+        """One clause for each name or value with a * that no event contains literally."""
         self._absent_paths = {path for clause in clauses for path, _ in clause.payload}
         scopes = [self._widen_names(clause) for clause in clauses if clause.payload]
         self._has_events = False
@@ -175,7 +175,7 @@ class _Comparison:
         )
 
     def _widen(self, clause: Clause) -> Iterator[Clause]:
-        """Yield clauses that cover all near misses. They keep what an index can answer."""
+        """Yield clauses that cover all near misses. They keep the parts that use an index."""
         choices = [
             [(path, variant) for variant in (key, swap_json_type(key)) if variant]
             for path, key in clause.payload

@@ -1,4 +1,4 @@
-"""Regular expressions that are compiled on first use, because compiling delays every start."""
+"""Regular expressions that are compiled on first use, because compiling slows down the import."""
 
 import re
 from collections.abc import Callable
@@ -10,7 +10,7 @@ class _LazyPattern:
         self._compile = compile_now
 
     def __getattr__(self, name: str) -> object:
-        """Keep the compiled pattern's attribute, so that later calls cost nothing extra."""
+        """Cache the compiled pattern's attribute, so that later calls cost nothing extra."""
         value = getattr(self._compile(), name)
         setattr(self, name, value)
         return value

@@ -1,4 +1,4 @@
-"""What a redaction does to one event. The preview and the machine both use these functions.
+"""Redacts one event. The preview and the machine both use these functions.
 
 A redacted event lists its replaced paths in its metadata. So the mark reaches every protocol, every
 export and the clients of earlier releases.
@@ -23,7 +23,7 @@ _QUOTED_MARK = b'"$redacted"'
 _PATH = compile_lazily(rf"data|(data|metadata)(\.[^.]+){{1,{limits.REDACTION_DEPTH_MAX}}}")
 
 Replacements = dict[str, bytes]
-"""The new JSON text by path, such as "data.customer.email". The path "data" takes any bytes."""
+"""The new JSON text by path, such as "data.customer.email". The path "data" accepts any bytes."""
 
 
 class Redacted(NamedTuple):
@@ -64,7 +64,7 @@ def redact(data: bytes, metadata: bytes, replacements: Replacements) -> Redacted
     if not result.old_values:
         return None
     replaced = {path for path, _ in result.old_values}
-    # A key inside a replaced value may be personal data, so its path must not stay.
+    # A key inside a replaced value may be personal data, so drop its path from the mark.
     earlier = [
         path
         for path in redacted_paths(metadata)
@@ -87,7 +87,7 @@ def redacted_paths(metadata: bytes) -> tuple[str, ...]:
         return ()
     try:
         paths = msgspec.json.decode(metadata[marks[-1].start : marks[-1].end], type=list[str])
-    except (msgspec.MsgspecError, UnicodeDecodeError):  # a writer's own use of the key
+    except (msgspec.MsgspecError, UnicodeDecodeError):  # the key holds a user's own value
         return ()
     return tuple(filter(_PATH.fullmatch, paths))
 

@@ -1,7 +1,7 @@
 """Error messages for refusals. They are built from the code and fields, and never stored.
 
-A recorded text would depend on the interpreter and on the release that wrote it, and so would the
-chain of the log (`repr` follows the Unicode tables of the interpreter).
+A stored message would make the log's checksum depend on the release and on the interpreter, because
+`repr` follows the interpreter's Unicode tables.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,7 +37,7 @@ _LIMITS = {
     "subscription_custom": ("Bytes of a subscription's custom metadata", "store less in it"),
     "command_bytes": ("Bytes of " + THE_CALL + " with all names", "split " + THE_CALL),
 }
-"""For each limit: what is counted, and what to do."""
+"""Maps each limit to the quantity that it counts, and the remedy."""
 
 NAMES = ("stream", "source", "name", "event_id")
 """Fields that quote a name, which may be personal data. A scavenge empties these fields."""
@@ -195,7 +195,7 @@ def over_limit(setting: str, limit: int, value: int) -> LimitExceeded:
 
 
 def not_upgraded_error(action: str, version: int = 2) -> NewerFormat:
-    """The error for a call that needs a later machine version than the store's `version`."""
+    """Build the error for a call that needs a later machine version than the store's."""
     return NewerFormat(
         f"This store cannot {action} yet, because it follows machine version {version}. "
         "Nothing was changed. Upgrade the server. In a cluster, upgrade all nodes, then run "

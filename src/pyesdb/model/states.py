@@ -1,11 +1,11 @@
-"""What an append may expect of a stream, and what a read returns instead of a version."""
+"""`StreamState`, which appends and reads use in place of a version number."""
 
 from enum import Enum
 from typing import Literal
 
 
 class StreamState(Enum):
-    """What an append may expect of a stream, instead of a version."""
+    """A state that an append can expect of a stream, instead of an exact version."""
 
     ANY = "any"
     """Append without a check."""
@@ -14,7 +14,7 @@ class StreamState(Enum):
     EXISTS = "exists"
     """The stream must exist, at any version."""
 
-    __hash__ = object.__hash__  # Enum's own is written in Python, and every append needs it
+    __hash__ = object.__hash__  # Enum's hash is slow, and every append needs it
 
     def __repr__(self) -> str:
         return f"StreamState.{self.name}"

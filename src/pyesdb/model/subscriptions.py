@@ -19,7 +19,7 @@ from pyesdb.model.selectors import Selector
 GENERATION = 1 << 40
 """Consumers identify a subscription by row id + GENERATION * number of replacements."""
 REPLACES_MAX = 16
-"""One call can retire at most this many names, as every reader of the store loads them all."""
+"""One call can replace at most this many names, because every reader of the store loads them."""
 
 
 class SubscriptionSettings(TypedDict, total=False):
@@ -64,7 +64,7 @@ class Rules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Kept(Rules, frozen=True):
-    """The settings as stored, with the number of resets."""
+    """A subscription's stored settings. `epoch` counts its resets."""
 
     epoch: int = 0
     custom: bytes | msgspec.UnsetType = msgspec.UNSET
@@ -73,11 +73,11 @@ class Kept(Rules, frozen=True):
     """How many times the subscription was replaced or widened. Not sent to consumers."""
 
     def number(self, row_id: int) -> int:
-        """The number that consumers of the current name and selector use."""
+        """Return the number by which consumers identify the current name and selector."""
         return row_id + (self.generation or 0) * GENERATION
 
     def to_consumer_settings(self) -> "Kept":
-        """These settings with only the fields that consumers of all releases know."""
+        """Return these settings without the fields that older consumers would refuse."""
         return msgspec.structs.replace(self, custom=msgspec.UNSET, generation=msgspec.UNSET)
 
     @property
@@ -105,7 +105,7 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
     consumers: int
     """The number of consumers that hold events."""
     oldest_unacked: datetime | None
-    """Since when the oldest event in flight has been held."""
+    """When the oldest event in flight was claimed."""
     deferred: int = 0
     """The number of deferred events that are not queued again yet."""
     next_deferred: datetime | None = None
@@ -116,7 +116,7 @@ class SubscriptionInfo(msgspec.Struct, frozen=True):
 
 
 class ParkedEvent(msgspec.Struct, frozen=True):
-    """An event that was parked: number of attempts, reason, and time of parking."""
+    """A parked event, with its number of attempts, the reason, and when it was parked."""
 
     event: RecordedEvent
     attempts: int

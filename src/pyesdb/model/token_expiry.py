@@ -1,6 +1,6 @@
-"""When access tokens expire: checks the argument, chooses the request, and words the warnings.
+"""The expiry of access tokens: validates the argument, and builds the request and the warnings.
 
-A lifetime travels as seconds, and the node that runs the request converts it to a time. So the
+A lifetime is sent in seconds, and the node that runs the request converts it to a time. So the
 client's clock does not matter, and a repeated request has the same content.
 """
 
@@ -61,7 +61,7 @@ def add_expiry(request: a.AddToken | a.RotateToken, expires: Expiry | None) -> a
 
 
 def has_expired(expires: datetime | None, now: datetime) -> bool:
-    """True from the moment of the expiry on."""
+    """True if the expiry time has been reached."""
     return expires is not None and expires <= now
 
 

@@ -1,4 +1,4 @@
-"""Versions, expected versions, tokens and cursors: positions in a history."""
+"""Points in a store's history: stream versions, consistency tokens and cursors."""
 
 from functools import total_ordering
 from typing import Self
@@ -70,7 +70,7 @@ class _Mark(msgspec.Struct, frozen=True, gc=False):
 
 @total_ordering
 class Token(_Mark, frozen=True, gc=False):
-    """A consistency token: a write's history and log entry. Comparable within a history."""
+    """A consistency token, which identifies a write's log entry. Comparable within one history."""
 
     applied: int
 
@@ -95,7 +95,7 @@ class Token(_Mark, frozen=True, gc=False):
 
 @total_ordering
 class Cursor(_Mark, frozen=True, gc=False):
-    """The position of a reader: a history and a position in it. Comparable within one history."""
+    """A reader's position in one history of a store. Comparable within that history."""
 
     position: int
 

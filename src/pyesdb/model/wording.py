@@ -23,7 +23,7 @@ def plural(number: int, thing: str) -> str:
 
 
 def describe_recovery(result: RecoveryResult) -> str:
-    """Say what is visible again."""
+    """Describe the events that a stream's recovery has made visible again."""
     return (
         f"Recovered {plural(result.events, 'event')}. The stream begins at version "
         f"{result.first_version:,}."
@@ -31,7 +31,7 @@ def describe_recovery(result: RecoveryResult) -> str:
 
 
 def describe_losses(result: RecoveryResult) -> list[str]:
-    """Say what has not come back, one text for each kind."""
+    """Describe what a stream's recovery could not restore, with one text for each kind."""
     texts: list[str] = []
     if result.reclaimed:
         texts.append(f"A scavenge has reclaimed {plural(result.reclaimed, 'older event')}.")
@@ -47,7 +47,7 @@ def describe_losses(result: RecoveryResult) -> list[str]:
 
 
 def describe_redaction(result: RedactionResult, *, dry_run: bool) -> str:
-    """Say what has changed or would change, and what is left to do."""
+    """Describe what a redaction has changed or would change, and the remaining step."""
     verb = "This would redact" if dry_run else "Redacted"
     text = f"{verb} {result.events:,} of {plural(result.selected, 'selected event')}"
     if result.snapshots_dropped:
@@ -64,7 +64,7 @@ def describe_redaction(result: RedactionResult, *, dry_run: bool) -> str:
 
 
 def preview_lines(result: RedactionResult) -> Iterator[str]:
-    """The first events as they are after the redaction."""
+    """Yield the lines that show the first events after the redaction."""
     for event in result.preview:
         yield f"Position {event.position:,}"
         for name, content in ("data", event.data), ("metadata", event.metadata):

@@ -85,10 +85,10 @@ class Codec:
             raise self._read_error(event, stored_version, error) from error
 
     def check(self, event: NewEvent, original: object) -> object:
-        """Decode a new event. Raise InvalidEvent unless that reproduces the `original`.
+        """Decode a new event, and raise InvalidEvent unless the result matches `original`.
 
         Checking the class is not enough: only pydantic validates values, and not on assignment.
-        Plain data must only decode to an object of the class.
+        For plain data, it is enough that it decodes as the class.
         """
         if original.__class__ is not self.cls:  # plain data, maybe of an older version
             try:
@@ -100,7 +100,7 @@ class Codec:
         except Exception as error:  # validators of the user may raise anything
             raise self._mismatch_error(event, error) from error
         mismatch = find_difference(decoded, original)
-        # the object of a NewEvent may have changed since; the event has its earlier content
+        # ignore a difference if the object was mutated after the NewEvent was created
         if mismatch and encoding.encode_data(original, None)[0] == event.data:
             raise self._append_error(event, mismatch.reason, mismatch.advice)
         return decoded

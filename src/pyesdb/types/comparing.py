@@ -1,8 +1,8 @@
 """Checks that an appended object would be read back with the same content.
 
 A field is read back with its annotated type: a tuple may return as a list, and text as a UUID. A
-field of type `Any` returns JSON types, such as text for a datetime. Both count as the same content.
-Invariant: a part that would be lost or changed is always reported.
+field of type `Any` returns JSON types, such as text for a datetime. Such conversions count as the
+same content. Invariant: a part that would be lost or changed is always reported.
 """
 
 from collections import Counter
@@ -32,7 +32,7 @@ _CONTAINERS: tuple[type, ...] = Mapping, list, tuple, AbstractSet
 
 
 class Difference(NamedTuple):
-    """A part that would be lost or changed, and how to avoid that."""
+    """A value that would be lost or changed, and advice on how to keep it."""
 
     reason: str
     advice: str
@@ -142,14 +142,14 @@ def _format_path(path: Path) -> str:
 
 
 def _is_same_scalar(new: object, old: object) -> bool:
-    """Return True if two scalars that are unequal in Python are the same as text, number or time.
+    """Return True if two unequal scalars represent the same text, number or time.
 
     Bytes match only their own text (pydantic), because no user expects them to become base64.
     """
     if new != new and old != old:  # NaN
         return True
     if isinstance(new, datetime) and isinstance(old, datetime) and new.tzinfo and old.tzinfo:
-        # in the repeated hour of a clock change, Python calls equal times unequal across zones
+        # in the repeated hour of a clock change, Python compares equal times as unequal
         return new.astimezone(UTC) == old.astimezone(UTC)
     if type(new) is type(old):
         return False

@@ -52,7 +52,7 @@ class EventTypes:
         version: int = 1,
         tags: Callable[[T], Iterable[str]] | None = None,
     ) -> builtins.type[T]:
-        """Register an event class. Registering the same again changes nothing.
+        """Register an event class. Repeating a registration has no effect.
 
         A class may have several names: events of all of them are read as this class, and objects
         are appended under the first. Give all its names the same version, so that the upcasters of
@@ -92,7 +92,7 @@ class EventTypes:
         """Decorate a function that converts data of version `from_version` to the next version.
 
         The function gets the event's data as a dict, which it may change, and returns a dict. Every
-        version below the registered one needs an upcaster. They are applied one after the other.
+        version below the registered one needs an upcaster. Upcasters are applied in order.
 
         Args:
             name: The event type.
@@ -135,7 +135,7 @@ def restored(
 
 
 def resolve(types: object) -> ResolvedTypes:
-    """Check what was registered so far. Raises RequestError with all problems."""
+    """Validate and freeze the registrations. Raises a RequestError that lists all problems."""
     if not isinstance(types, EventTypes):
         raise RequestError(f"types must be an EventTypes, not {type(types).__name__}.")
     with types._lock:  # pyright: ignore[reportPrivateUsage]
@@ -149,7 +149,7 @@ def resolve(types: object) -> ResolvedTypes:
 class Carried:
     """References to a pickled event's types, which load when a body is first accessed.
 
-    So an event can always be unpickled. Where its classes do not exist, only its body fails.
+    So an event can always be unpickled. If its classes are missing, only `body` fails.
     """
 
     __module__ = "pyesdb.types.carried"  # pickles use this name, and older releases must find it

@@ -84,7 +84,7 @@ class ResolvedTypes:
         return self._names[cls]
 
     def select(self, selector: Selector) -> Selector:
-        """Replace a selector's classes by their names. Warn once if it omits a name of a class."""
+        """Replace a selector's classes by their names. Warn once if it omits a class's name."""
         if isinstance(selector, ClassSelector):
             selector = selector.resolve(self.names_of)
         for cls, names in list(self._renamed.items()):
@@ -108,7 +108,7 @@ class ResolvedTypes:
 
         Raises InvalidEvent if anything would be lost or changed when the event is read. With a
         command id, ids of objects are derived from it, so that a repeated call has equal content.
-        `earlier` is the number of events before these that the call has for the same stream.
+        `earlier` counts the call's earlier events for the same stream.
         """
         items = [events] if isinstance(events, NewEvent) else to_event_list(events)
         return [
@@ -146,9 +146,9 @@ class ResolvedTypes:
         return event
 
     def _add_version(self, event: NewEvent, codec: Codec) -> NewEvent:
-        """Add the version to an event of a registered type. Raises InvalidEvent if unclear.
+        """Add `schema_version` to a registered event. Raises InvalidEvent if it is ambiguous.
 
-        Past version 1, plain data must state its version. A guessed version could fail years later.
+        Above version 1, plain data must state its version. A wrong guess could fail years later.
         """
         metadata = raw_metadata(event)
         stated = read_schema_version(metadata)

@@ -78,9 +78,9 @@ class ExactNumberCodec:
 class Name(NamedTuple):
     """A name of a class, its version, and the upcasters that are registered for it, by version.
 
-    A stored event does not say how the versions of two names correspond. So an upcaster serves
-    another name only if both are registered at the same version, and never replaces that name's own
-    upcaster. An upcaster that skips an earlier name causes a warning.
+    Nothing records how the versions of two names correspond. So an upcaster applies to another name
+    only if both are registered at the same version, and never replaces that name's own upcaster. An
+    upcaster that skips an earlier name causes a warning.
     """
 
     name: str
@@ -89,7 +89,7 @@ class Name(NamedTuple):
 
 
 def complete_chain(name: Name, names: list[Name]) -> dict[int, Upcaster]:
-    """Return the upcasters of a name, with those that the other `names` of its class provide."""
+    """Return a name's upcasters, completed by the upcasters of its class's other `names`."""
     chain = dict(name.upcasters)
     first_own = min(chain, default=name.version)
     for other in (other for other in names if other.version == name.version):
@@ -97,7 +97,7 @@ def complete_chain(name: Name, names: list[Name]) -> dict[int, Upcaster]:
             if name is not names[0]:
                 chain.setdefault(start, upcaster)
             elif start < first_own:
-                # The new name should have no such events. If it has, it may count from its own 1.
+                # Refuse such an event: the new name may have started again at version 1.
                 chain.setdefault(start, partial(_refuse, name.name, other.name, start))
     return chain
 

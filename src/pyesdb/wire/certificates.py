@@ -1,8 +1,8 @@
 """Validates a server's certificate before use, with an in-memory TLS handshake.
 
-A single server does not know its clients, so it refuses only what all of them would refuse, and
-warns about the rest (`check_for_clients`). A node also refuses what nats-server or its own Python
-would refuse between nodes, and warns about what only a newer Python would (`check_for_nodes`).
+A single server does not know its clients. So it rejects a certificate only if every client would,
+and otherwise warns (`check_for_clients`). A node also rejects a certificate that nats-server or its
+own Python would refuse, and warns if only a newer Python would refuse it (`check_for_nodes`).
 """
 
 import ssl
@@ -48,7 +48,7 @@ def check_for_clients(cert: Path, key: Path) -> ValidCertificate:
     strict.verify_flags |= ssl.VERIFY_X509_STRICT
     warnings: list[str] = []
     if error := _handshake(server, lenient):
-        # for other errors in the chain a client may know a better chain
+        # other errors are only warnings, because a client may build another chain
         if getattr(error, "verify_code", _INVALID_PURPOSE) == _INVALID_PURPOSE:
             raise RequestError(
                 f"Clients would refuse the certificate {cert}: {_reason(error)}. It must be "
@@ -73,7 +73,7 @@ def check_for_nodes(
 ) -> ValidCertificate:
     """Check that the other nodes accept a certificate for a host. Raises RequestError.
 
-    Between nodes both sides show their certificate, so this one is tried on both sides.
+    Nodes use mutual TLS, so the certificate is tested both as a server's and as a client's.
     `ca`: the certificate authorities; None for the system's trust store.
     `is_alone`: the cluster has one node, so only clients see the certificate.
     """
@@ -110,7 +110,7 @@ def has_expired(expires: datetime) -> bool:
 
 
 def expiry_warning(expires: datetime) -> str:
-    """The warning for a certificate that expires soon or has expired; otherwise ""."""
+    """Return a warning if a certificate expires soon or has expired, otherwise ""."""
     if expires - to_datetime(now_us()) > WARN_BEFORE:
         return ""
     return (
@@ -172,13 +172,13 @@ def _check_dates(cert: Path, leaf: x509.X509) -> None:
 
 
 def _key_id_problem(leaf: x509.X509) -> str:
-    """Check the key id here: OpenSSL needs the issuer for that, and a single server may lack it."""
+    """Report a missing key id. OpenSSL checks it only with the issuer, which may be unknown."""
     is_missing = not (leaf.is_self_issued or leaf.authority_key_id)
     return "it has no authorityKeyIdentifier" if is_missing else ""
 
 
 def _nats_problem(chain: list[x509.X509]) -> str:
-    """Why nats-server would refuse a chain that OpenSSL may accept; else ""."""
+    """Return why nats-server would refuse a chain that OpenSSL may accept, or ""."""
     if not chain[0].has_alt_names:
         return "it has no subjectAltName, and nats-server ignores the common name"
     if not all(member.key for member in chain):

@@ -18,7 +18,7 @@ _TOO_OLD = (
 
 
 def encode_error(n: int, error: PyesdbError) -> Failed:
-    """Describe the error of call `n`. Each field is sent with the name of its type."""
+    """Encode the error of call `n`. Each field is tagged with its type."""
     fields: dict[str, object] = {}
     for name, value in vars(error).items():
         if isinstance(value, StreamState):
@@ -31,7 +31,7 @@ def encode_error(n: int, error: PyesdbError) -> Failed:
 
 
 def decode_error(failed: Failed) -> PyesdbError:
-    """Rebuild an error of another process, with the same class, fields and marks."""
+    """Rebuild an error that another process has sent, with the same class, fields and marks."""
     message = Message(failed.parts) if failed.parts else _add_missing_marks(failed.message)
     if call := message.get("unknown_call"):
         return NewerFormat(_TOO_OLD.format(f"the call {call}"))
@@ -45,7 +45,7 @@ def decode_error(failed: Failed) -> PyesdbError:
 
 
 def mark_unknown(reason: str, what: str) -> Message:
-    """Mark an unknown call or field in msgspec's error message. A later release may know it."""
+    """Mark an unknown call or field in msgspec's error, as it may be from a later release."""
     if match := re.fullmatch(_UNKNOWN_CALL, reason):
         return mark_group(match, named("unknown_call", match[1]))
     if what == "command" and re.fullmatch(_UNKNOWN_FIELD, reason):
@@ -54,7 +54,7 @@ def mark_unknown(reason: str, what: str) -> Message:
 
 
 def _add_missing_marks(text: str) -> Message:
-    """Add the marks that the releases up to 4356f45f do not send. Their wording cannot change."""
+    """Add the marks that releases up to 4356f45f omit, by matching their fixed wording."""
     if match := re.search(r"recovered (as '([^']*)')$", text):
         return mark_group(match, private(match[1], "under another id", store=match[2]))
     if match := re.search(r"\d( \(.*\)) (?:hold|has |have )", text):

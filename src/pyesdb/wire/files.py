@@ -1,8 +1,9 @@
 """Requests that transfer a backup file between client and server, in parts.
 
 Each side names only files on its own machine. The client creates the id of a transfer. A part that
-was lost with a connection is requested or sent again. A transfer belongs to its token, so its later
-steps declare no right. The server checks the right on a restored store once it knows the id.
+was lost with a connection is requested or sent again. Only the token that started a transfer can
+continue it, so the later requests need no right. The server checks the right on a restored store
+once it knows that store's id.
 """
 
 from hashlib import sha256
@@ -98,7 +99,7 @@ class RestoreSent(Request[str], frozen=True):
 
 
 class RestoreSentFrozen(RestoreSent, Request[str], frozen=True):
-    """The new store begins frozen. As a field, an older server would ignore that."""
+    """Create the store frozen. This is a subclass, because an older server ignores new fields."""
 
     FROZEN = True
 

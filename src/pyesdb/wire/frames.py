@@ -12,7 +12,7 @@ from struct import Struct
 from websockets.frames import apply_mask  # pyright: ignore[reportPrivateImportUsage]
 
 _BINARY, _END = 0x82, 0x80
-"""The first byte of a whole binary message, and the bit of a frame that ends its message."""
+"""The first byte of an unfragmented binary message, and the FIN bit."""
 _MASKED = 0x80
 CONTROL_BYTES_MAX = 131
 """The size of the largest ping, pong or close frame. Anything longer is part of a message."""
@@ -53,7 +53,7 @@ class FrameSplitter:
         """False after the first fragmented message. From then on `websockets` handles all data."""
 
     def split(self, data: bytes) -> Iterator[tuple[bool, bytes]]:
-        """Divide received data, in order: (True, a message) or (False, data for `websockets`)."""
+        """Split received data. Yield (True, a message) or (False, data for `websockets`)."""
         if self._partial_header is None or not self._use_fast_path:
             self._scan_handshake(data)
             yield False, data

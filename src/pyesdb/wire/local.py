@@ -31,7 +31,7 @@ def _token_path(host: str, port: int) -> Path:
 
 @contextmanager
 def local_token(host: str, port: int) -> Generator[Secret]:
-    """Keep a new token in the file while a server listens. Raises OSError, RuntimeError."""
+    """Write a new token to the file for the duration of the block. Raises OSError, RuntimeError."""
     path, secret = _token_path(host, port), new_secret()
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     staging = path.with_suffix(f".{os.getpid()}")
@@ -43,12 +43,12 @@ def local_token(host: str, port: int) -> Generator[Secret]:
     try:
         yield secret
     finally:
-        if _read_token(path) == secret:  # else the next server has replaced the file
+        if _read_token(path) == secret:  # otherwise a newer server has replaced the file
             remove_file(path, missing_ok=True)
 
 
 def find_local_token(host: str, port: int) -> tuple[str, Secret]:
-    """Return the address that has this user's local token, and the token; else `host` and ""."""
+    """Return an address of `host` that has a local token, and that token; or `host` and ""."""
     for address in _NAMES.get(host, (host,)):
         try:
             if secret := _read_token(_token_path(address, port)):

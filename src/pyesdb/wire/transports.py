@@ -1,4 +1,4 @@
-"""Ends asyncio transports in a way that works on every supported version of Python."""
+"""Aborts asyncio transports safely on every supported version of Python."""
 
 from contextlib import suppress
 from typing import Protocol

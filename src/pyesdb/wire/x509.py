@@ -1,7 +1,7 @@
 """Reads the few fields of X.509 certificates (RFC 5280) that the checks of a server need.
 
-The module `ssl` shows these fields only for a certificate that it has verified, and never shows the
-kind of key. Nothing here decides whether a certificate is trusted: OpenSSL does that.
+The `ssl` module exposes these fields only for a verified certificate, and never exposes the key
+type. OpenSSL, not this module, decides whether a certificate is trusted.
 """
 
 import re
@@ -21,7 +21,7 @@ _KEYS = {
     bytes.fromhex("2b81040022"): "P-384",
     bytes.fromhex("2b81040023"): "P-521",
 }
-"""The kinds of keys that both OpenSSL and Go use for TLS, by the OID of the algorithm or curve."""
+"""The key types that both OpenSSL and Go support in TLS, by the OID of the algorithm or curve."""
 COMMON_KEYS = tuple(_KEYS.values())
 
 
@@ -95,7 +95,7 @@ def _parse_certificate(der: bytes) -> X509:
 
 def _parse_time(tag: int, value: bytes) -> datetime:
     text = value.decode("ascii")
-    if tag == _UTC_TIME:  # its two digits stand for 1950 to 2049
+    if tag == _UTC_TIME:  # a two-digit year is between 1950 and 2049
         text = ("19" if text >= "50" else "20") + text
     return datetime.strptime(text, "%Y%m%d%H%M%S%z").astimezone(UTC)
 
@@ -110,7 +110,7 @@ def _iter_der(der: bytes) -> Iterator[tuple[int, bytes]]:
     while at < len(der):
         tag, length = der[at], der[at + 1]
         at += 2
-        if length & 0x80:  # the other bits say how many bytes the length has
+        if length & 0x80:  # the other bits are the size of the length field
             size = length & 0x7F
             length = int.from_bytes(der[at : at + size])
             at += size

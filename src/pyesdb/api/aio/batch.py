@@ -1,7 +1,7 @@
-"""Claims one batch of events for a client that keeps no consumer, such as an HTTP client.
+"""Claims one batch of events for a client without a long-lived consumer, such as an HTTP client.
 
-Each claim is a new consumer, which ends without releasing its events. They stay in flight under
-the consumer's id until a `Settle` with that id arrives, on any node, or until their lease expires.
+Each claim is a new consumer, which ends without releasing its events. The events stay in flight
+under the consumer's id until a `Settle` with that id arrives, on any node, or their lease expires.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ BATCH_BYTES = 3 << 20
 _READ_EVENTS = 16
 """How many redeliveries are read between two checks of the size."""
 _SHORT_S = 1.0
-"""With a wait below this, the claim may end before the cursor is stored past unselected events."""
+"""A shorter wait may end before a delayed write of the cursor, so the write is not delayed."""
 
 
 class Batch(NamedTuple):
@@ -46,7 +46,7 @@ async def claim_batch(
 ) -> Batch | None:
     """Claim up to `limit` events. Return None if there is none within `wait_s` seconds.
 
-    After an error or a cancellation, the claimed events are released, and no attempt counts.
+    After an error or a cancellation, the claimed events are released, without counting an attempt.
     """
     steps = _BatchSteps(store, name, await store.ask(q.SubscriptionToConsume(name)), limit, wait_s)
     steps.hidden = check_hidden(hidden)

@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 
 def has_task_ended(owner: Owner) -> bool:
-    """True if the task is done. Assume that it handed its event on, as a `wait_for` task does."""
+    """True if the task is done. Its event is assumed to be with another task, as in `wait_for`."""
     return not isinstance(owner, asyncio.Task) or owner.done()
 
 
 def is_cancelling() -> bool:
-    """Return True if the current task itself was cancelled, and not only a task that it awaits."""
+    """Return True if the current task was cancelled, rather than a task that it awaits."""
     task = asyncio.current_task()
     return task is None or task.cancelling() > 0
 

@@ -210,5 +210,5 @@ class AsyncDatabase:
 
 
 def async_backend_of(database: AsyncDatabase) -> "AsyncDatabaseBackend":
-    """Return a database's backend, for the requests that have no public method."""
+    """Return a database's backend, to send requests that have no public method."""
     return database._backend  # pyright: ignore[reportPrivateUsage]

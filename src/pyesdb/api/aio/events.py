@@ -99,7 +99,7 @@ class AsyncEvents(AsyncIterator[RecordedEvent]):
         return not read.is_done or self._pending_fetch is not None
 
     async def _fetch_page(self, read: "AsyncRead") -> list[RecordedEvent]:
-        """Fetch the next page, which may be empty. If cancelled, the next call gets that page."""
+        """Fetch the next page, which may be empty. The next call resumes a cancelled fetch."""
         fetch = self._pending_fetch
         if fetch is None:
             fetch = self._pending_fetch = asyncio.ensure_future(read.next_piece())

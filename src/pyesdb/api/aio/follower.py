@@ -140,7 +140,7 @@ class AsyncFollower(AsyncIterator[RecordedEvent]):
             if failed and self._pending_fetch is fetch:
                 self._pending_fetch = None
             raise
-        if self._pending_fetch is fetch:  # if two tasks await this fetch, only one uses it
+        if self._pending_fetch is fetch:  # of several waiting tasks, only one stores the result
             follow.put(*part)
             self._pending_fetch = None
 

@@ -80,7 +80,7 @@ class AsyncStoreCalls:
         owner: object,
         context: "ContextMetadata | None" = None,
     ) -> None:
-        """`owner` is the `AsyncDatabase`. This keeps the database open while the store is used."""
+        """`owner` is the `AsyncDatabase`. This reference keeps it open while the store is used."""
         self.id: str = store_id
         self._database = database
         self._types = types
@@ -159,7 +159,7 @@ class AsyncSubscriptionCalls(AsyncStoreCalls):
         if not isinstance(after, datetime):
             return after
         query = requests.position_at(after)
-        await self._wait("linearizable", None, None)  # a lagging replica has too few past events
+        await self._wait("linearizable", None, None)  # a lagging replica may lack earlier events
         return (await self._ask(query))[0]
 
     async def save_subscription(
@@ -633,7 +633,7 @@ class AsyncStore(AsyncSubscriptionCalls):
             store = await self._store()
             first = requests.resolve_start(after, store.store_id, store.incarnation)
             head = await store.ask(q.Head())
-            if is_past(after, head):  # this node may just be lagging
+            if is_past(after, head):  # the node's replica may only be lagging
                 await store.catch_up(store.timeout_s)
                 head = await store.ask(q.Head())
                 check_not_past(after, head, store.store_id)

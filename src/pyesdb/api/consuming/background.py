@@ -5,7 +5,7 @@ does not delay other stores. The answer arrives on another thread.
 
 Invariants:
 - Every ack and nack is stored, in flight, or queued in `InFlight`.
-- An error in the background never fails a call that has completed its own work.
+- A background error is never raised by a call that has otherwise succeeded.
 """
 
 import threading
@@ -31,7 +31,7 @@ RETRY_S, RETRY_MAX_S = 1.0, 10.0
 _POLL_S = 0.01
 
 TIMER_MAX_S = 5.0
-"""Caps the timer's delay, so that the timer thread exits soon after its work becomes obsolete."""
+"""Caps the timer's delay, so that the timer thread exits soon after it becomes idle."""
 
 
 class BackgroundSender:
@@ -75,7 +75,7 @@ class BackgroundSender:
         return inf if self._posted else self._not_before
 
     def arm(self) -> None:
-        """Set the timer for the next due work, unless it is already set to fire earlier."""
+        """Schedule the timer for the next send or lease check, unless it already fires earlier."""
         when = self._next_time
         if when >= self._fires_at or self.stopped:
             return
@@ -116,7 +116,7 @@ class BackgroundSender:
         self.arm()
 
     def wait_until_left(self, end: float) -> None:
-        """Wait until the work of `leave` has succeeded or failed, or until `end`.
+        """Wait until the commands of `leave` are stored or have failed, or until `end`.
 
         If the timer has no thread, send the commands from the calling thread.
         """
@@ -135,7 +135,7 @@ class BackgroundSender:
         self.leave_attempted.set()
 
     def _on_timer(self) -> float | None:
-        """Send what is due, on the timer's thread. Return the time of the next call, or None."""
+        """Send the batch that is due. Return when the timer must fire next, or None."""
         with self._mutex:
             self._fires_at = inf
         if self.stopped or self._store.end_error is not None:
@@ -199,7 +199,7 @@ class BackgroundSender:
     def _on_outcome(
         self, command: Command, outcome: Outcome | None, error: BaseException | None
     ) -> None:
-        """Record the outcome, or requeue the batch after a failure. This may be called twice."""
+        """Record the outcome, or requeue the batch after a failure. A second call is harmless."""
         posted = self._posted
         if posted is None or posted[0] is not command:
             return
@@ -229,5 +229,5 @@ class BackgroundSender:
             )
             self.stop()
         self._on_answer(error if isinstance(error, PyesdbError) else None)
-        self._posted = None  # clear last, so a second call can finish after an exception
+        self._posted = None  # cleared last, so that a second call recovers from an exception
         self.arm()

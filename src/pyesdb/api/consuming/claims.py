@@ -1,7 +1,7 @@
 """Sends a consumer's claims, acks and nacks, and tracks each command until its outcome is known.
 
 Invariants:
-- No command of unknown outcome is forgotten.
+- Every command is tracked until its outcome is known.
 - The events of every committed claim are in `InFlight`.
 """
 
@@ -51,7 +51,7 @@ Step = Ask | Submit | Wait
 awaits it. Both send the result back to the generator."""
 T = TypeVar("T")
 Steps = Generator[Step, Any, T]
-"""Steps that end with a T. The type of each step's result depends on its query or command."""
+"""A generator of steps that returns a T. Each step's query or command types its result."""
 Redelivery = tuple[int, int, str]
 """An event's position, its attempt, and the reason of its last failure."""
 
@@ -76,7 +76,7 @@ class ClaimSizer:
         """The last claim's number of events, their size in bytes, and its time (monotonic)."""
 
     def set_unit(self, events: int) -> None:
-        """Claim multiples of this number, because that many events are handled at once."""
+        """Claim multiples of `events`, which is the handler's batch size."""
         self._unit = min(events, CLAIM_EVENTS_MAX)
         self._resize(self.events, CLAIM_EVENTS_MAX)
 
@@ -127,7 +127,7 @@ class ClaimResult(NamedTuple):
     taken: int = 0
     """How many of the selected events the claim accepted, including blocked events."""
     alone: bool = False
-    """Whether the next due event must be delivered alone, but the consumer holds other events."""
+    """True if the next due event must be delivered alone, but this consumer holds other events."""
     settled: bool = False
     """Whether the claim carried acks or nacks."""
 
@@ -193,7 +193,7 @@ class ClaimSender:
         finally:
             if sent:
                 self._stop_awaiting(sent[0])
-                if sent[0].batch and sent[0] in self.unknown:  # resend: better twice than late
+                if sent[0].batch and sent[0] in self.unknown:  # a duplicate ack is harmless
                     self.background.requeue(sent[0].batch)
 
     def _stop_awaiting(self, sent: SentCommand) -> None:

@@ -1,7 +1,7 @@
 """The events that one consumer has in flight, and the acks and nacks that are not stored yet.
 
 `InFlight` is thread-safe and never blocks. Claimed events are `ready` until a thread or a task
-takes them. They are then `held` by that owner until they are settled. No owner receives an event
+takes them. That owner then holds them (`held`) until it settles them. No owner receives an event
 while another owner holds an earlier event of the same stream.
 
 Invariants:
@@ -28,7 +28,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 Owner = object
 """The thread or task that holds an event."""
 Choice = Callable[[Iterator[DeliveredEvent]], list[DeliveredEvent]]
-"""Chooses among the events that may be started. It must not skip an event of a chosen stream."""
+"""Chooses among the deliverable events. Within a stream, it must choose them in order."""
 
 _NO_EPOCH = -1
 _LATE_MAX = 20_000
@@ -92,7 +92,7 @@ class InFlight:
         """Batches with an unknown outcome, by number. Their senders are waiting for the outcome."""
         self._number = 0
         self._given_up: dict[str, int] = {}
-        """For each stream with a retried or returned event: the first batch that can report it."""
+        """Maps each stream with a retried or returned event to the first batch with the nack."""
         self.closed = False
         """Whether claiming has stopped permanently."""
         self.since = inf
@@ -128,8 +128,8 @@ class InFlight:
     def receive(self, events: Iterable[DeliveredEvent], claimed: float, number: int) -> None:
         """Add the events of a committed claim, which was created at `claimed` (monotonic).
 
-        `number` identifies the claim's batch. An event is returned if another thread has given up
-        an earlier event of its stream since then.
+        `number` identifies the claim's batch. If another thread has since nacked an earlier event
+        of the same stream, the event is returned to the subscription.
         """
         deliveries = sorted(events, key=lambda event: event.position)
         with self._mutex:
@@ -214,7 +214,7 @@ class InFlight:
             self._mark_unsent()
 
     def ack_late(self, event: DeliveredEvent) -> None:
-        """Acknowledge an event even if it is no longer held. The log decides if the ack counts."""
+        """Acknowledge an event even if it is no longer held. The store may ignore the ack."""
         with self._mutex:
             if self._is_current(event):
                 self._release(event.position)
@@ -306,10 +306,10 @@ class InFlight:
             self._mark_unsent()
 
     def defer(self, event: object, until_us: int) -> None:
-        """Defer an event, and make later acks and nacks of this delivery ineffective.
+        """Defer an event, and ignore later acks and nacks of this delivery.
 
-        The next delivery has the same attempt, so the ack at the end of a `handling` block could
-        otherwise settle that delivery.
+        The next delivery has the same attempt number, so the ack at the end of a `handling` block
+        could otherwise settle that delivery.
         """
         delivery = self.check_delivered(event)
         self.nack(delivery, "defer", "", until_us)
@@ -385,11 +385,11 @@ class InFlight:
 
     @property
     def has_sent_nacks(self) -> bool:
-        """Whether a batch in flight has a nack. For the `take` of `send`, which holds the mutex."""
+        """Whether a batch in flight has a nack. Use it only under the mutex, as `send` does."""
         return any(batch.nacks for batch in self._sent.values())
 
     def omits_nacks(self, batch: Settlements) -> bool:
-        """Whether some nacks do not fit into a batch. Also for the `take` of `send`."""
+        """Whether some queued nacks did not fit into the batch. Use it only under the mutex."""
         return len(batch.nacks) < len(self._nacks)
 
     def pending_acks(self) -> tuple[int, frozenset[int]]:

@@ -68,7 +68,7 @@ def run(consumer: "Consumer", handler: Handler, workers: int) -> None:
 
 
 class _UnawaitedError(BaseException):
-    """A handler returned an awaitable. This exception leaves the event unsettled."""
+    """A handler returned an awaitable. As a BaseException, this leaves the event unsettled."""
 
 
 def _awaitable_error(handler: Handler) -> RequestError:
@@ -107,7 +107,7 @@ def _run_workers(consumer: "Consumer", handler: Handler, count: int) -> None:
 
 
 def run_threads(functions: Iterable[Callable[[], None]], stop: Callable[[], None]) -> None:
-    """Run each function on a thread until all have ended. After an interrupt, call `stop` first.
+    """Run each function on its own thread and join them. An interrupt calls `stop` first.
 
     The calling thread only waits, so that it can handle signals.
     """
@@ -133,7 +133,7 @@ def _join(thread: threading.Thread, timeout_s: float | None) -> bool:
 
 
 def has_thread_ended(owner: Owner) -> bool:
-    """Always returns False, because a thread that ended may not have handled its events.
+    """Always return False, because a thread may end without having handled its events.
 
     Later events of the same streams therefore wait until the thread's events are redelivered.
     """
@@ -155,7 +155,7 @@ def retry_after_s(attempt: int) -> float:
 _OUTAGE_ATTEMPT = 10
 """From this attempt on, failures caused by an outage do not count as attempts.
 
-It is reached after nearly a minute. By default, an event is parked if the next attempt fails.
+Retries reach it after nearly a minute. By default, the next failed attempt parks the event.
 """
 _NO_SUCCESS_S = 20.0
 """A failure counts as an outage only if no event was handled successfully for this long. Otherwise
@@ -186,7 +186,7 @@ class Handling:
 
 
 class Settler(Protocol):
-    """Takes the acks and nacks of a consumer, or of the events that a worker's feed has claimed."""
+    """Accepts acks and nacks: either a consumer, or the claims of a worker's feed."""
 
     name: str
     settings: Kept
@@ -202,14 +202,14 @@ class Settler(Protocol):
         ...
 
     def retry_uncounted(self, event: DeliveredEvent, reason: str, delay: float) -> None:
-        """Retry an event after a delay, and do not count this attempt."""
+        """Retry an event after a delay, without counting this attempt."""
         ...
 
 
 def settle_after_handler(
     steps: Settler, event: DeliveredEvent, error: BaseException | None
 ) -> bool:
-    """Settle an event after its handler has ended. Return True if `error` is to be suppressed."""
+    """Settle an event after its handler has ended. Return True to suppress `error`."""
     if error is None:
         steps.ack([event])
         steps.handled_at = time.monotonic()
@@ -242,7 +242,7 @@ class Consumer(Iterator[DeliveredEvent]):
 
     Settle each event with `consumer.handling(event)`, or with `ack` and `nack`. Threads may share a
     consumer: no thread receives an event while another thread holds an earlier event of the same
-    stream. Leaving the consumer's `with` block returns unsettled events to the subscription,
+    stream. Exiting the consumer's `with` block returns unsettled events to the subscription,
     without counting an attempt.
 
     Raises StoreRemoved, SubscriptionRemoved, HistoryChanged or DatabaseClosed if the consumer
@@ -380,7 +380,7 @@ class Consumer(Iterator[DeliveredEvent]):
             delay: The time until the retry, in seconds.
 
         Raises:
-            RequestError: `delay` is given with another action than "retry".
+            RequestError: `delay` is given, but `action` is not "retry".
         """
         self._steps.nack(event, action, reason, delay)
 
@@ -412,9 +412,9 @@ class Consumer(Iterator[DeliveredEvent]):
         block. Events of one stream are handled sequentially.
 
         Args:
-            handler: Called with each event. Its return or exception settles the event, as in
-                `handling`.
-            workers: The number of handlers that run at once. A `Consumer` uses threads for them,
+            handler: Called with each event. The event is acked if it returns and nacked if it
+                raises, as in `handling`.
+            workers: The number of concurrent handlers. A `Consumer` uses threads,
                 and an AsyncConsumer uses tasks.
         """
         with self:

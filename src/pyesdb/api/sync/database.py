@@ -56,7 +56,7 @@ class Database:
                 and select these classes, and events that you read have a `body`. Classes that are
                 registered after this call are ignored.
             metadata: Keys to add to each event that this handle appends, unless the event has the
-                key itself. A repeated append is recognized even if they differ.
+                key itself. A retried append is deduplicated even if these keys differ.
 
         Raises:
             InvalidStoreId: The id is invalid.
@@ -82,8 +82,8 @@ class Database:
             exist_ok: Return an existing store unchanged.
             template: The name of a template, which supplies the values that `settings` omits. Later
                 changes to the template also apply to the store.
-            **settings: The store's permanent settings. So `timeout` is the deadline of the store's
-                calls, not of this call.
+            **settings: The store's permanent settings. A `timeout` here applies to the store's
+                later calls, not to this call.
 
         Returns:
             A handle to the store.
@@ -92,7 +92,7 @@ class Database:
             StoreAlreadyExists: A store has this id, and `exist_ok` is False.
             InvalidStoreId: The id is invalid.
             InvalidConfig: A setting is invalid, the template does not exist, or `exist_ok` found a
-                store with other values than `settings`.
+                store whose values differ from `settings`.
             LimitExceeded: The database already has `max_stores` stores.
         """
         check_bool(exist_ok, "exist_ok")
@@ -104,7 +104,7 @@ class Database:
 
         Args:
             store_id: The store's id.
-            missing_ok: Accept an id that no store has.
+            missing_ok: Do nothing if the store does not exist.
             purge: Erase the store immediately and permanently, along with everything in the trash
                 under this id. In a cluster, the nodes erase the store later, and traces can remain
                 until `operations.finish_erasure` returns True.
@@ -126,7 +126,7 @@ class Database:
 
         Args:
             store_id: The id that the store had.
-            as_: Another id for the recovered store.
+            as_: A new id for the recovered store.
 
         Returns:
             A handle to the recovered store.
@@ -184,7 +184,7 @@ class Database:
         return self._administer(a.DescribeStore(store_id)).status
 
     def get_store_config(self, store_id: str) -> StoreConfig:
-        """Return a store's effective settings and the origin of each.
+        """Return a store's effective settings, and where each value comes from.
 
         Args:
             store_id: The store's id.
@@ -319,8 +319,8 @@ class Database:
 
         Args:
             path: A file that `backup_store` has written.
-            as_: Another id for the restored store.
-            frozen: The store begins frozen. Use this with `as_`, because workers would otherwise
+            as_: A new id for the restored store.
+            frozen: Create the store frozen. Use this with `as_`, because workers would otherwise
                 handle its deadlines and unacknowledged events a second time.
             on_progress: Called with (bytes done, bytes total). If it raises, the restore is aborted
                 and leaves nothing behind.
@@ -356,7 +356,7 @@ class Database:
                 and `time`, but get new versions and positions.
             as_of: Copy the history up to this position or time (`created`). Without `select`, this
                 preserves versions, positions and ids.
-            frozen: The copy begins frozen, so that no worker repeats the source's deadlines.
+            frozen: Create the copy frozen, so that no worker repeats the source's deadlines.
 
         Returns:
             A handle to the copy.
@@ -373,7 +373,7 @@ class Database:
         return self.store(target)
 
     def audit(self, *, after: int = 0, store_id: str | None = None) -> Iterator[RecordedEvent]:
-        """Iterate over the audit log, which has the stores' lifecycle events.
+        """Iterate over the audit log, which records the lifecycle events of the stores.
 
         Each event records what was done, when, from where, and by whom (metadata "actor").
 
@@ -413,5 +413,5 @@ class Database:
 
 
 def backend_of(database: Database) -> "DatabaseBackend":
-    """Return a database's backend, for the requests that have no public method."""
+    """Return a database's backend, to send requests that have no public method."""
     return database._backend  # pyright: ignore[reportPrivateUsage]

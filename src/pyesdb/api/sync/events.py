@@ -39,7 +39,7 @@ class Events(Iterator[RecordedEvent]):
 
     @property
     def head(self) -> int:
-        """The store's last position when the read started; the `after=` for an append condition.
+        """The store's last position when the read started. Pass it as a condition's `after=`.
 
         If `limit` ended the read, this is the last returned position. With `as_of`, `before` or
         `to_version`, it is the end of the range read, so that a condition checks all later events.

@@ -159,7 +159,7 @@ class SubscriptionCalls(StoreCalls):
         if not isinstance(after, datetime):
             return after
         query = requests.position_at(after)
-        self._wait("linearizable", None, None)  # a lagging replica has too few past events
+        self._wait("linearizable", None, None)  # a lagging replica may lack earlier events
         return (self._ask(query))[0]
 
     def save_subscription(
@@ -181,8 +181,8 @@ class SubscriptionCalls(StoreCalls):
         Args:
             name: The subscription's name.
             select: The events to deliver.
-            after: Start past this position, or at the "end". A time skips the events that were
-                `created` until then, and must not be in the future.
+            after: Start past this position, or at the "end". With a time, which must not be in the
+                future, events `created` up to that time are skipped.
             exist_ok: Keep an existing subscription unchanged, even if its selector or settings
                 differ.
             exclusive: Refuse an existing subscription, even if its selector and settings are equal.
@@ -240,7 +240,7 @@ class SubscriptionCalls(StoreCalls):
 
         Args:
             name: The subscription's name.
-            missing_ok: Accept a name that no subscription has.
+            missing_ok: Do nothing if the subscription does not exist.
 
         Raises:
             SubscriptionNotFound: No subscription has this name, and `missing_ok` is False.
@@ -294,7 +294,7 @@ class SubscriptionCalls(StoreCalls):
                 handled.
 
         Returns:
-            An iterator and context manager. Leaving its block returns the unsettled events.
+            An iterator and context manager. Exiting it releases the unsettled events.
 
         Raises:
             SubscriptionNotFound: No subscription has this name.
@@ -401,7 +401,7 @@ class Store(SubscriptionCalls):
             expected: The version that the stream must have, or a `StreamState`.
             condition: Refuse the append if an event matches (a dynamic consistency boundary, DCB).
             command_id: Makes it safe to repeat the call within the store's `dedup_window` (15
-                minutes by default). A repetition stores nothing, and returns the first result.
+                minutes by default). A retry stores nothing, and returns the first result.
             tracking: A (source, position) pair to record with the events. The position must
                 increase with each append from that source. The store keeps the last position
                 permanently.
@@ -456,7 +456,7 @@ class Store(SubscriptionCalls):
                 then refers to the version that the stream has after the earlier parts.
             condition: Refuse the append if an event matches (a dynamic consistency boundary, DCB).
             command_id: Makes it safe to repeat the call within the store's `dedup_window` (15
-                minutes by default). A repetition stores nothing, and returns the first result.
+                minutes by default). A retry stores nothing, and returns the first result.
             tracking: A (source, position) pair to record with the events. The position must
                 increase with each append from that source. The store keeps the last position
                 permanently.
@@ -752,7 +752,7 @@ class Store(SubscriptionCalls):
         The events are visible again with their ids and positions, so no subscription receives them
         twice. Events that a scavenge has removed or that retention hides do not return, nor do the
         snapshots and deadlines that a deletion has dropped: check the result. Decisions that were
-        made without the truncated events stay, and so does one that is running now.
+        made without the truncated events are not undone, including any in progress.
 
         Args:
             stream: The stream's name.
@@ -784,7 +784,7 @@ class Store(SubscriptionCalls):
         Args:
             stream: The stream's name.
             max_age: Hide each event this long after its `created`.
-            max_count: Hide all but this many newest events.
+            max_count: Keep only this many of the newest events visible.
             custom: Your own metadata, a JSON object.
             before_version: Truncate the stream in the same transaction.
             expected_revision: The `StreamInfo.revision` that the stream must have, or 0 for a
@@ -837,14 +837,14 @@ class Store(SubscriptionCalls):
             metadata: Maps paths in the metadata to new values.
             whole_data: Replaces all data of the event at one position.
             reason: Recorded in the audit. Only a `dry_run` may omit it.
-            keep_snapshots: Keep the snapshots that cannot be rebuilt, although they may have the
+            keep_snapshots: Keep the snapshots that cannot be rebuilt, although they may contain the
                 old values.
             dry_run: Report what would change, and change nothing.
             on_progress: Called with (done, total).
 
         Returns:
-            What was changed. Its `warnings` name the paths that match nothing, what `target` nearly
-            matches, and the paths whose old value stays in a tag or a stream name.
+            What was changed. Its `warnings` name the paths that match nothing, the events that
+            `target` nearly matches, and the paths whose old value stays in a tag or a stream name.
 
         Raises:
             InvalidConfig: The store's setting `allow_redaction` is off.
@@ -1008,7 +1008,7 @@ class Store(SubscriptionCalls):
                 write to another stream, it returns `Append` objects.
             expected: A version, or the value of an If-Match header: the `etag` of an earlier
                 result, or `"*"` for a stream that exists. None accepts any version.
-            retries: How often to decide again after a concurrent write. None retries until the
+            retries: The maximum number of retries after concurrent writes. None retries until the
                 deadline.
             snapshot_every: Store a snapshot once the stream has this many events since its last
                 snapshot.
@@ -1084,7 +1084,7 @@ class Store(SubscriptionCalls):
         store = self._store()
         start = requests.resolve_start(after, store.store_id, store.incarnation)
         head = store.ask(q.Head())
-        if is_past(after, head):  # this node may just be lagging
+        if is_past(after, head):  # the node's replica may only be lagging
             store.catch_up(store.timeout_s)
             head = store.ask(q.Head())
             check_not_past(after, head, store.store_id)
@@ -1135,7 +1135,7 @@ class Store(SubscriptionCalls):
             on_progress: Called with (steps done, steps total).
 
         Returns:
-            The problems that were found. Damage is never raised, and the check changes nothing.
+            The problems that were found. Corruption raises no error, and nothing is changed.
         """
         check_progress(on_progress)
         return self._run(a.Verify(), on_progress)
@@ -1150,7 +1150,7 @@ class Store(SubscriptionCalls):
             raise self._binding.error(error) from None
 
     def resolve(self, select: Selector) -> Selector:
-        """Return a selector with the names of its event classes, as this handle's calls use it.
+        """Replace the event classes in a selector by their names in this handle's `types`.
 
         Args:
             select: A selector that may name event classes.
@@ -1161,7 +1161,7 @@ class Store(SubscriptionCalls):
         return check_selector(resolve_selector(select, self._types), "resolve")
 
     def plain(self) -> "Store":
-        """Return a handle that appends events as they are.
+        """Return a handle that appends events unchanged.
 
         It has no `types`, and adds neither this handle's `metadata` nor, in a worker with
         `record_cause`, the cause and the correlation.

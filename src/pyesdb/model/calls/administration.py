@@ -1,8 +1,8 @@
 """Administrative requests: the operations of `Database` on whole stores, as data.
 
-The public classes make a request, and the backend answers it. A request's base class declares what
-`administer(request)` returns. It also declares the right that it needs, its routing, and the checks
-of its fields, which run in the client and before its handler. Class names are tags on the wire.
+The public classes build a request, and the backend runs it. A request's base class declares what
+`administer(request)` returns. Each request also declares its right, its routing, and its field
+checks, which run in the client and before the handler. Class names are tags on the wire.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def _check_id_or_system(store_id: object) -> str:
     return SYSTEM if store_id == SYSTEM else check_store_id(store_id)
 
 
-# A check returns the value to use. `config.validation` has those that are named by a string.
+# Each check returns the normalized value. A string names a check in `config.validation`.
 StoreId = Annotated[str, check_store_id]
 StoreIdOrSystem = Annotated[str, _check_id_or_system]
 TemplateName = Annotated[str, check_template_name]
@@ -84,23 +84,23 @@ class Request(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
     """Whether the request changes stores or templates."""
 
     FROZEN: ClassVar[bool] = False
-    """Whether the store that the request restores or copies begins frozen."""
+    """Whether the restored or copied store is created frozen."""
 
     RIGHT: ClassVar[Right | None] = "admin"
     """The right required on `store_id`. If None, the server must filter the answer instead."""
 
     ROUTE: ClassVar[Literal["any node", "this node", "catalog", "client"] | None] = None
-    """Where it runs. By default, a change runs on any node, and another request on this node.
+    """Where the request runs. By default, changes run on any node, and reads on this node.
 
     "catalog": on this node, which catches up first if the client reads with consistency "latest".
-    "client": it names a path, so the client transfers the file instead of sending the request.
+    "client": the request has a local path, so the client transfers the file instead.
     """
 
     REPLICA: ClassVar[tuple[str, ReplicaState] | None] = None
-    """A field with a store's id, and the state that this node's replica of that store must have."""
+    """The field that holds a store id, and the required state of that store's local replica."""
 
     def needs(self) -> list[Need]:
-        """The rights that a client needs. Override this if `RIGHT` is not enough."""
+        """Return the rights that a client needs. Override this if `RIGHT` is not enough."""
         store_id = SYSTEM if self.RIGHT == "admin" else getattr(self, "store_id", SYSTEM)
         return [] if self.RIGHT is None else [(self.RIGHT, store_id)]
 
@@ -140,7 +140,7 @@ class RemoveStore(Request[None], frozen=True):
 
 
 class RecoverStore(Request[str], frozen=True):
-    """Take a store out of the trash; the answer is its id."""
+    """Recover a store from the trash. The answer is its id."""
 
     store_id: StoreId
     as_: StoreId | None
@@ -151,7 +151,7 @@ class RecoverStore(Request[str], frozen=True):
 
 
 class EraseFromTrash(Request[None], frozen=True):
-    """Erase the removed stores that had an id, or one of them. Never touches a live store."""
+    """Erase the trashed stores with this id, or one incarnation. A live store is not affected."""
 
     RIGHT = "manage"
 
@@ -160,7 +160,7 @@ class EraseFromTrash(Request[None], frozen=True):
 
 
 class ListTrash(Request[list[TrashedStore]], frozen=True):
-    """The stores that can be recovered."""
+    """List the stores in the trash."""
 
     CHANGES = False
     RIGHT = None
@@ -168,7 +168,7 @@ class ListTrash(Request[list[TrashedStore]], frozen=True):
 
 
 class ListStores(Request[dict[str, StoreInfo]], frozen=True):
-    """The stores that exist, by id."""
+    """List the existing stores, keyed by id."""
 
     CHANGES = False
     RIGHT = None
@@ -180,7 +180,7 @@ class ListStores(Request[dict[str, StoreInfo]], frozen=True):
 
 
 class ChangedStores(Request[StoreReport], frozen=True):
-    """The stores created, removed, changed or written since `cursor`; all for unknown cursors."""
+    """List the stores that were changed or written since `cursor`, or all if it is unknown."""
 
     CHANGES = False
     RIGHT = None
@@ -191,7 +191,7 @@ class ChangedStores(Request[StoreReport], frozen=True):
 
 
 class Pull(Request[Pulled | None], frozen=True):
-    """A worker's request for the news of all its stores. None: the node does not have the feed.
+    """Fetch the changes of all of a worker's stores. The answer is None for an unknown feed.
 
     A feed belongs to one connection, and claims as `consumer`. After any failed request, the worker
     opens a new feed under another id. With `leaves`, the feed ends after this answer.
@@ -210,7 +210,7 @@ class Pull(Request[Pulled | None], frozen=True):
 
 
 class DescribeStore(Request[StoreInfo], frozen=True):
-    """Status, settings and incarnation of a store."""
+    """Return a store's status, settings and incarnation."""
 
     CHANGES = False
     RIGHT = "read"
@@ -248,7 +248,7 @@ class SaveTemplate(Request[None], frozen=True):
 
 
 class ListTemplates(Request[dict[str, StoreSettings]], frozen=True):
-    """The templates by name."""
+    """List the templates, keyed by name."""
 
     CHANGES = False
     RIGHT = None
@@ -309,7 +309,7 @@ class StopBackup(Request[None], frozen=True):
 
 
 class ListBackupWindows(Request[list[BackupWindow]], frozen=True):
-    """The times to which continuous backup can restore each store, or the stores of one id."""
+    """List the time ranges that continuous backup can restore, for all stores or for one id."""
 
     CHANGES = False
     LONG = True  # waits for the bucket
@@ -322,7 +322,7 @@ class ListBackupWindows(Request[list[BackupWindow]], frozen=True):
 
 
 class RestoreToTime(Request[RestoredStore], frozen=True):
-    """Create a store from the continuous backup, as it was at a time; None is the latest time."""
+    """Restore a store from the continuous backup to the time `at`, or to its latest state."""
 
     LONG = True
 
@@ -336,13 +336,13 @@ class RestoreToTime(Request[RestoredStore], frozen=True):
 
 
 class RestoreToTimeFrozen(RestoreToTime, Request[RestoredStore], frozen=True):
-    """The new store begins frozen. As a field, an older server would ignore that."""
+    """Create the store frozen. This is a subclass, because an older server ignores new fields."""
 
     FROZEN = True
 
 
 class PlanRestoreToTime(Request[PlannedStore], frozen=True):
-    """The dry run of `RestoreToTime`. As a field, an older server would ignore it, and restore."""
+    """A dry run of `RestoreToTime`. An older server would ignore a flag, and really restore."""
 
     CHANGES = False
     LONG = True
@@ -352,7 +352,7 @@ class PlanRestoreToTime(Request[PlannedStore], frozen=True):
     as_: StoreId | None
 
     def needs(self) -> list[Need]:
-        """The rights of the restore."""
+        """Require the same rights as the restore."""
         return RestoreToTime(self.store_id, self.at, self.as_).needs()
 
 
@@ -380,7 +380,7 @@ class FinishBackupErasure(Request[bool], frozen=True):
 
 
 class ExplainTrashedCopies(Request[list[str]], frozen=True):
-    """Which copies of a store the trash may have, and how to erase them."""
+    """Explain which copies of a store the trash may contain, and how to erase them."""
 
     CHANGES = False
     RIGHT = "manage"
@@ -393,7 +393,7 @@ class ExplainTrashedCopies(Request[list[str]], frozen=True):
 
 
 class ExplainBackupErasure(Request[list[str]], frozen=True):
-    """Why buckets keep an id's erased data until an operator acts. The answer names their URLs."""
+    """Explain which buckets keep a store's erased data until an operator acts, and why."""
 
     CHANGES = False
     LONG = True  # waits for the bucket
@@ -415,7 +415,7 @@ class BeginBucketRestore(Request[None], frozen=True):
 
 
 class FinishBucketRestore(Request[None], frozen=True):
-    """Record that the database has every store of a folder."""
+    """Record that all stores of a folder have been restored."""
 
     folder: Folder
 
@@ -429,7 +429,7 @@ class RecordStoreSource(Request[None], frozen=True):
 
 
 class RecordFolderErasure(Request[bool], frozen=True):
-    """Record that a former folder has lost a store, or all (None). False for an unknown folder."""
+    """Record that one store, or all (None), was erased in a former folder. False if unknown."""
 
     folder: Folder
     store_id: StoreId | None
@@ -452,7 +452,7 @@ class CopyStore(Request[None], frozen=True):
 
 
 class CopyStoreFrozen(CopyStore, Request[None], frozen=True):
-    """The new store begins frozen. As a field, an older server would ignore that."""
+    """Create the store frozen. This is a subclass, because an older server ignores new fields."""
 
     FROZEN = True
 
@@ -468,7 +468,7 @@ class AddToken(Request[None], frozen=True):
 
 
 class AddExpiringToken(Request[None], frozen=True):
-    """Add a token that expires. An older server would ignore a further field of `AddToken`."""
+    """Add a token that expires. An older server would ignore a new field of `AddToken`."""
 
     token: AddToken
     expires: datetime | float
@@ -498,26 +498,26 @@ class RemoveToken(Request[None], frozen=True):
 
 
 class ListTokens(Request[list[AccessToken]], frozen=True):
-    """The access tokens by name."""
+    """List the access tokens, sorted by name."""
 
     CHANGES = False
     ROUTE = "catalog"
 
 
 class SummarizeCatalog(Request[CatalogSummary], frozen=True):
-    """Templates, access tokens and erasures, for a round of backups."""
+    """Return the templates, access tokens and erasures that a round of backups records."""
 
     CHANGES = False
     RIGHT = None
 
     knows_expiry: bool = False
-    """Otherwise expiring tokens are left out: an older client would record them as permanent."""
+    """If False, expiring tokens are omitted, as an older client would record them as permanent."""
 
 
 class RestoreCatalog(Request[None], frozen=True):
-    """Add the templates and access tokens whose names the catalog does not know.
+    """Add the templates and access tokens whose names are missing from the catalog.
 
-    `guarded`: from now on clients need a token, even if there is none.
+    With `guarded`, clients need a token from now on, even if no token exists.
     """
 
     templates: dict[str, dict[str, Any]] = {}
@@ -526,15 +526,15 @@ class RestoreCatalog(Request[None], frozen=True):
 
 
 class RestoreExpiringTokens(Request[None], frozen=True):
-    """Like `RestoreCatalog`, if a token expires. An older server refuses this request."""
+    """Like `RestoreCatalog`, for tokens that expire. An older server refuses this request."""
 
     tokens: tuple[TokenDigest, ...]
 
 
 class Audit(Request[Page], frozen=True):
-    """The next lifecycle events after a position.
+    """Read the next page of lifecycle events after a position.
 
-    `before`: where the audit ends. Pass the position after the `head` of the first answer.
+    `before` ends the read. For later pages, pass the first answer's `head` plus one.
     """
 
     CHANGES = False
@@ -566,7 +566,7 @@ class ListCopies(Request[list[CopyState]], frozen=True):
     durable: bool = False
     """Sync the replicas first, so that the reported state survives a power cut."""
     marks: bool = False
-    """Include the chain after earlier entries, so that active replicas can be compared."""
+    """Include the checksums of earlier entries, so that replicas can be compared under writes."""
     removed: bool = False
     """Include the stores in the trash."""
     store_ids: tuple[str, ...] | None = None
@@ -574,14 +574,14 @@ class ListCopies(Request[list[CopyState]], frozen=True):
 
 
 class ListClients(Request[list[ClientFigures]], frozen=True):
-    """The clients of a server. A directory has none."""
+    """List the clients of a server. The list is empty for a directory."""
 
     CHANGES = False
     RIGHT = None
 
 
 class DescribeServer(Request[ServerState], frozen=True):
-    """The version and the clock of the process that answers."""
+    """Return the version and the current time of the answering process."""
 
     CHANGES = False
 
@@ -603,7 +603,7 @@ class DrainNode(Request[None], frozen=True):
 
 
 class DescribeMembers(Request[MemberList], frozen=True):
-    """The newest list of members that a node knows."""
+    """Return the newest member list that a node knows."""
 
     CHANGES = False
 
@@ -614,14 +614,14 @@ class DescribeMembers(Request[MemberList], frozen=True):
 
 
 class AddNodes(Request[MemberList], frozen=True):
-    """Record nodes as joining. Each becomes active by itself once it runs. Can be repeated."""
+    """Record nodes as joining. Each node becomes active once it is running. Idempotent."""
 
     nodes: str
     """The nodes, in the syntax of `--nodes`."""
 
 
 class RemoveNodes(Request[MemberList], frozen=True):
-    """Drain nodes and record them as leaving. The cluster finishes the removal. Can be repeated."""
+    """Drain nodes and record them as leaving. The cluster finishes the removal. Idempotent."""
 
     LONG = True
 
@@ -644,7 +644,7 @@ class DescribeLogs(Request[int], frozen=True):
 
 
 class ListLogServers(Request[list[RemoteLogServer]], frozen=True):
-    """The log servers to which the log server of a node is connected."""
+    """List the peers of this node's log server."""
 
     CHANGES = False
 
@@ -673,7 +673,7 @@ class SetCopyAside(Request[None], frozen=True):
 
 
 class AbandonStream(Request[CopyState | None], frozen=True):
-    """Apply no further entry of a period's stream. The answer is the state of the replica."""
+    """Stop applying the entries of a period's stream. The answer is the replica's state."""
 
     CHANGES = False
 
@@ -692,7 +692,7 @@ class AbandonSharedStream(Request[dict[int, CopyState | None]], frozen=True):
 
 
 class SavePeriod(Request[None], frozen=True):
-    """Make a node save the period that begins after an entry, because its replica is stuck."""
+    """Make a node whose replica is stuck save the period that begins after an entry."""
 
     CHANGES = False
 
@@ -741,7 +741,7 @@ class VerifyCatalog(Request[VerifyResult], frozen=True):
 
 
 class Job(msgspec.Struct, Generic[T_co], frozen=True, tag=True):
-    """Long work on one store, which reports progress and can be cancelled. See `Request`."""
+    """A long operation on one store, which reports progress and can be cancelled. See `Request`."""
 
     CHANGES: ClassVar[bool] = False
     """Whether the job changes the store."""
@@ -787,7 +787,7 @@ class Redaction(Job[RedactionResult], frozen=True):
 
 
 class RecoverStream(Job[RecoveryResult], frozen=True):
-    """Undo the last deletion or truncation of a stream. A repetition has the same `command_id`."""
+    """Undo the last deletion or truncation of a stream. A retry uses the same `command_id`."""
 
     CHANGES = True
     RIGHT = "manage"
@@ -797,7 +797,7 @@ class RecoverStream(Job[RecoveryResult], frozen=True):
 
 
 class Scavenge(Job[ScavengeResult], frozen=True):
-    """Remove hidden events. `rewrite`: whether the file is rewritten at the end; None: if small."""
+    """Remove hidden events, and optionally rewrite the file. None rewrites only a small file."""
 
     CHANGES = True
     RIGHT = "manage"

@@ -1,8 +1,8 @@
 """Queries that fill one page of the console or the HTTP API, and their answers.
 
-The cost of each is bounded, however large the store and its events are. An answer whose `next` is
-not None is incomplete, even if it is empty: ask again, and pass `next` as `after`. Times in queries
-are microseconds since 1970. `store.reading.browsing` checks and answers the queries.
+Each query has a bounded cost, however large the store and its events are. An answer whose `next` is
+not None is incomplete, even if it is empty: repeat the query with `next` as `after`. Times in
+queries are microseconds since 1970. `store.reading.browsing` checks and answers the queries.
 """
 
 from datetime import datetime, timedelta
@@ -31,7 +31,7 @@ WORDS_MAX = 20
 
 
 class Preview(msgspec.Struct, frozen=True):
-    """An event with only the first bytes of its data and its metadata, and their true sizes."""
+    """An event with truncated data and metadata, and their full sizes."""
 
     position: int
     stream: str
@@ -63,7 +63,7 @@ class PreviewPage(msgspec.Struct, frozen=True):
     To continue, pass it as `before` if the search runs backwards, and otherwise as `after`.
     """
     timed_out: bool
-    """True if the search ran out of time before it had `limit` events."""
+    """True if the search timed out before it found `limit` events."""
 
 
 class Previews(Query[PreviewPage], frozen=True):
@@ -107,7 +107,7 @@ class PositionOfId(Query[int], frozen=True):
 
 
 class PositionsAt(Query[list[int]], frozen=True):
-    """For each time, the last position that was recorded at or before that time."""
+    """Return, for each time, the last position that was recorded at or before it."""
 
     times: tuple[int, ...]
 
@@ -164,7 +164,7 @@ class TypePage(msgspec.Struct, frozen=True):
     types: list[TypeCount]
     next: str | None
     exact: bool
-    """False if time ran out, so that some counts are too low. The next query counts further."""
+    """False if time ran out, so that some counts are too low. The next query continues counting."""
 
 
 class EventTypes(Query[TypePage], frozen=True):
@@ -196,7 +196,7 @@ class StreamPage(msgspec.Struct, frozen=True):
 
 
 class StreamRows(Query[StreamPage], frozen=True):
-    """The streams with a prefix, after a name."""
+    """List the streams whose names have a prefix and sort after `after`."""
 
     prefix: str = ""
     after: str = ""
@@ -236,7 +236,7 @@ class SnapshotPage(msgspec.Struct, frozen=True):
 
 
 class SnapshotRows(Query[SnapshotPage], frozen=True):
-    """The snapshots of a source and a stream (None: of all), after a key."""
+    """List the snapshots past a key. A source or stream of None matches all."""
 
     source: str | None = None
     stream: str | None = None
@@ -248,7 +248,7 @@ class SnapshotRows(Query[SnapshotPage], frozen=True):
 
 
 class SubscriptionState(msgspec.Struct, frozen=True):
-    """A subscription with its lag in time."""
+    """A subscription, and how long its oldest event has been waiting."""
 
     info: SubscriptionInfo
     waiting_since: datetime | None
@@ -260,7 +260,7 @@ class SubscriptionState(msgspec.Struct, frozen=True):
     last_reason: str
     """Why the newest parked event was parked."""
     number: int
-    """Differs from the number of every other subscription that has had this name in the store."""
+    """A number that distinguishes this subscription from earlier ones with the same name."""
     blocked: int = 0
     """How many events wait for a parked event of their stream; at most BLOCKED_MAX."""
     checkpoint: int = 0
@@ -275,7 +275,7 @@ class SubscriptionPage(msgspec.Struct, frozen=True):
 
 
 class SubscriptionStates(Query[SubscriptionPage], frozen=True):
-    """The subscriptions after a name, or only `name`, which may raise SubscriptionNotFound."""
+    """List the subscriptions past `after`, or only `name`. Raises SubscriptionNotFound."""
 
     name: str | None = None
     after: str = ""

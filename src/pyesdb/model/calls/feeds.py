@@ -1,4 +1,4 @@
-"""What a worker and its node exchange in the request `Pull`; see `worker/DESIGN.md`.
+"""The structs that a worker and its node exchange through `Pull`; see `worker/DESIGN.md`.
 
 The limits in the annotations are checked when a server decodes the request.
 """
@@ -15,9 +15,9 @@ from pyesdb.model.commands import Nack
 from pyesdb.model.results import StoreReport
 
 WORKER_ID_BYTES = 8
-"""The ids of all consumers of one worker begin with the same bytes."""
+"""The length of the prefix that all consumer ids of one worker share."""
 ACK_DELAY_MAX_S = 5.0
-"""The longest time for which a busy node keeps an ack, to store it with the store's next commit."""
+"""How long a busy node may delay an ack, to store it with the store's next commit."""
 TYPES_MAX = 500
 """A feed filters by at most this many event types."""
 
@@ -50,7 +50,7 @@ class FeedRequest(msgspec.Struct, frozen=True):
     tags: Annotated[tuple[_Name, ...], Meta(max_length=TYPES_MAX)]
     cursor: Annotated[bytes, Meta(max_length=64)]
     declaration: Annotated[bytes, Meta(max_length=64)]
-    """A digest of the worker's consumers and projections. Equal workers divide the stores."""
+    """A digest of the worker's consumers and projections. Equal workers share the stores."""
     types: Annotated[frozenset[_Name], Meta(max_length=TYPES_MAX)] | None
     """The event types that the worker's projections may select. None: all types."""
 
@@ -60,7 +60,7 @@ class Credit(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     total: _Number
     per_store: _Number
-    """How many events it may hold in one store."""
+    """How many events the consumer may hold in one store."""
 
 
 class FedSubscription(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -76,7 +76,7 @@ class FedSubscription(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Settlement(msgspec.Struct, frozen=True, array_like=True):
-    """Acks and nacks of events that the feed has claimed. They may wait for `delay_s`."""
+    """Acks and nacks of events that the feed has claimed. The node may delay them by `delay_s`."""
 
     store_id: str
     index: _Number
@@ -98,7 +98,7 @@ class FedClaim(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FedCommit(msgspec.Struct, array_like=True):
-    """One log entry. `events` has its claimed events, and all of the feed's types past `after`."""
+    """One log entry, with its claimed events and its events of the feed's types past `after`."""
 
     store_id: str
     incarnation: int
@@ -114,7 +114,7 @@ class FedCommit(msgspec.Struct, array_like=True):
 
 
 class OtherCommit(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Work that another worker or consumer is probably doing. The worker checks that later."""
+    """A commit that another worker or consumer probably handles. This worker checks it later."""
 
     store_id: str
     incarnation: int
@@ -130,6 +130,6 @@ class Pulled(msgspec.Struct, frozen=True, array_like=True):
     commits: list[FedCommit]
     others: list[OtherCommit]
     stored: list[Settlement]
-    """The acks and nacks that are stored now."""
+    """The acks and nacks that were stored since the previous `Pull`."""
     report: StoreReport
-    """The stores with any other change. Events that the worker has queued for them are invalid."""
+    """The stores with any other change. The worker must discard their queued events."""

@@ -1,7 +1,7 @@
 """Requests for the statistics that a server samples, and their answers.
 
-Only a server answers them (`server.monitoring.lists`). Lists, totals and problems cover only the
-stores that the client may read. Curves end at the server's last sample.
+Only a server answers these requests (`server.monitoring.lists`). Lists, totals and problems cover
+only the stores that the client may read. Curves end at the server's last sample.
 """
 
 from datetime import datetime
@@ -28,7 +28,7 @@ class Curve(msgspec.Struct, frozen=True):
 
 
 class Attention(msgspec.Struct, frozen=True):
-    """Something that needs attention. The fields that apply depend on `kind`.
+    """A problem that needs an operator's attention. `kind` determines which fields apply.
 
     - "failed": a store cannot be used; `detail` says why.
     - "nodes": this node cannot reach `value` other nodes; a wrong clock or a full disk adds one.
@@ -126,7 +126,7 @@ class TotalCurves(msgspec.Struct, frozen=True):
 
 
 class Totals(msgspec.Struct, frozen=True):
-    """The sums over all stores, and what needs attention."""
+    """The totals of all stores, and the problems that need attention."""
 
     stores: int
     statuses: dict[StoreStatus, int]
@@ -192,7 +192,7 @@ class SubscriptionList(msgspec.Struct, frozen=True):
     total: int
     next: str | None
     left_out: int = 0
-    """How many subscriptions are missing from the samples, and so from searches."""
+    """The number of subscriptions that were not sampled, which searches cannot find."""
 
 
 SubscriptionOrder = Literal["attention", "store", "name", "lag", "lag_s", "in_flight", "parked"]
@@ -242,13 +242,13 @@ class WorkerRow(msgspec.Struct, frozen=True):
     """The version of each projection."""
     stores: int
     failing: int
-    """In how many stores this running worker has a failing projection or consumer."""
+    """The number of stores in which this running worker has a failing projection or consumer."""
     failing_consumers: dict[str, int]
-    """In how many stores each consumer cannot use its subscription, if in any."""
+    """Maps each failing consumer to the number of stores whose subscription it cannot use."""
     unserved: int
-    """In how many stores no running worker has taken over the work of this one."""
+    """The number of this worker's stores that no running worker has taken over."""
     is_partial: bool
-    """Whether the server lacked the memory for some of its stores."""
+    """Whether the server dropped the reports of some stores for lack of memory."""
 
 
 class ProjectionRow(msgspec.Struct, frozen=True):
@@ -268,7 +268,7 @@ class ProjectionRow(msgspec.Struct, frozen=True):
 
 
 class WorkerOverview(msgspec.Struct, frozen=True):
-    """The workers, and one page of their projections. Only `store_ids` limits the other fields."""
+    """The workers, and one page of their projections. Only `store_ids` filters the other fields."""
 
     workers: list[WorkerRow]
     summaries: dict[str, dict[ProjectionState, int]]
@@ -277,18 +277,18 @@ class WorkerOverview(msgspec.Struct, frozen=True):
     total: int
     next: str | None
     troubled: int
-    """How many projections need attention, because they fail or have been behind for long."""
+    """How many projections need attention, because they fail or have lagged for a long time."""
     troubled_stores: dict[str, ProjectionState]
     consumers: dict[str, dict[str, int]]
     """With `store_ids`: for each store and subscription, how many workers consume it."""
     known_since: datetime
-    """The latest start of a node. A worker that had ended before may be missing."""
+    """When a node last started. Workers that ended before that time may be missing."""
     silent_nodes: list[str]
-    """The nodes that have not answered, so that their workers are missing."""
+    """The nodes that did not answer. Their workers are missing from the overview."""
 
 
 class DescribeWorkers(Request[WorkerOverview], frozen=True):
-    """What the workers of all nodes have reported."""
+    """Return the reports of the workers on all nodes."""
 
     CHANGES = False
     RIGHT = None
@@ -367,7 +367,7 @@ class MeasureServer(Request[ServerStatistics], frozen=True):
 
 
 class SubscriptionSample(msgspec.Struct, frozen=True, gc=False):
-    """What a sample adds to `SubscriptionFigures`."""
+    """The sampled fields of a subscription that `SubscriptionFigures` lacks."""
 
     position: int
     waiting_since: datetime | None
@@ -387,7 +387,7 @@ class StoreSample(msgspec.Struct, frozen=True):
     last_event: datetime | None = None
     subscription_count: int = 0
     subscriptions: tuple[SubscriptionSample, ...] = ()
-    """One for each of `figures.subscriptions`."""
+    """One sample for each item of `figures.subscriptions`."""
 
 
 class ListSamples(Request[list[StoreSample]], frozen=True):

@@ -1,4 +1,4 @@
-"""Outcomes: what the machine returns for a command. A refusal is an outcome, not an exception."""
+"""The outcomes of commands in the state machine. A refusal is an outcome, not an exception."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from pyesdb.model.versions import decode_expected, version_of
 
 
 class Appended(msgspec.Struct, frozen=True, array_like=True, tag="a", gc=False):
-    """Per stream: (stream id, count, last version, last position); -1 if there is none.
+    """An append's (stream id, count, last version, last position) per stream. -1 means none.
 
     `duplicate` is set if the result comes from an earlier call. The flag is never recorded.
     """
@@ -21,10 +21,10 @@ class Appended(msgspec.Struct, frozen=True, array_like=True, tag="a", gc=False):
 
 
 class AppendedAt(Appended, frozen=True, tag="a"):
-    """An append's answer to its caller, with the time of its events (us). It is never recorded.
+    """The answer to an append, with its events' time in microseconds. It is never recorded.
 
-    With `created`, the events are stored exactly as the command has them. An older client ignores
-    that field, and the answer of an older server has 0.
+    If `created` is set, the stored events equal the events in the command. An older client ignores
+    the field, and an older server leaves it 0.
     """
 
     created: int = 0
@@ -37,9 +37,9 @@ class Done(msgspec.Struct, frozen=True, array_like=True, tag="d"):
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="n"):
-    """Nothing was changed; `code` is the error's code, `fields` are its fields.
+    """A refused command, with the code and the fields of its error. Nothing was changed.
 
-    Its text is made when the error is raised (`model.refusals`).
+    The error's message is built when the error is raised (`model.refusals`).
     """
 
     code: str

@@ -1,11 +1,11 @@
 """Queries describe a store's reads as data, just as commands describe its writes.
 
-The public classes check the arguments and make a query; `store.reading.answers` answers it on one
+The public classes check the arguments and build a query; `store.reading.answers` answers it on one
 read connection. A query's base class declares what `ask(query)` returns. A query holds plain values
 only, so it can be sent to another process.
 
-A read of many events is several queries: the answer to `ReadStream` or `ReadAll` is its first page,
-and says how `ContinueRead` gets the next page.
+A long read takes several queries. `ReadStream` or `ReadAll` returns the first page, and a state
+with which `ContinueRead` fetches the next page.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Reached(NamedTuple):
 
 
 class Progress(Query[Reached], frozen=True):
-    """The last entry and the newest event."""
+    """Return the number of the last log entry, and the position of the newest event."""
 
 
 # -- events
@@ -70,9 +70,9 @@ class ReadState(msgspec.Struct, frozen=True, array_like=True):
     """Where a read continues. Its end was fixed by the first page."""
 
     low: int
-    """For a stream the next version, else the position after which to read."""
+    """The next version of a stream. For all streams, the exclusive lower position."""
     high: int
-    """For a stream the last version, else the position before which to read."""
+    """The last version of a stream. For all streams, the exclusive upper position."""
     head: int
     left: int | None
     """How many more events the read may return."""
@@ -156,8 +156,8 @@ class Examined(msgspec.Struct, frozen=True):
 class Examine(Query[Examined], frozen=True):
     """The next events after a position, as a follower reads them.
 
-    It examines a bounded part of the store, so the answer may have no events although there are
-    more to examine.
+    The query scans a bounded range of positions, so its answer may be empty although more events
+    follow.
     """
 
     after: int
@@ -170,7 +170,7 @@ class Examine(Query[Examined], frozen=True):
 class Columns(msgspec.Struct, frozen=True):
     """Events in columnar form. Each field concatenates the values of all events, in order.
 
-    Numbers are decimal and separated by commas. Bytes follow each other without a separator.
+    Numbers are decimal and separated by commas. Byte strings are concatenated without a separator.
     """
 
     stream_names: dict[int, str]
@@ -206,7 +206,7 @@ class ColumnPage(msgspec.Struct, frozen=True, array_like=True):
 class EventsAt(Query[list[RecordedEvent]], frozen=True):
     """Read the events at these positions, in order, skipping removed events.
 
-    The answer may end earlier if they are large. Then ask for the positions after its last event.
+    If the events are large, the answer is truncated. Repeat the query for the remaining positions.
     """
 
     positions: list[int]
@@ -238,7 +238,7 @@ class StreamNames(Query[tuple[list[str], str]], frozen=True):
 
 
 class TrackedPosition(Query[int | None], frozen=True):
-    """The position that an append recorded for a source."""
+    """The last position that an append has recorded for a `tracking` source."""
 
     source: str
 
@@ -291,7 +291,7 @@ class Statistics(Query[StoreStats], frozen=True):
 
 
 class LastChange(Query[int], frozen=True):
-    """When a stream was last created, truncated, deleted or scavenged (us); 0: never."""
+    """When any stream was last created, truncated, deleted or scavenged (microseconds), or 0."""
 
 
 class Subscriptions(Query[list[SubscriptionInfo]], frozen=True):
@@ -341,7 +341,7 @@ class SubscriptionToConsume(Query[SubscriptionRow], frozen=True):
 
 
 class PollResult(msgspec.Struct, frozen=True):
-    """What a poll found. `wait_s`: seconds until something is due; None: nothing is scheduled."""
+    """The result of a poll. `wait_s` is the time until a delivery is due, if one is scheduled."""
 
     kept: Kept
     cursor: int
@@ -365,8 +365,8 @@ class PollResult(msgspec.Struct, frozen=True):
 class Poll(Query[PollResult | None], frozen=True):
     """A consumer's poll: up to `most` events after the position that it has examined.
 
-    None if the subscription no longer exists. `settling`: how many events the consumer's next claim
-    will settle.
+    The answer is None if the subscription no longer exists. `settling` is the number of events that
+    the consumer's next claim will settle.
     """
 
     number: int

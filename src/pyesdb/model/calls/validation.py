@@ -2,7 +2,7 @@
 
 The machine trusts a command's sizes, digests and ranges. Embedded callers create commands through
 the public classes, which have already checked those values. A client's command must pass `admit`
-first. No accepted command makes the machine raise an exception.
+first. The machine never raises an exception for a command that has passed.
 """
 
 from collections.abc import Iterable
@@ -30,13 +30,13 @@ from pyesdb.model.subscriptions import Rules, check_replaces
 from pyesdb.model.versions import ANY, EXISTS
 
 _TIME_MIN, _TIME_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
-"""The years 1 to 9999 in microseconds: what a datetime can hold."""
+"""The range of a datetime, the years 1 to 9999, in microseconds."""
 _INT_MAX = (1 << 63) - 1
 """The largest number that SQLite stores."""
 
 
 def admit(command: c.Command) -> None:  # noqa: C901, PLR0912 (one closed match)
-    """Check a command of a client; raises RequestError or a subclass.
+    """Validate a client's command. Raises RequestError or a subclass.
 
     Raises AccessDenied for a command that only the node itself may propose.
     """

@@ -1,4 +1,4 @@
-"""What a worker reports about itself with `Pull`, and what its node keeps of that.
+"""The status that a worker reports with `Pull`, and the node's record of each worker.
 
 The limits in the annotations are checked when a server decodes the request. A report may come from
 any token that can read a store, so its texts are untrusted.
@@ -15,7 +15,7 @@ from msgspec import Meta
 from pyesdb.model import limits
 
 LABEL_MAX, ERROR_MAX = 255, 500
-"""A report has at most this many characters of a name, and of an error's text."""
+"""The maximum length of a name, and of an error message, in a report."""
 PLANS_MAX = 1000
 """A worker reports at most this many consumers, and as many projections."""
 STORES_PER_REPORT = 2000
@@ -27,11 +27,11 @@ _Time = Annotated[datetime, Meta(tz=True)]
 _PER_PLAN = Meta(max_length=PLANS_MAX)
 
 WorkerState = Literal["gone", "silent", "running", "stopped"]
-"""A gone worker has lost its connection without a notice. A silent one does not fetch its news."""
+""""gone": the worker lost its connection without stopping. "silent": it no longer polls."""
 
 
 class WorkerIdentity(msgspec.Struct, frozen=True):
-    """One run of a worker, and what it declares."""
+    """One run of a worker, with its consumers and projections."""
 
     name: _Label
     release: _Label
@@ -55,13 +55,13 @@ class FailedEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ProjectionFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The last error of a projection that has been failing since a time."""
+    """The last error of a failing projection, and when its failures began."""
 
     error: Annotated[str, Meta(max_length=ERROR_MAX)]
     since: _Time
     event: FailedEvent | None = None
     is_superseded: bool = False
-    """Whether a later release owns the read model. That is a fault only if no worker runs it."""
+    """Whether a later release owns the read model. This is a fault only if that release is down."""
 
 
 class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -77,7 +77,7 @@ class ProjectionProgress(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
 
 class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A worker's work in one store. The plans are ordered as in its `WorkerIdentity`."""
+    """A worker's progress in one store. Projections and consumers follow `WorkerIdentity`."""
 
     store_id: _Label
     incarnation: int
@@ -92,7 +92,7 @@ class ServedStore(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
-    """What has changed since the feed's previous report. The first report has `identity`."""
+    """The changes since the feed's previous report. The first report has `identity`."""
 
     identity: WorkerIdentity | None = None
     stores: Annotated[list[ServedStore], Meta(max_length=STORES_PER_REPORT)] = []
@@ -101,7 +101,7 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WorkerRecord(msgspec.Struct, frozen=True):
-    """What one node knows of a worker."""
+    """A node's record of a worker."""
 
     id: bytes
     token: str
@@ -110,7 +110,7 @@ class WorkerRecord(msgspec.Struct, frozen=True):
     since: datetime
     """When the worker entered this state."""
     is_partial: bool
-    """Whether the node lacked the memory for some stores."""
+    """Whether the node dropped the reports of some stores for lack of memory."""
     stores: list[ServedStore]
 
 

@@ -1,9 +1,9 @@
 """Restores the fields that msgspec would omit when it encodes an object.
 
 msgspec leaves out private attributes of attrs classes, and fields of dataclasses that `__init__`
-does not accept. Fields that JSON cannot represent, such as a logger or a lock, stay out. Invariant:
-no other data of an object is lost. This runs for every event, so values without such objects take a
-fast path.
+does not accept. Fields that JSON cannot represent, such as loggers and locks, remain omitted.
+Invariant: no other data of an object is lost. This runs for every event, so values without such
+objects take a fast path.
 """
 
 import copy
@@ -30,7 +30,7 @@ _CONTAINERS = frozenset({dict, list, tuple, set, frozenset})
 
 
 def fill_omitted_fields(value: Any) -> Any:
-    """The value, or an equivalent one that msgspec encodes with all fields."""
+    """Return the value, or an equivalent value that msgspec encodes with all its fields."""
     cls = value.__class__
     if cls in _CONTAINERS:
         try:
@@ -67,7 +67,7 @@ def _fill_omitted_fields(value: Any) -> Any:
         return value
     if not isinstance(value, msgspec.Struct):
         return converted
-    clone = copy.copy(value)  # keep the Struct: it takes any value, and sets the encoding
+    clone = copy.copy(value)  # stay a Struct, because its class determines the encoding
     for name, part in converted.items():
         msgspec.structs.force_setattr(clone, name, part)
     return clone

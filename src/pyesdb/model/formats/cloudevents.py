@@ -2,7 +2,7 @@
 
 Our own events have the `source` "pyesdb:<store>". Attributes that CloudEvents does not have become
 the extensions `pyesdbtags` and `pyesdbmetadata` (JSON texts). For events that another program
-created or extended, the metadata key "cloudevent" keeps what our events have no field for:
+created or extended, the metadata key "cloudevent" holds the remaining attributes:
 
     id, source, subject, dataschema, extensions    unchanged
     time                the text, if we would format it differently
@@ -96,7 +96,7 @@ def render(
     tags: tuple[str, ...],
     exact: bool,
 ) -> JsonDict:
-    """The CloudEvent of a recorded event, ready for any JSON encoder.
+    """Convert a recorded event to a CloudEvent that any JSON encoder accepts.
 
     `metadata` comes from `decode_exactly`. If `exact` is true, the data and the numbers in
     extensions are `msgspec.Raw`. They then keep their digits, but only msgspec can encode them.
@@ -133,7 +133,7 @@ def render(
 
 
 def data_member(data: bytes, content_type: str | None) -> JsonDict:
-    """The member `data` or `data_base64` of a CloudEvent with this data. JSON is `msgspec.Raw`."""
+    """Return a CloudEvent's `data` or `data_base64` member. JSON data becomes `msgspec.Raw`."""
     return _to_data_member(data, _default_form(data, content_type or encoding.JSON))
 
 
@@ -152,9 +152,9 @@ def _to_data_member(data: bytes, form: Form) -> JsonDict:
 
 
 def _pop_attributes(metadata: JsonDict, id_: UUID) -> JsonDict | None:
-    """Take the attributes of another program's event out of the metadata.
+    """Remove the CloudEvent attributes of another program's event from the metadata.
 
-    Metadata of that name may also be the user's own; then its id does not match this event.
+    A user may use the same metadata key. That value is kept, as its id does not match the event.
     """
     value = metadata.get(METADATA_KEY)
     if not is_object(value):

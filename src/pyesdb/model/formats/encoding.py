@@ -1,7 +1,7 @@
 """Encodes and decodes user values. This runs in the caller's thread, outside every lock.
 
-Invariants: no value changes silently (NaN, two keys with one text), and every encoded value can be
-decoded again.
+Invariants: no value changes silently (NaN, or keys that collide in JSON), and every encoded value
+can be decoded again.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ def _check_numbers(value: object) -> None:
 
 
 def _round_trips(value: object, encoded: bytes) -> bool:
-    """True if decoding returns an equal value. A fast path around the checks in `encode`."""
+    """True if decoding returns an equal value. `encode` then skips its slower checks."""
     try:
         return _decoder.decode(encoded) == value
     except Exception:  # noqa: BLE001  (the `__eq__` of a user's class may raise anything)
@@ -113,13 +113,13 @@ def encode(value: Any, what: str) -> bytes:
 
 
 def to_builtins(value: object, what: str) -> Json:
-    """The dicts, lists and scalars that `encode` writes for a value. Raises InvalidEvent."""
+    """Convert a value to the dicts, lists and scalars that `encode` writes. Raises InvalidEvent."""
     encode(value, what)
     return msgspec.to_builtins(fill_omitted_fields(value), enc_hook=_encode_hook)
 
 
 def encode_data(data: object, content_type: str | None, what: str = "data") -> tuple[bytes, str]:
-    """The stored bytes and content type of event or snapshot data; raises InvalidEvent."""
+    """Encode event or snapshot data, and return it with its content type. Raises InvalidEvent."""
     if content_type is not None:
         check_content_type(content_type)
         content_type = str.__str__(content_type)  # a subclass cannot be encoded
@@ -152,7 +152,7 @@ _skip = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 def json_problem(data: bytes) -> str | None:
-    """The reason why bytes are not JSON (RFC 8259); None if they are."""
+    """Return why the bytes are not valid JSON (RFC 8259), or None if they are valid."""
     try:
         _skip(data.decode())
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -182,7 +182,7 @@ def check_content_type(content_type: object) -> None:
 
 
 def encode_metadata(metadata: object, what: str = "metadata") -> bytes:
-    """JSON bytes of a mapping with string keys, b"" for none; raises InvalidEvent.
+    """Encode a mapping with string keys as JSON, or return b"" if empty. Raises InvalidEvent.
 
     A JSON object that is given as `msgspec.Raw` is kept as written.
     """
@@ -269,7 +269,7 @@ def decode_as(data: bytes, type_: type[T], what: str, of: object = None) -> T:
 
 
 def encode_tags(tags: tuple[str, ...]) -> bytes:
-    """The stored form of tags: a JSON array, b"" for none."""
+    """Encode tags as a JSON array, or return b"" if there are none."""
     return _encoder.encode(tags) if tags else b""
 
 
@@ -332,10 +332,10 @@ def payload_value(document: Json, path: str) -> str | None:
 
 
 def check_keys(value: object) -> None:
-    """Raise ValueError if two keys of one mapping in a value become the same text.
+    """Raise ValueError if two keys of any mapping in a value become the same JSON string.
 
-    A reader keeps only one of their values. This runs for every event, and nearly all have only
-    strings as keys, so that case is recognised without a loop in Python.
+    A reader keeps only one of their values. This runs for every event, so the usual case, in which
+    all keys are strings, needs no loop in Python.
     """
     try:
         _encode_with_string_keys(value)

@@ -45,7 +45,7 @@ def find_values(text: bytes, paths: Sequence[str]) -> list[Span]:
 class _Matcher:
     """Matches all paths in one pass, so the text is not scanned once per path.
 
-    Each key of a path has a bit, and so has its end. A set bit means that the earlier keys match.
+    Each path has one bit per key, and one for its end. A bit is set if all earlier keys match.
     """
 
     def __init__(self, paths: Sequence[str]) -> None:
@@ -63,7 +63,7 @@ class _Matcher:
         self._ends = sum(self._path_by_end)
 
     def find(self, text: bytes, offset: int, bits: int) -> Iterator[Span]:
-        """Yield the matches inside a value. The path with the fewest wildcards names a match."""
+        """Yield the matches inside a value. Each reports its path with the fewest wildcards."""
         if not bits or not text.startswith((b"{", b"["), offset):
             return
         by_wildcard = (bits & self._bits_by_key.get("*", 0)) << 1

@@ -32,7 +32,7 @@ _TOKENS = {
 def escape_separators(text: bytes) -> bytes:
     """Escape U+0085, U+2028 and U+2029, at which some readers end a line.
 
-    JSON has them only inside strings, so its value stays the same.
+    These characters occur only inside JSON strings, so the decoded value is unchanged.
     """
     if not text.isascii():
         for character, escape in _SEPARATORS:

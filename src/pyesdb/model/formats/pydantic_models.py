@@ -1,4 +1,4 @@
-"""pydantic models to JSON and back, without importing pydantic.
+"""Converts pydantic models to JSON and back, without importing pydantic.
 
 Models are stored by field names, and read by names and aliases. Invariant: values are never mixed
 up when one field's alias equals another field's name.
@@ -23,7 +23,7 @@ def dump(model: Any) -> object:
     """Encode a model in pydantic's own JSON forms, which it can validate (bytes are text there).
 
     If a field contains an object of a subclass, only the fields of the annotated class are stored.
-    So a password that only the subclass has is not stored.
+    This keeps out a field, such as a password, that only the subclass has.
     """
     return model.model_dump(**_dump_options(model.__class__))
 
@@ -84,7 +84,7 @@ def _dump_options(cls: Any) -> dict[str, object]:
 
 
 def _names_and_aliases(cls: object) -> tuple[set[str], set[str], bool]:
-    """Names and aliases of all fields, including nested models, and whether any clash."""
+    """Return the names and aliases of all fields, also of nested models, and whether any clash."""
     names: set[str] = set()
     aliases: set[str] = set()
     has_clash = False

@@ -16,7 +16,7 @@ _MONTHS = (
 )  # fmt: skip
 """Hard-coded, because the month names in `calendar` and `strptime` depend on the locale."""
 _OFFSET_MAX = timedelta(hours=16)
-"""No place has had a larger offset."""
+"""No time zone has ever had a larger offset."""
 _WESTERN_MAX = timedelta(hours=12)
 """Only local mean times of the 19th century were further behind UTC, and they have seconds."""
 
@@ -24,7 +24,7 @@ _USUAL = compile_lazily(
     r"\d{4}-\d\d-\d\d[T ](?:[01]\d|2[0-3]):\d\d:[0-5]\d(?:\.\d+)?(?:Z|[-+]0\d(?::[0-5]\d)?)",
     re.ASCII,
 )
-"""What programs write. `fromisoformat` reads it correctly, and imports need its speed."""
+"""The format that programs write. `fromisoformat` parses it correctly, and speeds up imports."""
 _WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?"
 _DATES = [
     compile_lazily(form + r"(?!\d)", re.ASCII)
@@ -60,7 +60,7 @@ def parse_timestamp(text: str, zone: tzinfo | None = None, now: datetime | None 
     """Parse ISO 8601, or a date with a clear order of day and month, and an optional time of day.
 
     A text without a zone is in `zone`; if that is None too, the result is naive. With `now`, a time
-    of day needs no date, and means today. Raises ValueError with sentences that give the cause.
+    of day needs no date, and means today. Raises a ValueError that explains the problem.
     """
     try:
         if _USUAL.fullmatch(text):

@@ -11,7 +11,7 @@ _KEY = b'"traceparent"'
 _VALID = compile_lazily(_VALUE)
 _FIELD = compile_lazily(rb'%s\s*:\s*"(%s)"' % (_KEY, _VALUE.encode()))
 _STATE = r"[ !#-\[\]-~]{1,512}"
-"""What needs no escapes in JSON or in a header. W3C Trace Context allows dropping a longer one."""
+"""A tracestate that needs no escaping in JSON or headers. W3C allows dropping longer values."""
 _STATE_KEY = b'"tracestate"'
 _VALID_STATE = compile_lazily(_STATE)
 _STATE_FIELD = compile_lazily(rb'%s\s*:\s*"(%s)"' % (_STATE_KEY, _STATE.encode()))
@@ -62,7 +62,7 @@ def trace_headers(context: str) -> dict[str, str]:
 
 
 def add_traceparent(metadata: bytes, context: str) -> bytes:
-    """Add a trace context to a JSON object or b"", unless the writer has used its keys."""
+    """Add a trace context to a JSON object or b"", unless the metadata already has one."""
     if _KEY in metadata:
         return metadata
     traceparent, has_state, state = context.partition(" ")
