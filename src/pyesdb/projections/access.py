@@ -24,7 +24,7 @@ FORGET_PAUSE_S = 0.03
 
 
 class StepRunner(Protocol):
-    """Runs steps in the read model: directly, or on their own thread."""
+    """Runs steps in the read model, either directly or on a separate thread."""
 
     async def __call__(self, step: Coroutine[object, None, T]) -> T: ...  # noqa: D102
 
@@ -32,8 +32,8 @@ class StepRunner(Protocol):
 class ModelAccess:
     """One call's access to the tables and the checkpoint of a projection.
 
-    `do` runs steps in the read model. `run_shielded` runs those that must finish if the caller is
-    cancelled, because an unfinished step would lock out other connections.
+    `do` runs steps in the read model. `run_shielded` runs the steps that must finish even if the
+    caller is cancelled, because an unfinished step would lock out other connections.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class ModelAccess:
     async def _shield(self, step: Coroutine[object, None, T]) -> T | None:
         """Run a step to completion, because other connections may be waiting for it.
 
-        A child that was forked in a handler skips it, because its parent continues the transaction.
+        A process that was forked in a handler skips the step: its parent continues the transaction.
         """
         if os.getpid() != self._process:
             step.close()
@@ -139,7 +139,7 @@ class ModelAccess:
             await self._shield(self._model.close())
 
     async def _select(self, query: Callable[[], Awaitable[T]]) -> T:
-        """Run a query in our own transaction; drivers would leave one open for the caller."""
+        """Run a query in an explicit transaction, because drivers leave an implicit one open."""
         await self._shield(self._model.begin(lambda: False, reading=True))
         try:
             return await query()
@@ -154,7 +154,7 @@ class ModelAccess:
         return ""
 
     async def _record_failure(self, kind: FailureKind, error: Exception, position: int) -> None:
-        """Record an error in this owner's row if possible, without hiding it behind another."""
+        """Try to record an error in this owner's row. Never raises, which would hide the error."""
         model, checkpoint = self._model, self._checkpoint
         with suppress(Exception):
             if not await self._shield(model.begin(lambda: True)):
@@ -174,7 +174,7 @@ class ModelAccess:
         await self._model.execute("SAVEPOINT pyesdb_setup")
         try:
             await self._handlers.run_setup()
-        except pyesdb.RequestError:  # the hook is wrong for any tables
+        except pyesdb.RequestError:  # the hook would fail on any tables
             raise
         except Exception as error:
             if is_lock_timeout(error):  # the caller tries again

@@ -152,7 +152,7 @@ class AlchemyModel:
         return file
 
     def _identify_file(self) -> None:
-        """An engine's connections outlive this model, so each remembers the file that it opened."""
+        """Record which file the connection has opened. An engine's connections outlive a model."""
         identity = sqlite.FileIdentity(self._path)
         if self._connection is not self._target:
             identity = self._sync_connection.info.setdefault("pyesdb_file", identity)
@@ -217,7 +217,7 @@ class AlchemyModel:
         return begun
 
     async def _begin_sqlite(self) -> None:
-        """Begin as a writer, because a transaction that starts by reading may not get the lock.
+        """Begin a write transaction, because a read transaction may fail to upgrade its lock.
 
         If the engine has already begun a transaction, it is still unused, so replace it.
         """
@@ -237,7 +237,7 @@ class AlchemyModel:
     async def _repeat_while_busy(
         self, step: Callable[[], Awaitable[None]], stopped: Callable[[], bool]
     ) -> bool:
-        """Repeat a step that other connections may block; False if it was stopped meanwhile."""
+        """Retry a step while other connections block it. Returns False after a stop."""
         from sqlalchemy.exc import OperationalError
 
         while True:
@@ -276,7 +276,7 @@ class AlchemyModel:
         await self._begin_for_engine()
 
     async def _begin_for_engine(self) -> None:
-        """Begin an empty transaction if the engine began one, which the engine will try to end."""
+        """Begin an empty transaction for an engine that began one and will try to end it."""
         if self._engine_begins:
             await self._run_statement("BEGIN")
 
@@ -340,7 +340,7 @@ class AlchemyModel:
         )
 
     def transaction_problem(self) -> str:
-        """Detect what listeners miss: a plain COMMIT, or a failed statement on PostgreSQL."""
+        """Detect a plain COMMIT, or a failed statement in PostgreSQL. The listeners miss both."""
         if not self._transaction.is_active:
             return HINT
         raw = self._sync_connection.connection.driver_connection

@@ -36,7 +36,7 @@ ADD_COLUMNS = (
     f"ALTER TABLE {TABLE} ADD COLUMN built BIGINT",
     f"ALTER TABLE {TABLE} ADD COLUMN failure TEXT",
 )
-"""Two for each `Layout`. Earlier releases of PyESDB ignore the columns that they do not know."""
+"""Each `Layout` adds two columns. Earlier releases of PyESDB ignore unknown columns."""
 SELECT_ROWS = f"""
 SELECT store, incarnation, created, position, owner, {{added}} FROM {TABLE}
 WHERE name = :name AND """
@@ -113,7 +113,7 @@ class CheckpointRow(msgspec.Struct, frozen=True):
     owner: str
     release: Release
     built: int | None = None
-    """The version that has started or rebuilt the rows. None: an earlier PyESDB has done that."""
+    """The version that first built or last rebuilt the rows. None if PyESDB 0.2.0 or older did."""
     failure: KnownFailure | None = None
 
     @property
@@ -137,7 +137,7 @@ def to_row(values: Row) -> CheckpointRow:
 
 
 def new_owner() -> str:
-    """Return a fencing token that also tells an operator which process wrote it."""
+    """Return a fencing token that also identifies this process for operators."""
     return f"pid {os.getpid()} on {socket.gethostname()} {uuid.uuid4().hex[:12]}"
 
 
@@ -178,7 +178,7 @@ class Checkpoint:
             await self._model.fetch(self._model.dialect.lock_schema)
 
     async def make_table(self, version: int) -> None:
-        """Create the table if it is missing, and add missing columns if this user may.
+        """Create the table if it is missing, and add missing columns if this user has the right.
 
         Call `lock_schema` first. Raises RequestError if the projection has a `version`, and the
         table has no column for it.
@@ -199,7 +199,7 @@ class Checkpoint:
     async def newest_release(self) -> Release:
         """The release with the highest version among all stores of this projection.
 
-        A tie goes to the longest list of selections, because a removed store lacks the recent ones.
+        In a tie, the longest list of selections wins, because a removed store lacks recent entries.
         """
         if self.records_releases and (
             row := await self._model.fetch(_NEWEST, name=self._key["name"])

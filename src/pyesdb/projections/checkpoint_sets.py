@@ -1,6 +1,6 @@
 """The checkpoints of many stores in one transaction, with one statement per step in PostgreSQL.
 
-Lists are passed as lines of one text, because every driver binds a text in the same way.
+Lists are passed as newline-separated strings, because all drivers bind a string in the same way.
 """
 
 from collections.abc import Iterable, Sequence
@@ -62,7 +62,7 @@ class CheckpointSet:
         """The table's columns when it was last read."""
 
     async def _has_table(self) -> bool:
-        """A table that records releases is checked once."""
+        """Whether the checkpoint table exists. This is cached once the table records releases."""
         if self.layout is Layout.POSITIONS:
             row = await self._model.fetch(self._model.dialect.has_table)
             if row is None:

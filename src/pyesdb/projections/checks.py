@@ -14,7 +14,7 @@ LAGGING_S = 0.05
 
 
 class CheckpointChecks:
-    """The checks for one projection and store. They change nothing."""
+    """The read-only checks for one projection and store."""
 
     def __init__(self, declared: BaseProjection, store_id: str) -> None:
         self._declared = declared
@@ -63,7 +63,7 @@ class CheckpointChecks:
     def check_replaced(self, row: CheckpointRow, lost_row: CheckpointRow | None = None) -> None:
         """Raise HistoryChanged until a rebuild has replaced a checkpoint that was past the head.
 
-        `lost_row` is what this process has found, in case that could not be recorded in the row.
+        `lost_row` is a row that this process found past the head, but perhaps failed to mark.
         """
         if row.is_lost or row == lost_row:
             raise pyesdb.HistoryChanged(
@@ -125,7 +125,7 @@ class CheckpointChecks:
         if absence is None or candidates is None or max(after, absence.after) >= upto:
             return upto
         cursor = pyesdb.Cursor(history.incarnation, max(after, absence.after))
-        # without types, because the candidates may rightly have only one name of a class
+        # without types, because it is valid for the candidates to omit some names of a class
         async with origin.plain().follow(candidates, cursor) as feed:
             while feed.position < upto:
                 event = next(iter((await read_batch(feed, 1, 0)).events), None)

@@ -18,7 +18,7 @@ class ProjectionSuperseded(pyesdb.ConflictError):
     projection: str
     store: str
     version: int
-    """The version that the read model has."""
+    """The version that is recorded in the read model."""
 
 
 class ProjectionGap(pyesdb.ConflictError):

@@ -1,7 +1,7 @@
-"""The failure that keeps a checkpoint from moving, as recorded in its row for other processes.
+"""The failure that blocks a checkpoint. It is recorded in the row, for other processes.
 
-A worker of 0.2.0 moves the checkpoint without clearing the failure. So a failure names the state of
-the row to which it applies. This module performs no I/O.
+A worker of 0.2.0 moves the checkpoint without clearing the failure. So a failure includes the state
+of the row when it occurred. This module performs no I/O.
 """
 
 from typing import Literal
@@ -12,7 +12,7 @@ import pyesdb
 from pyesdb.projections.errors import HandlerFailed
 
 ERROR_CHARS = 2_000
-"""A longer text is cut, because the row is read in each transaction."""
+"""Longer error messages are truncated, because the row is read in each transaction."""
 
 FailureKind = Literal["events", "setup", "lost"]
 """A batch has failed; `setup` has failed; or the checkpoint was past the store's end."""
@@ -25,7 +25,7 @@ class KnownFailure(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str
     position: int
     owner: str | None = None
-    """For lost events. A rebuild replaces the owner, but may reach the same position."""
+    """Set only for lost events, because a rebuild changes the owner but maybe not the position."""
 
 
 _decode = msgspec.json.Decoder(KnownFailure).decode
@@ -55,6 +55,6 @@ def to_failure(kind: FailureKind, error: BaseException, position: int, owner: st
 
 
 def is_worth_recording(error: BaseException) -> bool:
-    """False for errors of the store, and for refusals that each release can find by itself."""
+    """False for errors of the store, and for refusals that any process can detect by itself."""
     is_own = isinstance(error, (HandlerFailed, pyesdb.RequestError))
     return is_own or not isinstance(error, pyesdb.PyesdbError)

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class SlowStoreError(Exception):
-    """A store's handlers have held up a shared transaction."""
+    """A store's handlers have delayed a shared transaction for too long."""
 
     def __init__(self, store_id: str) -> None:
         super().__init__(f"The handlers of store {store_id!r} need their own transaction.")
@@ -148,7 +148,7 @@ class HandlerRunner:
 def _group_by_handler(
     events: Sequence[pyesdb.RecordedEvent], find: Callable[[str], Handler | None]
 ) -> list[tuple[Handler, list[pyesdb.RecordedEvent]]]:
-    """Return the runs of events that have the same handler. Events without one end no run."""
+    """Group consecutive events by their handler. Events without a handler are ignored."""
     runs: list[tuple[Handler, list[pyesdb.RecordedEvent]]] = []
     for kind, same_type in groupby(events, attrgetter("type")):
         if (handler := find(kind)) is not None:

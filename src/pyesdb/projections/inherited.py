@@ -25,7 +25,7 @@ _process = os.getpid()
 
 
 class OwnConnection(sqlite3.Connection):
-    """A connection that this package opened itself."""
+    """A connection that this package has opened, and tracks across forks."""
 
     file: tuple[int, int] = (0, 0)
 
@@ -36,7 +36,7 @@ class OwnConnection(sqlite3.Connection):
 
 
 def connect(path: str, **named: Any) -> OwnConnection:
-    """`sqlite3.connect`. Raises Forked if the parent had the file open."""
+    """Call `sqlite3.connect`. Raises Forked if the parent had the file open."""
     detect_fork()
     if _file_id(path) in _parent_files:
         raise pyesdb.Forked(

@@ -1,4 +1,4 @@
-"""One projector at a time in a SQLite read model: a lock file next to it, one byte per projector.
+"""Projector locks for SQLite: each projector locks one byte of a file next to the read model.
 
 A byte is locked with record locks of the operating system, so it is released when its holder dies.
 Record locks belong to a process, which loses them all by closing any descriptor of the file. So a
@@ -38,7 +38,7 @@ _open: dict[str, _OpenLockFile] = {}
 
 @lru_cache(maxsize=16_384)
 def lock_key(*words: str) -> int:
-    """Hash the words to a number below 2**62 that is the same in every process."""
+    """Hash the strings to a number below 2**62 that is the same in every process."""
     text = "\0".join(words).encode()
     return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big") % _OFFSETS
 
@@ -80,7 +80,7 @@ class FileLock:
 
 
 class TransactionLocks:
-    """The locks that a worker takes for one transaction after another. The file stays open."""
+    """The locks of a worker's transactions. The lock file stays open between transactions."""
 
     def __init__(self, database: str) -> None:
         database = os.path.realpath(database)

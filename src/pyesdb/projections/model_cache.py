@@ -33,12 +33,12 @@ IDLE_S = 30.0
 EARLY_S = 2.0
 """A SQLite file may be closed after this long, because only a closed file can be replaced safely.
 
-Emptying its log would cost the same syncs, and would leave an index with the old file's size."""
+Truncating the WAL instead would cost the same syncs, and leave the old file's size in its index."""
 EARLY_PAUSE_S, EARLY_PAUSE_FACTOR = 0.2, 20
-"""After an early close, the next waits this long, or this many times the duration of the close. So
-a busy worker keeps nearly all files open."""
+"""The minimum pause between two early closes: in seconds, and as a multiple of the last close's
+duration. So a busy worker keeps nearly all files open."""
 FILE_DESCRIPTORS, FILE_BYTES = 4, 384 << 10
-"""The cost of an open SQLite read model. It has a database, a log, an index and a lock file."""
+"""The cost of an open SQLite read model. It has a database, a WAL, an index and a lock file."""
 FILES_MAX = 20_000
 """Each open file maps memory, and Linux allows 65,530 mappings."""
 CONNECTIONS_MAX = 8
@@ -51,7 +51,7 @@ RETURN_MEMORY_AFTER = 64
 """After this many idle read models have closed, their memory is returned to the system."""
 CLOSING_THREADS = 16
 _THREADS_MAX = 1_000
-"""Never reached: the worker's `concurrency` limits the transactions."""
+"""This limit is never reached, because the worker's `concurrency` limits the transactions."""
 
 
 class ModelKey(NamedTuple):
@@ -61,7 +61,7 @@ class ModelKey(NamedTuple):
     kind: Literal["path", "sqlite", "postgres"]
     """A SQLite file that is opened here, the application's SQLite object, or PostgreSQL."""
     transactions_max: int = 1
-    """How many transactions can usefully run at once."""
+    """The maximum number of concurrent transactions that increases throughput."""
 
 
 def to_key(target: Target) -> ModelKey:
@@ -152,7 +152,7 @@ class ModelCache:
     ) -> T:
         """Run one transaction, on a thread if it would block the event loop.
 
-        `caller` is stopped if it is cancelled meanwhile. Raises ModelInUseError.
+        If the task is cancelled meanwhile, `caller` is stopped. Raises ModelInUseError.
         """
         entry = self._acquire(key, target)
         try:
@@ -212,7 +212,7 @@ class ModelCache:
             return entry
 
     def _release(self, entry: _Entry) -> _Entry | None:
-        """End a use. Return an entry that must be closed now."""
+        """Release an entry. Return the entry that must be closed as a result, if any."""
         with self._mutex:
             entry.users -= 1
             if entry.users:

@@ -21,7 +21,7 @@ Stopped = Callable[[], bool]
 
 
 class LockedRows(msgspec.Struct, frozen=True):
-    """The checkpoints that exist, and the stores that this transaction must leave alone."""
+    """The existing checkpoints, and the stores that this transaction must skip."""
 
     rows: Rows
     busy: frozenset[str]
@@ -43,7 +43,7 @@ class OpenModel:
         self._in_transaction = False
         self._has_timed_out = False
         self.is_reachable = True
-        """False if the last attempt to connect has failed, which no store is to blame for."""
+        """False if the last attempt to connect has failed. That failure affects all stores."""
 
     @property
     def model(self) -> ReadModel:
@@ -124,7 +124,7 @@ class OpenModel:
     async def lock(
         self, name: str, store_ids: Sequence[str], stopped: Stopped, wait_s: float | None = None
     ) -> LockedRows:
-        """Begin a transaction, and lock the checkpoints that are free. It waits for no store.
+        """Begin a transaction, and lock the checkpoints that are free. Skips locked stores.
 
         In PostgreSQL, a later statement fails if it waits longer than `wait_s` for a lock.
         """

@@ -118,10 +118,11 @@ async def read_batch(
     timeout: float,
     ends_batch: Callable[[pyesdb.PyesdbError], bool] | None = None,
 ) -> ProjectionBatch:
-    """Wait for a selected event, then add the events that are available already, up to `limit`.
+    """Wait for a selected event, then add the events that are already available, up to `limit`.
 
-    An error that `ends_batch` accepts is not raised. With a short timeout, a follower waits only
-    a second for its server. So a read that times out without progress is repeated with more time.
+    If `ends_batch(error)` is true, the batch ends early and the error is not raised. With a short
+    timeout, a follower waits only a second for its server. So a read that times out without
+    progress is repeated with more time.
     """
     events: list[pyesdb.RecordedEvent] = []
     size, start = 0, feed.position

@@ -1,8 +1,8 @@
 """PostgreSQL through psycopg 3: an address, the caller's connection, or a pool; sync or async.
 
-One projector at a time: an advisory lock of the session, which PostgreSQL releases when the
-connection ends for any reason. A pooler that shares sessions (transaction pooling) breaks this
-lock. Then the checkpoint's owner still prevents double effects, and the loser gets ProjectionBusy.
+A projector holds a session-level advisory lock, which PostgreSQL releases when the connection ends
+for any reason. A pooler that shares sessions (transaction pooling) breaks this lock. Then the
+checkpoint's owner still prevents double effects, and the loser gets ProjectionBusy.
 """
 
 import logging
@@ -34,7 +34,7 @@ TRY_TRANSACTION_LOCK = "SELECT pg_try_advisory_xact_lock(:key)"
 RELEASE_S = 5.0
 """How long a server may take to notice a closed connection and to release its lock."""
 _release_deadlines: dict[int, float] = {}
-"""By key, the locks that this process held on a connection when that connection was closed."""
+"""When the server will have released each lock of a closed connection, by the lock's key."""
 
 
 def driver() -> ModuleType:
@@ -87,7 +87,7 @@ class PostgresModel:
         self._key: int | None = None
         self._session: LockSession | None = None
         self._lock_connection: Any = None
-        """The shared connection that holds the lock, unless `_connection` holds it."""
+        """The shared connection that holds the lock. None if `_connection` holds the lock."""
         self._interrupted = False
         """Whether a step was interrupted, so that the state of the connection is unknown."""
 

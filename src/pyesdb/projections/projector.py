@@ -1,8 +1,8 @@
 """One running projector: reads from the follower of a store and writes into one read model.
 
 Invariants: effects and their checkpoint are in one transaction, so neither exists without the
-other. An event is never skipped because its handler failed. If two projectors of one name and store
-run, the effects of only one are committed.
+other. An event is never skipped because its handler failed. If two projectors run for the same name
+and store, only one of them commits.
 """
 
 import logging
@@ -99,7 +99,7 @@ class ProjectorCall(ModelAccess):
     async def _retry_outages(self, step: Callable[[], Coroutine[object, None, T]]) -> T:
         """Repeat a step until the store's server answers; raises _StoppedError after a stop.
 
-        This needs no pause, because each call that fails has waited for the server.
+        No back-off is needed, because each failed call has already waited for the server.
         """
         while True:
             try:
@@ -129,7 +129,7 @@ class ProjectorCall(ModelAccess):
 
     @bookkeeping
     async def catch_up(self, on_progress: OnProgress | None) -> ProjectionStatus:
-        """Continue to the current head, or until stopped."""
+        """Project up to the current head, or until stopped."""
         async with self._hold_ownership():
             while True:
                 try:
@@ -240,7 +240,7 @@ class ProjectorCall(ModelAccess):
     async def _find_skipped(
         self, row: CheckpointRow, position: int, end: float
     ) -> ProjectionGap | bool:
-        """Check that a checkpoint is as complete as its position suggests. False: no time is left.
+        """Return the gap if an event was skipped, True if none was, or False after a timeout.
 
         Raises HistoryChanged if the checkpoint counts events that the store has lost.
         """
@@ -277,7 +277,7 @@ class ProjectorCall(ModelAccess):
         """The first selected event after the checkpoint and up to `position`, or None.
 
         Returns 0 if the store does not have that position yet. Comparing the checkpoint is not
-        enough, because a run that selects nothing writes its checkpoint late.
+        enough, because a projector delays its checkpoint while no event is selected.
         """
         if checkpoint >= position:
             return None
@@ -376,8 +376,8 @@ class ProjectorCall(ModelAccess):
     async def _reclaim(self) -> bool:
         """Take the checkpoint back after a rebuild. Returns False if another owner has it.
 
-        A rebuild needs no lock: its transaction locks the row. As this projector has the lock,
-        any other owner means that locks do not work here.
+        A rebuild needs no lock: its transaction locks the row. This projector holds the lock, so
+        any other owner means that locking does not work in this read model.
         """
         model = self._model
         if not await self._shield(model.begin(lambda: self.stopped)):
@@ -461,7 +461,7 @@ class ProjectorCall(ModelAccess):
         )
 
     async def _replay(self, head: int, on_progress: OnProgress | None) -> None:
-        """Handle everything up to `head` in the open transaction."""
+        """Handle all selected events up to `head` in the open transaction."""
         async with self._open_feed(0) as feed:
             examined = 0
             while examined < head:

@@ -69,7 +69,7 @@ class ReadModel(Protocol):
         ...
 
     async def close(self) -> None:
-        """Release what `open` and `lock` acquired. The caller's own transaction stays open.
+        """Release the connection and the lock. The caller's own transaction stays open.
 
         Safe after a failure, an interrupt or a cancellation at any point, even within `close`. A
         connection that was interrupted in a step is closed, so that a pool cannot reuse it.
@@ -88,7 +88,7 @@ class ReadModel(Protocol):
         ...
 
     async def return_connection(self) -> None:
-        """Between a worker's transactions: give back a connection that the application owns."""
+        """Return a connection that the application owns, between two transactions of a worker."""
         ...
 
     async def borrow_connection(self) -> None:
@@ -106,8 +106,8 @@ class ReadModel(Protocol):
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
         """Begin a transaction. Returns False if stopped while waiting for other connections.
 
-        Raises RequestError if the caller has an open transaction on this connection. Ours would be
-        part of that transaction, and the caller would decide when it is durable.
+        Raises RequestError if the caller has an open transaction on this connection. The
+        projection's changes would join that transaction, and the caller would control their commit.
         """
         ...
 
@@ -166,7 +166,7 @@ def iter_causes(error: BaseException | None) -> Iterator[BaseException]:
 
 
 def iter_sql_states(error: BaseException | None) -> Iterator[str]:
-    """Yield PostgreSQL's codes of an error and of its causes."""
+    """Yield the SQLSTATE codes of an error and of its causes."""
     while error is not None:
         if state := getattr(error, "sqlstate", None) or getattr(error, "pgcode", None):
             yield str(state)
@@ -174,7 +174,7 @@ def iter_sql_states(error: BaseException | None) -> Iterator[str]:
 
 
 def is_lock_timeout(error: BaseException | None) -> bool:
-    """Whether PostgreSQL has given up waiting for a lock."""
+    """Whether a statement has exceeded PostgreSQL's `lock_timeout`."""
     return "55P03" in iter_sql_states(error)
 
 
@@ -182,7 +182,7 @@ _RETRYABLE_STATES = {"40001", "40P01"}
 
 
 def is_retryable_conflict(error: BaseException | None) -> bool:
-    """Whether PostgreSQL rolled a transaction back only because of concurrent ones.
+    """Whether PostgreSQL rolled a transaction back only because of concurrent transactions.
 
     After a deadlock or a serialization failure nothing is committed, and the transaction can be
     repeated. A broken connection does not count, because its commit may have arrived.

@@ -37,7 +37,7 @@ class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
     def named_types(self) -> frozenset[str]:
-        """The event types that this selection handles because it names them."""
+        """Return the event types that this selection names explicitly and handles."""
         clauses = self.select.clauses if self.select else ()
         named = frozenset(name for clause in clauses for name in clause.types or ())
         if self.types is None:
@@ -82,7 +82,7 @@ def switch_selection(uses: Uses, selection: Selection, position: int) -> Uses:
 
 @dataclass(frozen=True)
 class Absence:
-    """A period, starting at `after`, in which `others` advanced the checkpoint, not `selection`."""
+    """The positions past `after`, which `others` have projected instead of `selection`."""
 
     selection: Selection
     after: int
@@ -113,8 +113,8 @@ def find_absence(
 ) -> Absence | None:
     """Return the part of the history that a starting projection must check, if any.
 
-    A selection that has never run accepts the past, unless it comes with a higher version. But it
-    checks the names that a class has gained. `classes` has the names of each selected class.
+    A new selection checks earlier events only if it has a higher version, or if a selected class
+    has gained names. `classes` has the names of each selected class.
     """
     for index, use in enumerate(uses):
         if use.selection == selection:

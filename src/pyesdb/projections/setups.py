@@ -15,10 +15,10 @@ from pyesdb.runtime.concurrency.backoff import Backoff
 log = logging.getLogger(__name__)
 
 WAIT_S, WAIT_MAX_S = 0.25, 2.0
-"""How long `setup` waits for a lock. Each timeout doubles this, because PostgreSQL cancels an
+"""How long `setup` waits for a lock. Each timeout doubles it, because PostgreSQL cancels an
 autovacuum only for a statement that has waited a second."""
 PAUSE_FACTOR = 4
-"""The pause after a timeout is this many times the wait, so that readers are mostly not blocked."""
+"""The pause after a timeout is this many times the wait, so that readers are rarely blocked."""
 
 
 class SetupAttempts:
@@ -56,7 +56,7 @@ class SetupAttempts:
 
 
 def may_need_setup(error: BaseException) -> bool:
-    """Whether a statement was refused as invalid, as it is for a missing table or column."""
+    """Whether a statement was invalid, for example because a table or a column is missing."""
     return any(state[:2] in ("42", "3F") for state in iter_sql_states(error)) or any(
         getattr(cause, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
         for cause in iter_causes(error)

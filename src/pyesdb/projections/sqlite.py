@@ -6,7 +6,7 @@ commits first, and half of a batch would be durable without its checkpoint.
 
 A busy database is never an error: BEGIN and COMMIT are retried. SQLite keeps the transaction open
 if a reader blocks its COMMIT. In WAL mode readers do not block, so a file opened here is set to
-WAL. The caller's connection is accepted as it is, because the mode is a permanent property of the
+WAL. The caller's connection keeps its journal mode, because the mode is a permanent property of the
 file and most files have no permanent reader.
 """
 
@@ -76,7 +76,7 @@ class ReaderWarning:
 
 
 class FileIdentity:
-    """The open file of a connection. Detects that its name now belongs to another file.
+    """Identifies a connection's open file, and detects that its path now names another file.
 
     If the file was replaced or removed, later writes would go to a file that no reader sees.
     """
@@ -121,7 +121,7 @@ class WriteAheadLog:
         )
 
     def remove_if_orphaned(self, connection: sqlite3.Connection) -> None:
-        """Complete the old file, which may only have been renamed, and remove its log."""
+        """Checkpoint the old file, in case it was only renamed, and remove its WAL."""
         if not self._is_orphaned():
             return
         with suppress(sqlite3.Error):

@@ -28,5 +28,5 @@ class ProjectionStatus:
 
     @property
     def lag(self) -> int:
-        """Positions of the store that have not been examined yet."""
+        """The number of the store's positions that have not been examined yet."""
         return max(0, self.head - (self.position if self.missed is None else self.missed - 1))

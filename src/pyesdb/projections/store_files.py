@@ -18,8 +18,8 @@ _store_connections: dict[tuple[int, int], sqlite3.Connection] = {}
 open under another name of the same file."""
 REMEMBERED_MAX = 50_000
 _read_models: dict[str, tuple[int, ...]] = {}
-"""By path, the state in which this process has left a read model. A worker may reopen it often, and
-examining the file costs as much as opening it."""
+"""Each read model's file state when this process closed it, by path. A worker may reopen a file
+often, and examining it costs as much as opening it."""
 
 
 def cache_read_model(path: str) -> None:
@@ -51,7 +51,7 @@ def refuse_store_file(path: str) -> None:
 
 
 def file_of(target: object) -> str:
-    """The file of an engine or a connection of SQLAlchemy; "" if there is none."""
+    """Return the SQLite file of a SQLAlchemy engine or connection, or ""."""
     url = getattr(getattr(target, "engine", target), "url", None)
     if getattr(url, "drivername", "").partition("+")[0] != "sqlite":
         return ""

@@ -19,7 +19,7 @@ SQLAlchemy engine or connection. The async API takes the async connections, pool
 
 
 def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> ReadModel:
-    """The read model for a target. `stays_open`: a worker keeps it open. Raises RequestError."""
+    """Create a target's read model. Workers pass `stays_open`. Raises RequestError."""
     if isinstance(target, str) and "://" in target:
         return _model_from_url(target, is_async=is_async)
     if isinstance(target, str | os.PathLike):

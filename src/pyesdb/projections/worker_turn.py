@@ -3,8 +3,8 @@
 Each store has a next `Step`. Stores with the same step share a transaction.
 
 Invariants:
-- Only the row that a transaction has locked decides which events it handles. What the worker
-  remembers of a checkpoint decides only which events it reads.
+- Only the row that a transaction has locked decides which events it handles. The worker's cached
+  checkpoint decides only which events it reads.
 - A row is advanced only if it has the store's history, and this release has been recorded in it.
 - The store is never read while a transaction is open.
 """
@@ -52,10 +52,10 @@ Error = Exception | asyncio.CancelledError
 """A handler raises CancelledError if it awaits a task that was cancelled."""
 
 STORES_MAX = 100
-"""The most stores in one transaction. PostgreSQL's lock table has 64 entries per connection."""
+"""The maximum stores per transaction. PostgreSQL's lock table has 64 entries per connection."""
 SEPARATE_S = 60.0
 """After a deadlock, stores get their own transactions for this long. Handlers that update the same
-rows for different stores would deadlock again and again, and each deadlock takes a second."""
+rows for different stores would deadlock repeatedly, and each deadlock takes a second."""
 BLOCKED_S = 1.2
 """A store leaves a shared transaction in PostgreSQL if its handlers take this long. This
 exceeds the second after which PostgreSQL reports a deadlock."""
@@ -63,7 +63,7 @@ exceeds the second after which PostgreSQL reports a deadlock."""
 
 @dataclass(slots=True)
 class StoreChange:
-    """What a worker knows about a store when a turn begins."""
+    """A store's head and cached events at the start of a turn."""
 
     store_id: str
     history: History
@@ -73,19 +73,19 @@ class StoreChange:
     """`events` has every selected event after this position and up to `head`, and maybe others."""
     events: Sequence[pyesdb.RecordedEvent]
     open_store: Callable[[], pyesdb.Store | pyesdb.AsyncStore]
-    """Performs no I/O. The store is read only for a backlog, or to check a checkpoint."""
+    """Returns the handle without I/O. Needed only for a backlog, or to check a checkpoint."""
 
 
 @dataclass(slots=True)
 class StoreProgress:
-    """What a worker remembers of one projection and store between turns."""
+    """The state of one projection and store that a worker keeps between turns."""
 
     history: History
     is_set_up: bool = False
     position: int | None = None
-    """The checkpoint when this release last found it in order."""
+    """The checkpoint's position when this release last validated it."""
     is_owner: bool = False
-    """Whether this worker wrote `position`. If not, its writer has probably moved it since."""
+    """Whether this worker wrote `position`. If not, another writer has probably advanced it."""
     was_busy: bool = False
     is_slow: bool = False
     """Whether its last batch in PostgreSQL took a whole turn. If so, it shares no turn."""
@@ -93,7 +93,7 @@ class StoreProgress:
     """Another release in the checkpoint, and the position up to which it has skipped nothing."""
     last_served: float = 0.0
     lost_row: CheckpointRow | None = None
-    """A checkpoint that was past the head. It stays wrong when new events reach its position."""
+    """A checkpoint that was past the head. It stays invalid when new events reach its position."""
     built: int | None = None
     """The version that has built the store's rows, as last read. None: unknown."""
 
@@ -113,7 +113,7 @@ class Step(Enum):
     LAGGING = auto()
     """The node that was read does not have the head yet."""
     POSTPONED = auto()
-    """The store would hold up the others, and needs its own turn."""
+    """The store would delay the other stores, and needs its own turn."""
     FAILED = auto()
 
 
@@ -165,7 +165,7 @@ class StoreTurn:
 
     @property
     def origin(self) -> Origin:
-        """The store."""
+        """The store, which is opened at the first use."""
         if self._origin is None:
             store = self.change.open_store()
             self._origin = (
@@ -252,9 +252,9 @@ class ProjectionTurn:
         return self._stopped or time.monotonic() >= self._end
 
     async def run(self, stores: Sequence[StoreTurn]) -> None:
-        """Leave each store at a last step, or at the step that it needs in its next turn.
+        """Run steps until each store has a final step, or must continue in its next turn.
 
-        Raises only what must end the worker.
+        Raises only errors that end the worker.
         """
         for store in stores:
             self._plan_first_step(store)
@@ -281,7 +281,7 @@ class ProjectionTurn:
             store.window = _Window(change.after, head, events)
         if not progress.is_set_up:
             store.step = Step.TAKE_OVER
-        elif progress.was_busy:  # try the lock, before a backlog is read in vain
+        elif progress.was_busy:  # try the lock first, to avoid reading a backlog needlessly
             store.step = Step.PROJECT
         elif position == head:
             store.step = Step.DONE
@@ -316,7 +316,7 @@ class ProjectionTurn:
     async def _attempt(
         self, stores: Sequence[StoreTurn], step: Coroutine[object, None, None]
     ) -> None:
-        """Run a step. If it fails, find the store to blame, or separate the stores."""
+        """Run a step. If it fails, fail the store that caused it, or separate the stores."""
         self._opened = None
         try:
             await step
@@ -402,7 +402,7 @@ class ProjectionTurn:
         if row is None:
             progress.is_set_up = False
         elif row.failure is not None and row.failure.kind in ("setup", "lost"):
-            pass  # another process has found what only taking over checks
+            pass  # another process has recorded a failure that only TAKE_OVER checks again
         elif row.history == progress.history and (progress.is_owner or self._is_current(row)):
             store.continue_at(row.position)
             return row
@@ -434,9 +434,9 @@ class ProjectionTurn:
     # -- taking over
 
     async def _take_over(self, store: StoreTurn) -> None:
-        """The gap is checked without a lock, so the other release may continue meanwhile.
+        """Run `setup`, check for a gap, and record this release in the checkpoint.
 
-        Its new events are then checked in a further step.
+        The gap check holds no lock. If the other release continues, a later step checks its events.
         """
         progress, checks = store.progress, CheckpointChecks(self._declared, store.change.store_id)
         attempts = self._projection.setups.setdefault(self._key, SetupAttempts())
@@ -472,7 +472,7 @@ class ProjectionTurn:
     async def _prepare_setup(
         self, opened: OpenModel, checkpoint: Checkpoint, attempts: SetupAttempts
     ) -> bool:
-        """Return whether this read model needs `setup`. If so, make its checkpoint table."""
+        """Return whether this read model needs `setup`. If so, create its checkpoint table."""
         done_for = attempts.done_for
         opened.checkpoints.layout = Layout.POSITIONS  # the table may be gone
         if done_for is not None and await opened.checkpoints.read(self._name, [done_for]):
@@ -555,7 +555,7 @@ class ProjectionTurn:
         return ready
 
     async def _read_backlog(self, store: StoreTurn) -> None:
-        """Events past `head` are left for the next change, which then continues without a read."""
+        """Read one batch. It ends at `head`, so the next change can continue without a read."""
         position, head = store.progress.position or 0, store.change.head
         feed = store.feed
         if feed is None or feed.position != position:

@@ -11,7 +11,7 @@
     worker.projection(free_places, into=lambda store_id: f"read/{store_id}.db")
     worker.run()  # or: pyesdb work booking.worker:worker
 
-`AsyncWorker` is the same for asyncio.
+`AsyncWorker` is the async API.
 """
 
 from pyesdb.model.typed_event import TypedEvent

@@ -29,7 +29,7 @@ Source = pyesdb.AsyncDatabase | str | PathLike[str] | None
 
 @documented_like(Worker)
 class AsyncWorker(BaseWorker):
-    """See `Worker`. This is the form for an AsyncDatabase.
+    """See `Worker`. This class works with an AsyncDatabase.
 
     Handlers get an AsyncStore, and may be `async def`.
     """
@@ -141,7 +141,7 @@ class AsyncWorker(BaseWorker):
 
 
 def run_in_loop(call: Coroutine[object, None, T] | T) -> T:
-    """For the command line: run an AsyncWorker's coroutine, or pass a Worker's result through."""
+    """Run an AsyncWorker's coroutine for the command line. A Worker's result is returned as is."""
     if not asyncio.iscoroutine(call):
         return cast("T", call)
     try:

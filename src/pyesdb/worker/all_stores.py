@@ -1,4 +1,4 @@
-"""Runs a step for many stores, one after the other, and decides which errors end that early."""
+"""Runs an operation on one store after another, and decides which errors abort it."""
 
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -18,14 +18,14 @@ TRACEBACKS_MAX = 10
 
 
 class SomeStoresFailed(Fault):
-    """A call for all stores has failed for some of them. It is complete for the others."""
+    """An operation on all stores has failed in some of them, and succeeded in the others."""
 
     errors: Mapping[str, Exception]
-    """By the store's id. Only the first ten have a traceback."""
+    """The errors by store id. Only the first ten have a traceback."""
 
 
 def to_summary(what: str, errors: Mapping[str, Exception], total: int) -> SomeStoresFailed:
-    """Build the error that names all failed stores. `what` is the subject of its first sentence."""
+    """Build the error that lists all failed stores. `what` names the operation."""
     first_id, first = next(iter(errors.items()))
     summary = SomeStoresFailed(
         f"{what} has failed for {len(errors):,} of {total:,} stores: {', '.join(errors)}. It is "
@@ -46,7 +46,7 @@ def _is_postgres_down(error: Exception) -> bool:
 
 
 class StoreWalk:
-    """One call's visits to its stores. Each store is closed after its visit."""
+    """Visits stores one by one for an operation, and closes each store afterwards."""
 
     def __init__(
         self, worker: Declaration, database: EitherDatabase, plan: Plan | None = None
@@ -64,7 +64,7 @@ class StoreWalk:
         what: str,
         on_progress: OnProgress | None = None,
     ) -> dict[str, Exception]:
-        """Visit the stores, and return their errors. A store that is gone meanwhile is skipped.
+        """Visit the stores, and return their errors. Skips stores that were removed meanwhile.
 
         Without `keep_going`, or if all other stores would fail too, the first error is raised.
         """
@@ -93,7 +93,7 @@ class StoreWalk:
         return errors
 
     def _affects_all(self, error: Exception, store_id: str, other_id: str) -> bool:
-        """Whether the call was stopped, or a server is down that further stores would wait for."""
+        """Whether the operation was stopped, or a server that the other stores need is down."""
         if isinstance(error, (DatabaseClosed, Forked)) or type(error) is Ended:
             return True
         if isinstance(self._plan, ProjectionPlan) and _is_postgres_down(error):

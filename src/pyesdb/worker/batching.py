@@ -1,7 +1,7 @@
 """Chooses the events for one call of a consumer's handler, and remembers the failed batches.
 
-A failed batch returns its events to the subscription without counting an attempt. They come back
-in their order, and are then passed one at a time, so that only the bad event uses attempts.
+A failed batch returns its events to the subscription without counting an attempt. The events are
+redelivered in order and handled one at a time, so only the bad event uses up attempts.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -17,23 +17,23 @@ class BatchHistory:
 
     def __init__(self) -> None:
         self._failed: dict[int, None] = {}
-        """The events of failed batches that have not had their own call, the oldest first."""
+        """The positions from failed batches that still need their own call, the oldest first."""
         self._retries_succeed = False
         """Whether a retry has succeeded since the last failure. If so, an outage has probably
-        ended, and the other retries need not drain one by one."""
+        ended, and the remaining retries can share batches."""
 
     def is_suspect(self, event: DeliveredEvent) -> bool:
         """Whether an event needs its own call, because it would probably fail a batch."""
         return event.position in self._failed or (event.attempt > 1 and not self._retries_succeed)
 
     def on_success(self, events: Sequence[DeliveredEvent]) -> None:
-        """Record a call that has returned."""
+        """Record a successful call."""
         self._failed.pop(events[0].position, None)
         if events[0].attempt > 1:
             self._retries_succeed = True
 
     def on_failure(self, events: Sequence[DeliveredEvent], window: int) -> None:
-        """Record a failed call. At most `window` events are remembered, also in a long outage."""
+        """Record a failed call. Remembers at most `window` events, even in a long outage."""
         self._retries_succeed = False
         if len(events) == 1:
             self._failed.pop(events[0].position, None)
@@ -50,10 +50,10 @@ def choose_events(
     by_stream: bool,
     is_alone: Callable[[DeliveredEvent], bool],
 ) -> list[DeliveredEvent]:
-    """Return up to `size` events that leave no earlier event of their streams behind.
+    """Return up to `size` events, without skipping an earlier event of their streams.
 
-    With `by_stream`, they come from as few streams as possible, which leaves the other streams to
-    parallel calls.
+    With `by_stream`, the events come from as few streams as possible, which leaves the other
+    streams to parallel calls.
     """
     if (first := next(free, None)) is None:
         return []

@@ -24,7 +24,7 @@ from pyesdb.worker.jobs import Job
 from pyesdb.worker.status import Turn
 
 ABANDONED_MAX = 100
-"""At most this many calls are abandoned, to bound threads. Then turns wait for their handlers."""
+"""Limits the threads of abandoned calls. At this limit, turns wait for their handlers."""
 CANCEL_S = 1.0
 """How long a cancelled handler may clean up before it is abandoned."""
 
@@ -35,8 +35,8 @@ _Requests = SimpleQueue[tuple[Callable[[], object], Future[object]] | None]
 class Overdue:
     """The result of a call that has taken too long.
 
-    It is not raised, because a handler's own TimeoutError may count as an outage, whose attempts
-    are unlimited.
+    The error is not raised, because a handler's own TimeoutError may count as an outage, whose
+    attempts are unlimited.
     """
 
     error: DeadlineExceeded
@@ -109,7 +109,7 @@ class HandlerCaller:
     def _abandon(
         self, call: Future[object] | asyncio.Future[object], job: Job, start: float
     ) -> bool:
-        """List a call as abandoned until it ends. Return False if the limit is reached."""
+        """Track a call as abandoned until it ends. Return False if the limit is reached."""
         if len(self._abandoned) >= ABANDONED_MAX and not self._stopped:
             return False
         self._abandoned[call] = job, start

@@ -1,6 +1,6 @@
 """One turn of a consumer: handles the events of one store for a limited time.
 
-Written once as coroutines. With a synchronous database they block instead of waiting; see
+Both APIs share these coroutines. With a sync database, they block instead of suspending; see
 `concurrency.blocking`.
 """
 
@@ -43,7 +43,7 @@ WAIT_MAX_S = 3600.0
 POSTPONE_S = 5.0
 """The longest pause for an event that waits for a detached call."""
 PAST_DEFERS_MAX = 10
-"""How often in a row an event may be deferred to a past time before the worker adds a pause."""
+"""After this many consecutive deferrals of an event to a past time, the worker adds a pause."""
 
 Events = list[DeliveredEvent]
 
@@ -123,7 +123,7 @@ class ConsumerTurns:
     async def close(
         self, job: ConsumerJob, cause: BaseException | None = None, *, stores_acks: bool = True
     ) -> None:
-        """Return the events that a job holds, and store its acks."""
+        """Release the events that a job holds, and store its acks."""
         await self._release_events(job, cause)
         if stores_acks:
             await self._poller.store_settlements(job)
@@ -134,7 +134,7 @@ class ConsumerTurns:
         await self._lanes.release_consumer(job, cause)
 
     async def _find_start_time(self, job: ConsumerJob) -> float:
-        """Return when to check again whether the consumer's `after` has come (monotonic), or 0."""
+        """Return when to check the consumer's future `after` again (monotonic). 0: start now."""
         after = job.plan.after
         if not isinstance(after, datetime) or (wait_us := to_us(after) - now_us()) <= 0:
             return 0.0
@@ -192,7 +192,7 @@ class ConsumerTurns:
             await self._lanes.leave(turn, cause)
 
     def _take_events(self, turn: ActiveTurn, *, may_be_fed: bool) -> tuple[Source, Events] | None:
-        """Start the next claimed events. The machine keeps the sources from sharing a stream."""
+        """Start the next claimed events. The machine never gives one stream to both sources."""
         job = turn.job
         if job.consumer is not None and (events := self._take_from(turn, job.consumer)):
             return job.consumer, events
@@ -220,7 +220,7 @@ class ConsumerTurns:
         return source.take_chosen(turn, choose)
 
     def _is_alone(self, job: ConsumerJob, event: DeliveredEvent, *, in_order: bool) -> bool:
-        """Whether an event is left out of batches: it may fail, or must not reach the handler."""
+        """Whether an event cannot join a batch, because it may fail or must be held back."""
         return bool(
             (job.batches and job.batches.is_suspect(event))
             or event.position in job.late_defers
@@ -229,7 +229,7 @@ class ConsumerTurns:
         )
 
     async def _check_idle(self, job: ConsumerJob, wait_s: float) -> float:
-        """After a poll without an event, return the time until the next poll."""
+        """Return the time until the next poll, after a poll has found no event."""
         if self._strict or (job.has_failed_event and wait_s > RETRY_SOON_S):
             with q.allow_stale_reads():
                 store = self._stores.open(job.tenant)
@@ -242,7 +242,7 @@ class ConsumerTurns:
         return wait_s if wait_s == inf else min(wait_s, WAIT_MAX_S)
 
     async def _handle(self, turn: ActiveTurn, source: Source, events: Events) -> None:
-        """Call the handler, and settle the events. `_is_alone` keeps special cases out of lists."""
+        """Call the handler, and settle the events. A special case is always a single event."""
         self.worked = True
         job, event, defer = turn.job, events[0], None
         if len(events) == 1:
@@ -292,9 +292,9 @@ class ConsumerTurns:
         return Defer(timedelta(seconds=retry_after_s(count - PAST_DEFERS_MAX)))
 
     def _hold_back(self, turn: ActiveTurn, source: Source, event: DeliveredEvent) -> bool:
-        """Settle an event that must not reach the handler yet, or return False.
+        """If an event must not reach the handler yet, defer or postpone it and return True.
 
-        This does not count as a success, which would hide an outage.
+        This must not count as a success, because a success would hide an outage.
         """
         job = turn.job
         if blocker := self._detacher.find_blocker(job, event, in_order=source.settings.in_order):
@@ -342,7 +342,7 @@ class ConsumerTurns:
         source.nack(event, "retry", reason, retry_after_s(event.attempt))
 
     def _postpone(self, source: Source, event: DeliveredEvent, blocker: ActiveTurn) -> None:
-        """Return an event to the subscription, because a call has outlasted its lease."""
+        """Return an event to the subscription, because an earlier call has exceeded its lease."""
         error = DeadlineExceeded("The handler is still running after ack_timeout.")
         if event.position in blocker.positions:
             blocker.has_lost_lease = True
@@ -406,7 +406,7 @@ class ConsumerTurns:
 
 
 def _return_events(source: Source, events: Events) -> None:
-    """Return events uncounted. The last goes first, so that each stream stays held until then."""
+    """Return events without counting an attempt. The reverse order releases each stream last."""
     for event in reversed(events):
         source.retry_uncounted(event, "", 0)
 

@@ -83,7 +83,7 @@ class ConsumerPlan:
     replaces: tuple[str, ...]
     select: pyesdb.Selector
     declared: pyesdb.Selector
-    """The selector as the application has written it, perhaps with classes."""
+    """The selector as the application declared it. It may contain event classes."""
     after: Literal[0, "end"] | datetime
     settings: pyesdb.SubscriptionSettings
     handler: Callable[[Any, Any], Any]
@@ -95,7 +95,7 @@ class ConsumerPlan:
 
     @property
     def width(self) -> int:
-        """How many events of one store are handled at once."""
+        """The maximum number of events of one store that are handled at once."""
         return (self.batch or 1) * self.parallel
 
 
@@ -244,15 +244,15 @@ class Declaration:
         Args:
             name: The name of the persistent subscription that the worker creates in each store.
             select: A selector, an event class of the worker's `types`, or a tuple or union of such
-                classes. With classes, annotate the event as `TypedEvent[TheClass]`. If a class
-                gains a name, the consumer keeps its position, and workers with fewer names stop
-                running it.
+                classes. With classes, annotate the event as `TypedEvent[TheClass]`. If you register
+                another name for a class, the consumer keeps its position, and workers without that
+                name stop running the consumer.
             replaces: The consumer's previous name, or several. To change `select`, choose a new
                 name and pass the previous names here. The consumer continues at their position,
                 with their deferred and parked events.
-            after: Where a new subscription starts, by default at the store's first event. A time
-                skips the events that were created until then. "end" skips the events that the store
-                has when the worker first serves it, even if the store is new.
+            after: Where a new subscription starts, by default at the store's first event. A
+                datetime skips the events that were created up to that time. "end" skips the events
+                that the store has when the worker first serves it, even if the store is new.
             delay: Defer each event until this long after it was created, and only then call the
                 handler. An event that is already deferred keeps its time if you change `delay`.
             timeout: An attempt fails if the handler takes longer. A coroutine is then cancelled. A
@@ -261,8 +261,8 @@ class Declaration:
             batch: The handler gets a list of up to this many events, in order. Its result applies
                 to all of them. If it fails, each event is passed again in a list of its own, and
                 only these calls count as attempts.
-            parallel: This many calls run at once for different streams of one store. They count
-                towards the worker's `concurrency`.
+            parallel: Up to this many calls run at once, for different streams of one store. They
+                count towards the worker's `concurrency`.
             **settings: The subscription's settings. They are also applied to an existing
                 subscription.
 
@@ -318,7 +318,7 @@ class Declaration:
     def _fit_window(
         self, settings: pyesdb.SubscriptionSettings, batch: int | None, parallel: int
     ) -> pyesdb.SubscriptionSettings:
-        """Check `batch` and `parallel`, and return settings whose window has room for them."""
+        """Check `batch` and `parallel`, and return settings with a large enough window."""
         size = 1 if batch is None else check_int_setting(batch, "batch", 1, CLAIM_EVENTS_MAX)
         if check_int_setting(parallel, "parallel", 1, CONCURRENCY_MAX) > self.concurrency:
             raise InvalidConfig(
@@ -335,7 +335,7 @@ class Declaration:
         return {"window": width, **settings} if width > Rules().window else settings
 
     def resolved(self, database: EitherDatabase) -> Self:
-        """Return a copy for one run, whose plans have names instead of classes.
+        """Return a copy for one run, in which type names replace the event classes.
 
         A worker without types uses the database's types. Raises RequestError.
         """

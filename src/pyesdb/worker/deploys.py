@@ -28,11 +28,11 @@ def is_superseded(error: BaseException) -> bool:
 async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
     """Create or replace a store's subscription, or apply the declared settings to it.
 
-    This reads first, so that a restart writes to no store.
+    It reads the subscription first, so that a restart causes no writes.
     """
     info = await find_subscription(store, plan.name)
     if info is None or [name for name in plan.replaces if await find_subscription(store, name)]:
-        after = plan.after  # with a future time, the worker gets here only to replace
+        after = plan.after  # can be in the future only if a subscription is replaced
         saving = store.save_subscription(
             plan.name,
             plan.select,
@@ -49,7 +49,7 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
 
 
 async def inspect_subscription(plan: ConsumerPlan, store: EitherStore) -> SubscriptionInfo | None:
-    """Return the subscription that the consumer would continue, if any. This only reads.
+    """Return the subscription that the consumer would continue, if any. Changes nothing.
 
     Raises SubscriptionAlreadyExists wherever `ensure_subscription` would raise it.
     """

@@ -1,7 +1,7 @@
 """Detaches a slow handler call from its turn, so that the store's other streams continue.
 
-The call keeps its thread, its consumer and its events. The job's next turn polls as another
-consumer, so the subscription orders their events as it does for two processes.
+The call keeps its thread, its consumer and its events. The job's next turn polls under a new
+consumer id, so the subscription keeps each stream in order, as it does for two processes.
 """
 
 import time
@@ -50,7 +50,7 @@ class SlowCallDetacher:
     def end_call(self, turn: ActiveTurn, *, is_late: bool) -> None:
         """Record that the call has ended. `turn.detached` does not change after this.
 
-        With `is_late`, its events may already be on their way back, so they stay blocked.
+        With `is_late`, a redelivery of its events may be in flight, so they stay blocked.
         """
         with self._mutex:
             self._calls.pop(turn, None)
@@ -98,7 +98,7 @@ def _block_events(turn: ActiveTurn) -> None:
 
 
 def _keep_only_event(turn: ActiveTurn) -> None:
-    """Return the other events of the call's consumer, and make that consumer claim no more."""
+    """Release the events that the slow call does not handle, and stop its source's claims."""
     job = turn.job
     if turn.is_fed and job.claims is not None:
         job.claims.pause()

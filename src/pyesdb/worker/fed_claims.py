@@ -1,11 +1,12 @@
 """The events that the feed has claimed for one consumer in one store, and their acks and nacks.
 
 The machine gives a stream's next event to the consumer that holds the previous one, even if the
-worker has never received that event, or has just rejected it. So each claim names the events that
-the consumer held at that time, and is accepted only if the worker still relies on all of them.
+worker has never received that event, or has just rejected it. So each claim lists the events that
+the consumer held at that time. The worker accepts the claim only if it has received all of these
+events, and released none.
 
 Invariants:
-- No event is started while an earlier event of its stream is missing or was given up.
+- No event is started while an earlier event of its stream is missing or was released.
 - No event is started after a quarter of its lease.
 - An ack or a nack is kept until it is known to be stored.
 """
@@ -41,11 +42,11 @@ from pyesdb.runtime.telemetry.clock import now_us
 BATCH_MAX = 200
 """One command has at most this many acks and nacks, so that long reasons fit into it."""
 LOST_MAX = 4
-"""A subscription remembers this many consumers of lost feeds. Older leases simply expire."""
+"""A subscription remembers this many consumer ids of lost feeds. Older ids' leases expire."""
 
 
 class FeedState:
-    """What the claims of all stores share. `on_unsent()` is called when a `Pull` becomes due."""
+    """The feed's state for all stores. `on_unsent()` is called when a `Pull` becomes due."""
 
     def __init__(self, on_unsent: Callable[[], None]) -> None:
         self.mutex = new_lock()
@@ -53,9 +54,9 @@ class FeedState:
         self.consumer = self.new_consumer_id()
         """The id under which the current feed claims."""
         self.ready: dict[FedClaims, None] = {}
-        """The subscriptions with events that are not started."""
+        """The subscriptions that have unstarted events."""
         self.unsent: dict[FedClaims, None] = {}
-        """The subscriptions that have something for the next `Pull`."""
+        """The subscriptions with acks, nacks or a changed state for the next `Pull`."""
         self.unsent_since = inf
         self.event_bytes = 0
         """The size of the events that wait for projections."""
@@ -74,7 +75,7 @@ class FeedState:
 
 
 class _Holder(NamedTuple):
-    """A consumer in a subscription between two resets."""
+    """Identifies a lease's holder: a subscription's number, its epoch, and a consumer id."""
 
     number: int
     epoch: int
@@ -82,7 +83,7 @@ class _Holder(NamedTuple):
 
 
 class _Delivery(NamedTuple):
-    """A claimed event, and when its lease began: on the monotonic and on the lease clock (us)."""
+    """A claimed event. The start of its lease is recorded on the monotonic and the wall clock."""
 
     event: DeliveredEvent
     holder: _Holder
@@ -92,7 +93,7 @@ class _Delivery(NamedTuple):
 
 
 class FedClaims:
-    """One subscription's share of the feed. Thread-safe, unless a method needs the mutex."""
+    """The feed's claims for one subscription. Thread-safe, unless a method needs the mutex."""
 
     __slots__ = (
         "_feed", "_held", "_holder", "_is_announced", "_ready", "_running", "_subscription",
@@ -112,16 +113,16 @@ class FedClaims:
         """Whether the current feed was sent `_subscription`."""
         self._holder = _Holder(row.number, row.kept.epoch, feed.consumer)
         self._held: set[int] = set()
-        """The events that the consumer may hold, and that the worker has not given up."""
+        """The positions that the consumer may hold, and that the worker has not released."""
         self._ready: deque[_Delivery] | None = None
         self.bytes = 0
-        """The size of the events that are not started."""
+        """The size of the unstarted events."""
         self._running: dict[int, _Delivery] = {}
         self._unstored: dict[tuple[_Holder, int], c.Nack | None] = {}
         """The nack, or None for an ack, by holder and position."""
         self._unsent: list[int] = []
         self._unsent_deadline = inf
-        """By when the unsent acks must be stored, so that no lease expires."""
+        """The deadline for storing the unsent acks, so that no lease expires."""
         self.lost_consumers: tuple[bytes, ...] = ()
         """The consumers that may hold events which never reached the worker."""
         self._warn_at = 0.0
@@ -142,24 +143,24 @@ class FedClaims:
 
     @property
     def ready_count(self) -> int:
-        """How many events are not started."""
+        """The number of unstarted events."""
         return len(self._ready or ())
 
     @property
     def has_unstored(self) -> bool:
-        """Whether an ack or a nack is not known to be stored."""
+        """Whether any ack or nack is still unconfirmed."""
         return bool(self._unstored)
 
     @property
     def runs_released_event(self) -> bool:
-        """Whether a handler runs for an event that was given up, or that a lost feed holds."""
+        """Whether a handler is running for a released event, or for an event of a lost feed."""
         with self._feed.mutex:
             return not self._held.issuperset(self._running)
 
     # -- starting and stopping
 
     def resume(self, subscription: FedSubscription, row: SubscriptionRow) -> None:
-        """Ask the feed to claim, now that a poll has found the subscription in order."""
+        """Ask the feed to claim events. Call this after a poll has validated the subscription."""
         with self._feed.mutex:
             self.settings = row.kept
             holder = _Holder(row.number, row.kept.epoch, self._feed.consumer)
@@ -168,7 +169,7 @@ class FedClaims:
             self._announce(subscription)
 
     def pause(self) -> None:
-        """Give up all events, also the running one, and ask the feed to stop claiming."""
+        """Release all events, including running ones, and ask the feed to stop claiming."""
         with self._feed.mutex:
             self.give_back()
             self._held.clear()
@@ -196,7 +197,7 @@ class FedClaims:
         self._holder, self._held, self._unsent = holder, set(), []
 
     def on_new_feed(self) -> None:
-        """Move to the next feed's consumer. The caller holds the mutex."""
+        """Switch to the new feed's consumer id. The caller holds the mutex."""
         previous = self._holder
         if previous.consumer != self._feed.consumer:
             self._add_lost_consumer()
@@ -209,7 +210,7 @@ class FedClaims:
     def receive(
         self, claim: FedClaim, rows: Mapping[int, EventRow], origin: Origin, age_s: float
     ) -> bool:
-        """Queue a claim's events, or return them and False. The caller holds the mutex."""
+        """Queue a claim's events. False: they were released. The caller holds the mutex."""
         holder = _Holder(claim.number, claim.epoch, self._feed.consumer)
         is_expected = self._subscription.is_on and holder == self._holder
         is_whole = all(position in rows for position in claim.positions)
@@ -231,12 +232,12 @@ class FedClaims:
 
     @property
     def stale_at(self) -> float:
-        """When the oldest event that is not started must be returned (monotonic)."""
+        """When the oldest unstarted event must be released (monotonic)."""
         ready = self._ready
         return ready[0].claimed_at + self._lease_s / 4 if ready else inf
 
     def take(self) -> DeliveredEvent | None:
-        """Start the next event. Events that have waited too long are returned instead."""
+        """Start the next event. Events that have waited too long are released instead."""
         if not self._ready:
             return None
         with self._feed.mutex:
@@ -275,7 +276,7 @@ class FedClaims:
         return self._ready
 
     def give_back(self) -> None:
-        """Return the events that are not started. The caller holds the mutex."""
+        """Release the unstarted events. The caller holds the mutex."""
         if ready := self._ready:
             self._clear_ready()
             self._return_claims(ready[0].holder, [delivery.event.position for delivery in ready])
@@ -331,7 +332,7 @@ class FedClaims:
     # -- storing through the feed; the caller holds the mutex
 
     def take_subscription(self) -> FedSubscription | None:
-        """Return the subscription if the feed does not have its current state."""
+        """Return the subscription's state if it has not been sent to the feed yet."""
         was_announced, self._is_announced = self._is_announced, True
         return None if was_announced else self._subscription
 
@@ -369,7 +370,7 @@ class FedClaims:
     # -- storing without the feed
 
     def take_unstored(self) -> list[c.Settle]:
-        """Return commands for all acks and nacks that are not confirmed. Repeating one is safe."""
+        """Return idempotent commands that store all unconfirmed acks and nacks."""
         with self._feed.mutex:
             self._unsent, by_holder = [], dict[_Holder, list[int]]()
             for holder, position in self._unstored:

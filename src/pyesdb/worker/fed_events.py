@@ -1,6 +1,6 @@
-"""The newest events of a store that the feed has brought for a projection.
+"""A store's newest events, which the feed has delivered for a projection.
 
-They only save a read: a turn reads the store for everything that is missing here.
+This is only a cache: a turn reads any missing events from the store.
 """
 
 from collections.abc import Sequence
@@ -50,7 +50,7 @@ class FedEvents:
         return -size_of(dropped)
 
     def reset(self) -> int:
-        """Forget everything, because the store may be an older copy now."""
+        """Drop all events and positions, because an older copy may have replaced the store."""
         size = self.skip_to(self.head)
         self.after = self.head = 0
         return size

@@ -1,4 +1,4 @@
-"""What a worker remembers of each store, and of each consumer and projection in it."""
+"""A worker's state for each store, and for each consumer and projection in that store."""
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ from pyesdb.worker.fed_events import FedEvents
 from pyesdb.worker.status import Failure
 
 Source = ConsumerSteps | FedClaims
-"""Holds claimed events, and takes their acks and nacks."""
+"""Holds claimed events, and accepts their acks and nacks."""
 
 
 @dataclass(eq=False, slots=True)
@@ -30,7 +30,7 @@ class Tenant:
     store_id: str
     incarnation: int
     consumers: "list[ConsumerJob]" = field(default_factory=list["ConsumerJob"])
-    """In the order of the feed's credits."""
+    """The consumers' jobs, in the order of the feed's credits."""
     projections: "list[ProjectionJob]" = field(default_factory=list["ProjectionJob"])
     is_removed: bool = False
     entry: int = 0
@@ -66,11 +66,11 @@ class _BaseJob:
     changed: bool = False
     """Whether new work arrived during the current turn."""
     must_poll: bool = True
-    """Whether the next turn must ask the store, because the feed has not explained a change."""
+    """Whether the next turn must query the store, because the feed did not deliver a change."""
     due: float = inf
     """When the job must poll, even if its store does not change."""
     not_after: float = inf
-    """A time for `due` that was requested during the current turn."""
+    """The earliest `due` that was requested during the current turn."""
     paused: bool = False
     """True if the last turn failed. The job then waits until `due`, even if its store changes."""
     failure: Failure | None = None
@@ -92,7 +92,7 @@ class ConsumerJob(_BaseJob):
     """The subscription, once it is known to exist as declared."""
     claims: FedClaims | None = None
     consumer: ConsumerSteps | None = None
-    """Polls and claims until a poll finds nothing."""
+    """The polling consumer. It exists until a poll finds no event."""
     polls_after_events: bool = False
     """Whether the subscription has other deliveries, which the acks of fed events may release."""
     detached_calls: int = 0
@@ -102,13 +102,13 @@ class ConsumerJob(_BaseJob):
     late_defers: dict[int, Defer] = field(default_factory=dict[int, Defer])
     """The results of calls that had lost their lease, by position, until the next delivery."""
     past_defers: dict[int, int] = field(default_factory=dict[int, int])
-    """By position: how often in a row the handler has deferred the event to a past time."""
+    """The number of consecutive deferrals to a past time, by the event's position."""
     lanes: "tuple[ActiveTurn, ...]" = ()
     batches: BatchHistory | None = None
-    """Exists from the first call of a consumer with `batch`."""
+    """The failed batches of a consumer with `batch`. Created at the first call."""
 
     def forget_past_defers(self, events: Sequence[DeliveredEvent]) -> None:
-        """Drop the counts of events that are handled."""
+        """Reset `past_defers` for events that have been handled."""
         if self.past_defers:
             for event in events:
                 self.past_defers.pop(event.position, None)
@@ -119,7 +119,7 @@ class ConsumerJob(_BaseJob):
 
     @property
     def has_claimed_events(self) -> bool:
-        """Whether events are claimed, but not started."""
+        """Whether the job has claimed events that have not been started."""
         consumer, claims = self.consumer, self.claims
         return bool((consumer and consumer.in_flight.ready) or (claims and claims.ready_count))
 
@@ -130,22 +130,22 @@ class ActiveTurn:
 
     job: ConsumerJob
     own_consumer: ConsumerSteps | None = None
-    """After a slow call's detach: the consumer that holds its events. The turn must close it."""
+    """The consumer that holds the events of a detached call. The turn must close it."""
     is_fed: bool = False
     """Whether the feed has claimed `events`."""
     events: Sequence[DeliveredEvent] = ()
-    """The events that the handler was last called for."""
+    """The events of the most recent handler call."""
     positions: frozenset[int] = frozenset()
     streams: frozenset[str] = frozenset()
-    """Once detached: the positions and the streams for which no other call may begin."""
+    """The positions and streams that a detached turn blocks for all other calls."""
     detached: bool = False
     has_lost_lease: bool = False
     """True if an event being handled was redelivered during the call."""
     source: Source | None = None
     lane_start: float = inf
-    """For a lane: where it takes events, and when it began (monotonic)."""
+    """A lane's source of events, and its start time (monotonic)."""
     is_slow: bool = False
-    """Whether nothing more is claimed for this lane's source, because its call is slow."""
+    """Whether this lane's source has stopped claiming, because the lane's call is slow."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -155,13 +155,13 @@ class ProjectionJob(_BaseJob):
     plan: ProjectionPlan
     events: FedEvents = field(default_factory=FedEvents)
     checkpoint: int | None = None
-    """The last checkpoint that a turn has seen."""
+    """The checkpoint's position when a turn last read it."""
     built: int | None = None
     """The version that has built the store's rows, as last read."""
     must_reread: bool = False
     """Whether the next turn reads the checkpoint, even if the store has no new event."""
     reported_failure: ProjectionFailure | None = None
-    """What the server gets while `failure` is set."""
+    """The failure as it is reported to the server. Valid while `failure` is set."""
 
 
 Job = ConsumerJob | ProjectionJob

@@ -65,7 +65,7 @@ async def list_frozen(declaration: Declaration, database: EitherDatabase) -> lis
 
 
 def to_store_lag(status: ProjectionStatus, version: int, *, is_frozen: bool) -> StoreLag | None:
-    """Return what `behind` lists for a projection of this version, if anything."""
+    """Return a store's entry in `behind`, or None if it is up to date for this version."""
     built = status.built
     if built is None and status.owner and version == 0 and status.superseded_by is None:
         built = 0  # no other version has run
@@ -98,7 +98,7 @@ async def _list_states(declaration: Declaration, database: EitherDatabase) -> di
 
 
 async def _measure(store: EitherStore, plan: Plan, *, is_frozen: bool) -> StoreLag | None:
-    """Return None if nothing is left to do. No worker serves a frozen store, but a rebuild does."""
+    """Return None if a store is up to date. A frozen store has no lag, but may need a rebuild."""
     if isinstance(plan, ProjectionPlan):
         status = await plan.status(store)
         return to_store_lag(status, plan.projection.version, is_frozen=is_frozen)

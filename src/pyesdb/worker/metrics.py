@@ -38,7 +38,7 @@ class RunCounters:
             self._recent[name] += _WEIGHT * (seconds - self._recent[name])
 
     def recent_seconds(self, name: str) -> float:
-        """Return the usual duration of a handler's recent calls. It is never 0."""
+        """Return the moving average of a handler's call duration. It is never 0."""
         return max(1e-6, self._recent[name])
 
     def count_failure(self, name: str) -> None:

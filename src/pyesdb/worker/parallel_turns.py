@@ -1,11 +1,11 @@
-"""Lanes: the turns of a consumer with `parallel`, from their first event on.
+"""Lanes: the concurrent turns of a consumer with `parallel` in one store.
 
 A turn that has taken an event becomes a lane. It keeps its thread, and the job gets its next turn
 at once. A lane takes further events only from its first event's source, and never polls.
 
 Invariants:
 - Only a turn adds a lane to its job, and replaces the job's consumer.
-- A consumer stays open until its last lane has left it.
+- A consumer stays open until the last lane that uses it has ended.
 """
 
 import time
@@ -39,7 +39,7 @@ class Lanes:
         self._on_start()
 
     async def leave(self, lane: ActiveTurn, cause: BaseException | None) -> None:
-        """End a lane's use of its source. If no turn polls with that, store the lane's acks."""
+        """End a lane's use of its source. If no turn polls that source, store the lane's acks."""
         job = lane.job
         with self._mutex:
             source, lane.source = lane.source, None
@@ -52,12 +52,12 @@ class Lanes:
             await self._poller.flush(source)
 
     async def release_consumer(self, job: ConsumerJob, cause: BaseException | None) -> None:
-        """Take the job's consumer away, and close it unless that is left to its last lane."""
+        """Remove the job's consumer, and close it. If lanes use it, the last lane closes it."""
         with self._mutex:
             consumer, job.consumer = job.consumer, None
             is_used = consumer is not None and job.has_lane_in(consumer)
         if consumer is not None and is_used:
-            consumer.set_window(1)  # returns the events that are not started
+            consumer.set_window(1)  # releases the unstarted events
         elif consumer is not None:
             await self._poller.close(consumer, cause)
 

@@ -1,7 +1,7 @@
 """Polls and claims in one store, for everything that the feed does not claim.
 
 That covers backlogs, retries, deferred events, expired leases and the writes of other processes.
-A poll never waits for events: it says when the next one is due, and the feed reports changes.
+A poll never waits for events. It returns when the next event is due, and the feed reports changes.
 """
 
 from collections.abc import Callable
@@ -68,7 +68,7 @@ class Poller:
         wait_s = await self._run(consumer, lambda _: consumer.poll(eager=is_due))
         if wait_s == 0:
             return 0.0
-        if had_settlements:  # the poll may not have seen them
+        if had_settlements:  # the poll may have run before these acks were stored
             await self.flush(consumer)
             return 0.0
         is_slow = bool(job.detached_calls or (job.claims and job.claims.runs_released_event))
@@ -134,9 +134,9 @@ class Poller:
     async def _release_lost_events(
         self, job: ConsumerJob, store: EitherBackend, *, has_deliveries: bool
     ) -> bool:
-        """Release what a lost feed has claimed but never delivered. Return True if that was tried.
+        """Release the undelivered claims of lost feeds. Return True if a command was sent.
 
-        No call may be handling another event of that feed.
+        No handler may be running for an event of these feeds.
         """
         claims, row = job.claims, job.row
         if claims is None or row is None or not claims.lost_consumers:
@@ -155,7 +155,7 @@ class Poller:
         await self._run(consumer, consumer.flush)
 
     async def close(self, consumer: ConsumerSteps, cause: BaseException | None = None) -> None:
-        """Store a consumer's acks and nacks, and return the events that it holds."""
+        """Store a consumer's acks and nacks, and release the events that it holds."""
         await self._run(consumer, lambda waiter: consumer.close(waiter, cause))
         if consumer.is_stranded:
             consumer.release_undelivered()  # frees their data
@@ -166,7 +166,7 @@ class Poller:
                     del self._stranded[next(iter(self._stranded))]
 
     async def _close_stranded(self, job: ConsumerJob, store: EitherBackend) -> None:
-        """In a store that has returned: store the last acks, and release the other events."""
+        """Once a store is available again, store its last acks and release the other events."""
         key = store.store_id, store.incarnation, job.plan.name
         while consumers := self._stranded.get(key):
             with suppress(SubscriptionRemoved):

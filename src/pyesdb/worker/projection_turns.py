@@ -1,4 +1,4 @@
-"""One turn of a projection, for all stores that share it: gathers what `projecting` needs."""
+"""One turn of a projection: passes the stores' changes to `projecting`, and updates the jobs."""
 
 import time
 from functools import partial
@@ -17,7 +17,7 @@ from pyesdb.worker.stores import TenantStores
 
 
 class JobResult(NamedTuple):
-    """When a job needs its next turn (monotonic), and what has kept it from catching up."""
+    """When a job needs its next turn (monotonic), and why it has not caught up."""
 
     due: float
     blocked: bool = False
@@ -76,7 +76,7 @@ class ProjectionTurns:
         return results
 
     async def _describe_change(self, job: ProjectionJob) -> tuple[StoreChange, float]:
-        """Return what is known of a store, and when to ask a lagging replica again."""
+        """Return a store's head and cached events, and the pause if its replica lags."""
         tenant, events, head, pause_s = job.tenant, job.events, 0, inf
         if job.must_reread:
             job.must_reread = False

@@ -1,7 +1,7 @@
 """Queues jobs for their turns, and limits each read model's share of the threads.
 
-An outage of a read model shows only when a turn blocks, and by then the turns of other stores have
-blocked too. So threads are reserved in advance. The schedule's mutex guards this class.
+An outage of a read model is detected only when a turn blocks, and by then the turns of other stores
+have blocked too. So threads are reserved in advance. The schedule's mutex guards this class.
 """
 
 from collections import Counter, OrderedDict, deque
@@ -39,15 +39,15 @@ class ThreadShares:
             self._model_turns[model] = turns
 
     def allows_model(self, model: Model) -> bool:
-        """Whether a read model can run another turn. If not, its stores share the next one."""
+        """Whether a read model can run another turn. If not, its stores wait and share a turn."""
         turns = self._model_turns.get(model) if model is not None else None
         return turns is None or turns < self._max_turns(model)
 
     def allows(self, name: str) -> bool:
         """Whether a plan may take another thread.
 
-        A read model leaves a thread for each group that has none, but at most half of the threads.
-        If the model has no thread yet, it only has to leave a thread for the consumers.
+        A projection must leave one thread free for each idle group, up to half of all threads. If
+        its own group is idle, it must leave a thread free only for the consumers.
         """
         group, busy = self._groups[name], self._busy
         if group is CONSUMERS:

@@ -69,7 +69,7 @@ async def rebuild_stores(
 async def _find_unprojected(
     walk: StoreWalk, plan: ProjectionPlan, frozen: list[str], *, keep_going: bool
 ) -> tuple[set[str], dict[str, Exception]]:
-    """Return the frozen stores without a checkpoint, and the errors of this search.
+    """Return the frozen stores that have no checkpoint, and the errors by store id.
 
     Such a store is usually a restored copy, whose rows would count its tenant twice.
     """
@@ -99,9 +99,9 @@ async def _find_unprojected(
 async def _select_outdated(
     walk: StoreWalk, plan: ProjectionPlan, store_ids: list[str]
 ) -> list[str]:
-    """Leave out the stores that are known to be up to date. Raises ProjectionSuperseded.
+    """Return the stores that are not known to be up to date. Raises ProjectionSuperseded.
 
-    A store whose status cannot be read stays in. Its rebuild repairs it, or reports the error.
+    A store whose status cannot be read is included. Its rebuild repairs it, or reports the error.
     """
     current, superseded, version = set[str](), dict[str, int](), plan.projection.version
 

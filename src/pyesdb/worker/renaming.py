@@ -1,4 +1,4 @@
-"""Keeps a consumer's subscription in step with the registered names of its event classes."""
+"""Extends a consumer's subscription when its event classes get further registered names."""
 
 from typing import cast
 
@@ -15,7 +15,7 @@ from pyesdb.worker.declaration import ConsumerPlan
 
 
 def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: SubscriptionInfo) -> set[str]:
-    """Return the names that the selected classes have gained, or none if more has changed.
+    """Return the selected classes' new names. The set is empty if anything else has changed.
 
     Raises SubscriptionAlreadyExists if a later release has widened the subscription.
     """
@@ -36,7 +36,7 @@ def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: Subscription
 
 
 async def follow_renaming(plan: ConsumerPlan, store: EitherStore, gained: set[str]) -> None:
-    """Widen a subscription by the names that its classes have gained."""
+    """Add the new names of the selected classes to a subscription's selector."""
     backend = await result_of(store_backend(store))
     outcome = await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
     # not `info.position`, because the previous release has continued since it was read

@@ -1,7 +1,7 @@
 """Builds the reports that a worker sends with `Pull`, so that the server can show its work.
 
 A turn only marks its store. About once a second, the feed's loop compares the marked stores with
-their last report, and sends the differences. A new feed gets everything again.
+their last report, and sends the differences. A new feed gets a full report.
 """
 
 import os
@@ -24,18 +24,18 @@ from pyesdb.worker.jobs import Job, ProjectionJob, Tenant
 from pyesdb.worker.schedule import Schedule
 
 REPORT_S, FAILURE_S = 1.0, 0.05
-"""The time between two reports: normally, and if a projection has begun to fail."""
+"""The normal interval between two reports, and the interval after a new failure."""
 WAITING_S = 5.0
-"""A projection is reported as behind if a change has waited this long. A handler that hangs ends no
-turn, so all stores are checked at this interval."""
+"""A projection is reported as behind if a change has waited this long. A hanging handler never ends
+its turn, so all stores are also checked at this interval."""
 REREADS_MAX = 100
 """Each check also rereads this many outdated checkpoints, because a rebuild changes no store."""
 _EARLY_S = 0.01
-"""A timer may end this early. The loop would take the rest for a report that is due."""
+"""A timer may fire this much too early, which the loop would mistake for a due report."""
 
 
 class Reporter:
-    """Turns call `on_turn_end`; the feed's loop calls the rest. `wake()` wakes that loop."""
+    """Builds the reports in the feed's loop, which `wake()` wakes. Turns call `on_turn_end`."""
 
     def __init__(
         self, declaration: Declaration, schedule: Schedule, wake: Callable[[], None]
@@ -50,12 +50,12 @@ class Reporter:
         self._has_new_failure = self._needs_wake = False
         self._reported: dict[str, w.ServedStore] = {}
         self._unsent: dict[str, w.ServedStore | None] = {}
-        """None: the worker no longer serves the store."""
+        """The changes for the next report. None: the worker no longer serves the store."""
         self._compared_at = -inf
         self._next_check = inf
         self._rereads = 0
         self._has_rereads = False
-        """Whether turns were queued. Only the answer to a `Pull` starts them."""
+        """Whether turns were queued to reread checkpoints. They start only after a `Pull`."""
 
     def on_turn_end(self, job: Job) -> None:
         """Mark a job's store. Thread-safe."""
@@ -69,7 +69,7 @@ class Reporter:
             self._wake()
 
     def first_report(self) -> w.WorkerReport:
-        """Start again for a new feed. The problems come first, so that no reconnect hides them."""
+        """Return a new feed's first report. It has the problems, so no reconnect hides them."""
         problems = [store for store in self._reported.values() if store.has_problem]
         stores = problems[: self._stores_per_report]
         self._reported, self._unsent = {store.store_id: store for store in stores}, {}
@@ -84,7 +84,7 @@ class Reporter:
         self._next_check = now + WAITING_S if self._identity.projections else inf
 
     def next_time(self, now: float) -> float:
-        """Return when to ask again, or `now` if a report waits for a `Pull`."""
+        """Return when to call this again, or `now` if a report is ready for a `Pull`."""
         if now + _EARLY_S >= self._next_check:
             self._next_check = now + WAITING_S
             self._check_projections(now)
@@ -98,7 +98,7 @@ class Reporter:
         return self._compared_at + pause_s if self._marked else inf
 
     def take(self, now: float, *, is_last: bool = False) -> w.WorkerReport | None:
-        """Return what the next `Pull` carries."""
+        """Return the report for the next `Pull`, if one is due."""
         if is_last:
             self._compare(now)
         elif self.next_time(now) > now:

@@ -123,7 +123,7 @@ async def _check_workers(name: str, store_ids: list[str], database: EitherDataba
 async def _ask_server(
     name: str, store_ids: list[str], database: EitherDatabase
 ) -> tuple[list[str], list[str]]:
-    """Return the workers that may run the consumer in these stores, and the silent nodes."""
+    """Return the workers that may run the consumer in these stores, and unreachable nodes."""
     administer = get_watched_backend(database).administer
     overview = await result_of(administer(DescribeWorkers(limit=1)))
     rows = [row for row in overview.workers if row.state in _CONNECTED and name in row.consumers]

@@ -1,4 +1,4 @@
-"""What a worker reports about itself."""
+"""The results of `Worker.status` and `Worker.behind`."""
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -38,7 +38,7 @@ class StoreLag:
     store_id: str
     name: str
     lag: int | None
-    """As in `Worker.lag`, or None if it cannot be measured."""
+    """The number of unprocessed events, as in `Worker.lag`. None if it cannot be measured."""
     version: int | None = None
     """The projection's version that built the store's rows, or None if that is unknown."""
     outdated: bool = False

@@ -1,4 +1,4 @@
-"""Opens the stores that a worker serves, and asks them what the feed does not tell."""
+"""Opens the stores that a worker serves, and queries their progress and history."""
 
 from math import inf
 
@@ -85,7 +85,7 @@ class TenantStores:
         return self.handle(tenant)
 
     async def backend(self, tenant: Tenant) -> EitherBackend:
-        """Look up a store. Raises what a call of its handle raises."""
+        """Return a store's backend. Raises the same errors as a call on the store's handle."""
         return await result_of(store_backend(self.open(tenant)))
 
     async def progress(self, tenant: Tenant) -> q.Reached:
@@ -97,7 +97,7 @@ class TenantStores:
         return progress
 
     async def pause_if_lagging(self, job: Job) -> float:
-        """Call this before a poll. Return when to repeat it for a lagging replica, or inf."""
+        """Call this before a poll. Return the pause until the next if the replica lags, or inf."""
         entry = job.tenant.entry
         is_lagging = bool(entry) and (await self.progress(job.tenant)).applied < entry
         job.lagging_turns = job.lagging_turns + 1 if is_lagging else 0
@@ -111,5 +111,5 @@ class TenantStores:
         return history
 
     def drop_handle(self, tenant: Tenant) -> None:
-        """After an error: the handle may belong to a history that the server no longer has."""
+        """Drop a store's handle after an error, because its history may have been replaced."""
         tenant.store = tenant.progress = tenant.history = None

@@ -35,7 +35,8 @@ class Worker(BaseWorker):
         tags: Serve only the stores that have all these tags.
         types: The event classes, by default the `types` of the database.
         concurrency: The maximum number of handlers that run at once.
-        record_cause: The store that a consumer gets gives each new event a `causation_id` and a
+        record_cause: If True, each event that a handler appends through its store gets a
+        `causation_id` and a
             `correlation_id`, as `NewEvent.caused_by` does.
         name: The worker's name in the server's console, by default the program's name.
         release: The version of your application, for the console.
@@ -77,8 +78,7 @@ class Worker(BaseWorker):
         the worker waits.
 
         Args:
-            database: Another database than the worker's own: an open database, or a target for
-                `open`.
+            database: Overrides the worker's database: an open database, or a target for `open`.
 
         Raises:
             DatabaseClosed: The database was closed.
@@ -93,9 +93,8 @@ class Worker(BaseWorker):
         Raises the first error of a handler, whose event then stays unhandled.
 
         Args:
-            database: Another database than the worker's own: an open database, or a target for
-                `open`.
-            timeout: The longest run, in seconds.
+            database: Overrides the worker's database: an open database, or a target for `open`.
+            timeout: The maximum duration of the run, in seconds.
 
         Raises:
             DeadlineExceeded: Work remains after the timeout.
@@ -120,12 +119,11 @@ class Worker(BaseWorker):
 
         Args:
             name: The projection's name.
-            database: Another database than the worker's own: an open database, or a target for
-                `open`.
+            database: Overrides the worker's database: an open database, or a target for `open`.
             store_id: Rebuild only this store.
             on_progress: Called with (stores done, stores total).
-            keep_going: Continue after a store has failed. An unreachable server that stores share
-                still ends the rebuild.
+            keep_going: Continue after a store has failed. The rebuild still ends if a server that
+                the stores share is unreachable.
             outdated: Rebuild only the stores that `behind` lists as outdated or without a version.
 
         Returns:
@@ -156,12 +154,11 @@ class Worker(BaseWorker):
         Events count until they are examined, even if they are not selected. If another release has
         skipped an event, all events from there on count until a rebuild. Deferred events, parked
         events and frozen stores do not count. This reads every store, so the worker may run in
-        another process. Raises what `Projection.status` raises.
+        another process. Raises the same errors as `Projection.status`.
 
         Args:
             name: The name of a consumer or a projection of this worker.
-            database: Another database than the worker's own: an open database, or a target for
-                `open`.
+            database: Overrides the worker's database: an open database, or a target for `open`.
         """
         with self._open_database(database) as db:
             return finish(total_lag(self.resolved(db), name, db))
@@ -171,16 +168,15 @@ class Worker(BaseWorker):
     ) -> list[StoreLag]:
         """List the stores in which the consumer or projection `name` is not up to date, by id.
 
-        Such a store has a lag, an error, or rows that a lower or an unknown version has built. It
-        is an error if a consumer does not fit its subscription. A frozen store is listed only for a
-        projection's error or version. Like `lag`, this reads every store, and needs no running
-        worker. It raises an error only if the database is missing, or a server that stores share is
-        unreachable.
+        Such a store has a lag, an error, or rows that a lower or an unknown version has built. A
+        consumer that does not match its subscription is listed with an error. A frozen store is
+        listed only for a projection's error or version. Like `lag`, this reads every store, and
+        needs no running worker. It raises an error only if the database is missing, or a server
+        that stores share is unreachable.
 
         Args:
             name: The name of a consumer or a projection of this worker.
-            database: Another database than the worker's own: an open database, or a target for
-                `open`.
+            database: Overrides the worker's database: an open database, or a target for `open`.
             on_progress: Called with (stores done, stores total).
         """
         with self._open_database(database) as db:
@@ -190,8 +186,7 @@ class Worker(BaseWorker):
         """List the frozen stores with this worker's prefix and tags. Their lag is not measured.
 
         Args:
-            database: Another database than the worker's own: an open database, or a target for
-                `open`.
+            database: Overrides the worker's database: an open database, or a target for `open`.
         """
         with self._open_database(database) as db:
             return finish(list_frozen(self, db))
@@ -211,8 +206,7 @@ class Worker(BaseWorker):
 
         Args:
             name: The consumer's name.
-            database: Another database than the worker's own: an open database, or a target for
-                `open`.
+            database: Overrides the worker's database: an open database, or a target for `open`.
             on_progress: Called with (stores done, stores total).
             discard_pending: Also remove subscriptions that have deferred or parked events.
 
@@ -222,7 +216,7 @@ class Worker(BaseWorker):
         Raises:
             RequestError: This worker declares or replaces `name`. Nothing is removed.
             SubscriptionNotFound: No store has the subscription.
-            ConflictError: A worker that the server knows declares it, events are in flight, or
+            ConflictError: A connected worker declares the consumer, events are in flight, or
                 events are deferred or parked and `discard_pending` is False.
             SomeStoresFailed: The removal has failed in some stores. The other stores are done.
         """
