@@ -45,6 +45,7 @@ class ModelAccess:
         run_shielded: StepRunner = run_inline,
     ) -> None:
         self._declared = declared
+        self._name = declared.name
         self._store_id = store_id
         self._model = model
         self._do = do
@@ -54,10 +55,6 @@ class ModelAccess:
         self._checks = CheckpointChecks(declared, store_id)
         self._handlers = HandlerRunner(declared, model)
         self.stopped = False
-
-    @property
-    def _name(self) -> str:
-        return self._declared.name
 
     def stop(self) -> None:
         """Stop waiting for other connections."""
@@ -187,7 +184,7 @@ class ModelAccess:
 
     async def _run_reset(self) -> None:
         reset, takes_store = self._declared.reset_hook()
-        if not takes_store and await self._checkpoint.count_stores() > 1:
+        if not takes_store and len(await self._checkpoint.stores()) > 1:
             raise pyesdb.RequestError(
                 f"Several stores feed projection {self._name!r}: its `reset` must take the "
                 "store's id, and remove only the rows of that store."

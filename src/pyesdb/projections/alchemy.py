@@ -14,7 +14,16 @@ from typing import TYPE_CHECKING, Any
 
 import pyesdb
 from pyesdb.projections import locks, postgres, sqlite
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, SQLITE, Dialect, Row, iter_causes, pause
+from pyesdb.projections.readmodel import (
+    IN_USE,
+    POSTGRES,
+    SQLITE,
+    Dialect,
+    ReadModel,
+    Row,
+    iter_causes,
+    pause,
+)
 from pyesdb.projections.store_files import refuse_store_file
 from pyesdb.runtime.concurrency.blocking import resolve
 
@@ -29,8 +38,8 @@ HINT = (
 )
 
 
-class AlchemyModel:
-    """See `ReadModel`."""
+class AlchemyModel(ReadModel):
+    """A read model behind an engine or a connection of SQLAlchemy."""
 
     def __init__(self, target: Any, *, is_async: bool) -> None:
         self.blocking = not is_async
@@ -185,7 +194,7 @@ class AlchemyModel:
         scope = await self.find_lock_scope()
         if self.dialect is not SQLITE:
             with self._track_interrupt():
-                return await self._lock_session(postgres.lock_key(scope, name, store))
+                return await self._lock_session(locks.lock_key(scope, name, store))
         if not scope:  # in memory
             return True
         self._file = locks.FileLock(scope, locks.lock_key(name, store))
@@ -321,9 +330,6 @@ class AlchemyModel:
         """See `ReadModel.fetch_all`."""
         return (await resolve(self._connection.execute(_text_clause(statement), values))).fetchall()
 
-    async def release_connection(self, *, idle: bool) -> None:
-        """See `ReadModel.release_connection`. The connection is kept, because it holds the lock."""
-
     def check_file(self) -> None:
         """See `ReadModel.check_file`."""
         self._file_identity.check()
@@ -348,10 +354,6 @@ class AlchemyModel:
             return "" if getattr(raw, "in_transaction", True) else HINT
         status = getattr(getattr(raw, "info", None), "transaction_status", postgres.IN_TRANSACTION)
         return "" if status == postgres.IN_TRANSACTION else postgres.HINT
-
-    def refusal_hint(self) -> str:
-        """See `ReadModel.refusal_hint`."""
-        return ""
 
 
 def _sqlite_path(connection: Any) -> str:

@@ -270,13 +270,6 @@ class Checkpoint:
         if changed != 1:
             raise self.busy_error("another projector changed its checkpoint")
 
-    async def count_stores(self) -> int:
-        """The number of stores that feed this projection in this read model."""
-        row = await self._model.fetch(
-            f"SELECT count(*) FROM {TABLE} WHERE name = :name", name=self._key["name"]
-        )
-        return 0 if row is None else int(row[0])
-
     def busy_error(self, why: str, owner: str = "") -> pyesdb.ProjectionBusy:
         """Build the error that reports another running projector."""
         owner_note = f" (last started by {owner})" if owner else ""

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from pyesdb.projections import postgres
+from pyesdb.projections import locks
 from pyesdb.projections.checkpoint import (
     READ_ONE,
     SELECT_ROWS,
@@ -98,7 +98,7 @@ class CheckpointSet:
         """
         if not await self._has_table():
             return {}
-        keys = _join_lines([postgres.lock_key(schema, name, store_id) for store_id in store_ids])
+        keys = _join_lines([locks.lock_key(schema, name, store_id) for store_id in store_ids])
         query, values = _LOCK_MANY, {"name": name, "stores": _join_lines(store_ids), "keys": keys}
         if wait_s is not None:
             query, values["wait"] = _LOCK_AND_LIMIT_WAITS, f"{round(wait_s * 1000)}ms"

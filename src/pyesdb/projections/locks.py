@@ -136,9 +136,7 @@ def _close_if_unused(path: str, file: _OpenLockFile) -> None:
 def _try_lock(descriptor: int, key: int) -> bool:
     try:
         locks.lockf(descriptor, locks.EXCLUSIVE | locks.NO_WAIT, 1, key)
-    except BlockingIOError:
-        return False
-    except PermissionError:  # POSIX also allows this error if another process holds the lock
+    except (BlockingIOError, PermissionError):  # POSIX allows both for a lock of another process
         return False
     return True
 

@@ -164,7 +164,7 @@ class OpenModel:
                 rows = await self._read_unlocked(name, store_ids, stopped)
                 return LockedRows(rows or {}, frozenset(store_ids))
             if model.dialect is not SQLITE:
-                key = postgres.lock_key(self._scope, name, store_id)
+                key = locks.lock_key(self._scope, name, store_id)
                 if not (await model.fetch(postgres.TRY_TRANSACTION_LOCK, key=key))[0]:
                     rows = await self.checkpoints.read(name, store_ids)
                     return LockedRows(rows, frozenset(store_ids))

@@ -1,13 +1,13 @@
 """The store that a projection reads, behind one interface for the sync and the async API."""
 
-import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Protocol
 
 import pyesdb
 from pyesdb.projections.checkpoint import History
+from pyesdb.projections.readmodel import pause
 from pyesdb.runtime.concurrency.blocking import result_of
 
 BATCH_BYTES = 4 << 20
@@ -29,79 +29,43 @@ class Feed(Protocol):
     def stop(self) -> None: ...  # noqa: D102
 
 
-class Origin(Protocol):
-    """A sync or async store."""
+class Origin:
+    """Gives a sync store and an async store the same coroutine methods."""
 
-    @property
-    def id(self) -> str: ...  # noqa: D102
-    async def history(self) -> History: ...  # noqa: D102
-    async def head(self) -> int: ...  # noqa: D102
-    async def stats(self) -> pyesdb.StoreStats: ...  # noqa: D102
-    async def sleep(self, seconds: float) -> None: ...  # noqa: D102
-    def plain(self) -> "Origin": ...  # noqa: D102
-    def follow(  # noqa: D102
-        self, selector: pyesdb.Selector, after: pyesdb.Cursor
-    ) -> AbstractAsyncContextManager[Feed]: ...
-
-
-class SyncOrigin:
-    """Adapts a blocking `Store` to `Origin`."""
-
-    def __init__(self, store: pyesdb.Store) -> None:
+    def __init__(self, store: "pyesdb.Store | pyesdb.AsyncStore") -> None:
         self.id = store.id
         self._store = store
 
-    async def history(self) -> History:  # noqa: D102
-        info = self._store.info()
+    async def history(self) -> History:
+        """Return the history to which the store's positions belong."""
+        info = await result_of(self._store.info())
         return History(info.incarnation, info.created.isoformat())
 
-    async def head(self) -> int:  # noqa: D102
-        return self._store.stats().position
+    async def head(self) -> int:
+        """Return the store's last position."""
+        return (await self.stats()).position
 
-    async def stats(self) -> pyesdb.StoreStats:  # noqa: D102
-        return self._store.stats()
+    async def stats(self) -> pyesdb.StoreStats:
+        """See `Store.stats`."""
+        return await result_of(self._store.stats())
 
-    def plain(self) -> Origin:  # noqa: D102
-        return SyncOrigin(self._store.plain())
+    def plain(self) -> "Origin":
+        """See `Store.plain`."""
+        return Origin(self._store.plain())
 
-    async def sleep(self, seconds: float) -> None:  # noqa: D102
-        time.sleep(seconds)  # noqa: ASYNC251  (the sync API has no event loop)
-
-    @asynccontextmanager
-    async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:  # noqa: D102
-        with self._store.follow(selector, after=after) as follower:
-            yield follower
-
-
-class AsyncOrigin:
-    """Adapts an `AsyncStore` to `Origin`."""
-
-    def __init__(self, store: "pyesdb.AsyncStore") -> None:
-        self.id = store.id
-        self._store = store
-
-    async def history(self) -> History:  # noqa: D102
-        info = await self._store.info()
-        return History(info.incarnation, info.created.isoformat())
-
-    async def head(self) -> int:  # noqa: D102
-        return (await self._store.stats()).position
-
-    async def stats(self) -> pyesdb.StoreStats:  # noqa: D102
-        return await self._store.stats()
-
-    def plain(self) -> Origin:  # noqa: D102
-        return AsyncOrigin(self._store.plain())
-
-    async def sleep(self, seconds: float) -> None:  # noqa: D102
-        import asyncio
-
-        await asyncio.sleep(seconds)
+    async def sleep(self, seconds: float) -> None:
+        """Pause the thread for a sync store, or the task for an async store."""
+        await pause(seconds, blocking=isinstance(self._store, pyesdb.Store))
 
     @asynccontextmanager
-    async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:  # noqa: D102
-        async with self._store.follow(selector, after=after) as follower:
-            yield follower
+    async def follow(self, selector: pyesdb.Selector, after: pyesdb.Cursor) -> AsyncGenerator[Feed]:
+        """See `Store.follow`."""
+        if isinstance(self._store, pyesdb.Store):
+            with self._store.follow(selector, after=after) as follower:
+                yield follower
+        else:
+            async with self._store.follow(selector, after=after) as follower:
+                yield follower
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from typing import Any
 
 import pyesdb
 from pyesdb.projections import locks
-from pyesdb.projections.readmodel import IN_USE, POSTGRES, Row, iter_causes, pause
+from pyesdb.projections.readmodel import IN_USE, POSTGRES, ReadModel, Row, iter_causes, pause
 from pyesdb.projections.sessions import LockSession, check_alive, get_session, plain_cursor
 from pyesdb.runtime.concurrency.blocking import enter_context, exit_context, resolve
 
@@ -48,11 +48,6 @@ def driver() -> ModuleType:
     return psycopg
 
 
-def lock_key(schema: str, name: str, store: str) -> int:
-    """Return the key of the advisory lock. Each schema of a database is a separate read model."""
-    return locks.lock_key(schema, name, store)
-
-
 def expect_release(key: int) -> None:
     """Record that the connection with this lock is closed. The server releases the lock later."""
     _release_deadlines[key] = time.monotonic() + RELEASE_S
@@ -74,8 +69,8 @@ def _to_psycopg(statement: str) -> str:
     return re.sub(r":(\w+)", r"%(\1)s", statement)
 
 
-class PostgresModel:
-    """See `ReadModel`."""
+class PostgresModel(ReadModel):
+    """A read model in PostgreSQL, through psycopg."""
 
     dialect = POSTGRES
 
@@ -191,7 +186,7 @@ class PostgresModel:
         return row
 
     async def find_lock_scope(self) -> str:
-        """See `ReadModel.find_lock_scope`."""
+        """See `ReadModel.find_lock_scope`. Each schema of a database is a separate read model."""
         return str((await self._run_standalone(SCHEMA))[0])
 
     async def return_connection(self) -> None:
@@ -208,7 +203,7 @@ class PostgresModel:
 
     async def lock(self, name: str, store: str) -> bool:
         """See `ReadModel.lock`."""
-        key = lock_key(await self.find_lock_scope(), name, store)
+        key = locks.lock_key(await self.find_lock_scope(), name, store)
         if session_key := self._session_key():
             self._key = key
             self._session = get_session(session_key, self._connect)
@@ -298,9 +293,6 @@ class PostgresModel:
         await resolve(cursor.execute(_to_psycopg(statement), values))
         return await resolve(cursor.fetchall())
 
-    def check_file(self) -> None:
-        """Do nothing: PostgreSQL has no file to check. See `ReadModel.check_file`."""
-
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """See `ReadModel.connection_error`."""
         if not self._connection.closed:
@@ -314,7 +306,3 @@ class PostgresModel:
         """Detect a failed statement: COMMIT would then roll the transaction back silently."""
         status = driver().pq.TransactionStatus
         return "" if self._connection.info.transaction_status == status.INTRANS else HINT
-
-    def refusal_hint(self) -> str:
-        """See `ReadModel.refusal_hint`."""
-        return ""

@@ -471,7 +471,7 @@ class ProjectorCall(ModelAccess):
                 events = [event for event in batch.events if event.position <= head]
                 await self._do(self._handle_replayed(events))
                 examined = batch.upto
-                _report_progress(on_progress, min(examined, head), head)
+                _report_progress(on_progress, examined, head)
                 if not batch.events and feed.caught_up:
                     break
 

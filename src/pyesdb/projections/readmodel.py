@@ -49,7 +49,7 @@ POSTGRES = Dialect(
 
 
 class ReadModel(Protocol):
-    """One connection to a database with read models.
+    """One connection to a database with read models. Some methods have a default.
 
     Invariant: after `begin`, `commit` makes the whole transaction durable. If a handler tries to
     end it earlier, this is refused, or detected by `transaction_problem`.
@@ -97,11 +97,11 @@ class ReadModel(Protocol):
 
     async def release_connection(self, *, idle: bool) -> None:
         """Release the connection until there is work. `idle`: no events have come for a while."""
-        ...
+        del idle  # by default, the connection is kept, because it may hold the lock
 
     def check_file(self) -> None:
         """Raise Ended if the open file is no longer the read model, because it was replaced."""
-        ...
+        return
 
     async def begin(self, stopped: Callable[[], bool], *, reading: bool = False) -> bool:
         """Begin a transaction. Returns False if stopped while waiting for other connections.
@@ -133,7 +133,8 @@ class ReadModel(Protocol):
 
     def connection_error(self, error: BaseException | None) -> BaseException | None:
         """Return the driver's error if the connection was lost. `error` is the handler's error."""
-        ...
+        del error
+        return None
 
     def transaction_problem(self) -> str:
         """Describe how a handler has broken the transaction, or return "" if it is intact.
@@ -145,17 +146,17 @@ class ReadModel(Protocol):
 
     def refusal_hint(self) -> str:
         """Why the read model refused a statement of a handler, if its driver does not say so."""
-        ...
+        return ""
 
 
-async def pause(*, blocking: bool) -> None:
-    """Wait briefly before trying a lock again. A driver's own busy timeout may be 0."""
+async def pause(seconds: float = PAUSE_S, *, blocking: bool) -> None:
+    """Sleep, by default between two attempts at a lock. A driver's own busy timeout may be 0."""
     if blocking:
-        time.sleep(PAUSE_S)  # noqa: ASYNC251  (a blocking model runs without an event loop)
+        time.sleep(seconds)  # noqa: ASYNC251  (a blocking model runs without an event loop)
     else:
         import asyncio
 
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(seconds)
 
 
 def iter_causes(error: BaseException | None) -> Iterator[BaseException]:

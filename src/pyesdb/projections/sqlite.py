@@ -20,7 +20,7 @@ from typing import Any
 import pyesdb
 from pyesdb.platform.files import remove_file
 from pyesdb.projections import inherited, locks
-from pyesdb.projections.readmodel import IN_USE, SQLITE, Row, pause
+from pyesdb.projections.readmodel import IN_USE, SQLITE, ReadModel, Row, pause
 from pyesdb.projections.store_files import cache_read_model, refuse_store_file
 
 log = logging.getLogger(__name__)
@@ -162,8 +162,8 @@ def _inode(file: str) -> tuple[int, int] | None:
     return stat.st_dev, stat.st_ino
 
 
-class SqliteModel:
-    """See `ReadModel`."""
+class SqliteModel(ReadModel):
+    """A read model in SQLite, through `sqlite3`."""
 
     dialect = SQLITE
     blocking = True
@@ -351,17 +351,9 @@ class SqliteModel:
         cursor.row_factory = None
         return cursor.execute(statement, values).fetchall()
 
-    async def release_connection(self, *, idle: bool) -> None:
-        """See `ReadModel.release_connection`: this model keeps its connection."""
-
     def check_file(self) -> None:
         """See `ReadModel.check_file`."""
         self._file_identity.check()
-
-    def connection_error(self, error: BaseException | None) -> BaseException | None:
-        """See `ReadModel.connection_error`: a file has no connection to lose."""
-        del error
-        return None
 
     def transaction_problem(self) -> str:
         """See `ReadModel.transaction_problem`."""

@@ -9,7 +9,10 @@ import sqlite3
 from typing import Any
 
 import pyesdb
+from pyesdb.projections.alchemy import AlchemyModel
+from pyesdb.projections.postgres import PostgresModel, driver
 from pyesdb.projections.readmodel import ReadModel
+from pyesdb.projections.sqlite import SqliteModel
 from pyesdb.projections.store_files import file_of, refuse_store_file
 
 Target = Any
@@ -23,14 +26,10 @@ def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> R
     if isinstance(target, str) and "://" in target:
         return _model_from_url(target, is_async=is_async)
     if isinstance(target, str | os.PathLike):
-        from pyesdb.projections.sqlite import SqliteModel
-
         path = _path(target)
         refuse_store_file(path)
         return SqliteModel(path, stays_open=stays_open)
     if isinstance(target, sqlite3.Connection):
-        from pyesdb.projections.sqlite import SqliteModel
-
         if is_async:
             raise pyesdb.RequestError(
                 "AsyncProjection uses SQLite on its own thread: pass the path, not a connection"
@@ -56,8 +55,6 @@ def _model_from_url(target: str, *, is_async: bool) -> ReadModel:
             f"{scheme}:// is not a read model: pass a path, a postgresql:// address, or "
             "sqlalchemy.create_engine(...)."
         )
-    from pyesdb.projections.postgres import PostgresModel, driver
-
     driver()
     return PostgresModel(target, is_async=is_async)
 
@@ -89,11 +86,7 @@ def _model_from_driver_object(target: Target, *, is_async: bool) -> ReadModel:
 
 def _new_model(package: str, target: Target, *, is_async: bool) -> ReadModel:
     if package == "psycopg":
-        from pyesdb.projections.postgres import PostgresModel
-
         return PostgresModel(target, is_async=is_async)
-    from pyesdb.projections.alchemy import AlchemyModel
-
     if file := file_of(target):  # check before SQLAlchemy connects
         refuse_store_file(file)
     return AlchemyModel(target, is_async=is_async)

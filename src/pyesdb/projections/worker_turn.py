@@ -37,7 +37,7 @@ from pyesdb.projections.failures import FailureKind, is_worth_recording, to_fail
 from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
 from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
 from pyesdb.projections.open_model import LockedRows, OpenModel
-from pyesdb.projections.origin import BATCH_BYTES, AsyncOrigin, Feed, Origin, SyncOrigin, read_batch
+from pyesdb.projections.origin import BATCH_BYTES, Feed, Origin, read_batch
 from pyesdb.projections.projector import TRIES
 from pyesdb.projections.readmodel import is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.selections import switch_selection
@@ -129,48 +129,33 @@ class _Window(msgspec.Struct, frozen=True):
     events: Sequence[pyesdb.RecordedEvent]
 
 
+_NO_EVENTS = _Window(0, 0, ())
+
+
+@dataclass(eq=False, slots=True)
 class StoreTurn:
     """One store's part of a turn."""
 
-    __slots__ = (
-        "_origin",
-        "busy_row",
-        "change",
-        "error",
-        "failure_kind",
-        "feed",
-        "is_alone",
-        "progress",
-        "row",
-        "step",
-        "window",
-    )
-
-    def __init__(self, change: StoreChange, progress: StoreProgress) -> None:
-        self.change = change
-        self.progress = progress
-        self.step = Step.TAKE_OVER
-        self.error: Error | None = None
-        self.failure_kind: FailureKind | None = None
-        """Set if `error` is to be recorded in the checkpoint."""
-        self.busy_row: CheckpointRow | None = None
-        """The checkpoint of a busy store, if it exists and could be read."""
-        self.row: CheckpointRow | None = None
-        """The checkpoint as this turn has last read it."""
-        self.is_alone = False
-        """Whether the store needs its own transaction, because a shared one has failed."""
-        self.window = _Window(change.head, change.head, ())
-        self.feed: Feed | None = None
-        self._origin: Origin | None = None
+    change: StoreChange
+    progress: StoreProgress
+    step: Step = Step.TAKE_OVER
+    error: Error | None = None
+    failure_kind: FailureKind | None = None
+    """Set if `error` is to be recorded in the checkpoint."""
+    busy_row: CheckpointRow | None = None
+    """The checkpoint of a busy store, if it exists and could be read."""
+    row: CheckpointRow | None = None
+    """The checkpoint as this turn has last read it."""
+    is_alone: bool = False
+    """Whether the store needs its own transaction, because a shared one has failed."""
+    window: _Window = _NO_EVENTS
+    feed: Feed | None = None
+    _origin: Origin | None = None
 
     @property
     def origin(self) -> Origin:
         """The store, which is opened at the first use."""
-        if self._origin is None:
-            store = self.change.open_store()
-            self._origin = (
-                SyncOrigin(store) if isinstance(store, pyesdb.Store) else AsyncOrigin(store)
-            )
+        self._origin = self._origin or Origin(self.change.open_store())
         return self._origin
 
     def continue_at(self, position: int) -> None:
@@ -303,7 +288,8 @@ class ProjectionTurn:
         if step is Step.READ_BACKLOG:
             stores = await self._read_backlogs(stores)
         if step in (Step.PROJECT, Step.READ_BACKLOG):
-            await self._project(self._fill_batch(stores))
+            if batch := self._fill_batch(stores):
+                await self._attempt(batch, self._retry_conflicts(batch))
         elif step is Step.READ_CHECKPOINT:
             await self._attempt(stores, self._read_checkpoints(stores))
         elif step is Step.TAKE_OVER:
@@ -566,10 +552,8 @@ class ProjectionTurn:
         batch = await read_batch(feed, self._declared.batch, 0)
         if batch.upto > position:
             events = [event for event in batch.events if event.position <= head]
-            store.step, store.window = (
-                Step.PROJECT,
-                _Window(position, min(batch.upto, head), events),
-            )
+            store.window = _Window(position, min(batch.upto, head), events)
+            store.step = Step.PROJECT
         else:
             store.step, self._has_progressed = Step.LAGGING, True
 
@@ -581,10 +565,6 @@ class ProjectionTurn:
             if room < 0:
                 return stores[: index or 1]
         return stores
-
-    async def _project(self, stores: Sequence[StoreTurn]) -> None:
-        if stores:
-            await self._attempt(stores, self._retry_conflicts(stores))
 
     async def _retry_conflicts(self, stores: Sequence[StoreTurn]) -> None:
         for retries_left in reversed(range(TRIES if len(stores) == 1 else 1)):

@@ -82,26 +82,20 @@ class AsyncWorker(BaseWorker):
         """See `Worker.rebuild`."""
         async with self._open_database(database) as db:
             return await rebuild_stores(
-                self.resolved(db),
-                name,
-                db,
-                store_id,
-                on_progress,
-                keep_going=keep_going,
-                outdated=outdated,
+                self, name, db, store_id, on_progress, keep_going=keep_going, outdated=outdated
             )
 
     async def lag(self, name: str, database: Source = None) -> int:
         """See `Worker.lag`."""
         async with self._open_database(database) as db:
-            return await total_lag(self.resolved(db), name, db)
+            return await total_lag(self, name, db)
 
     async def behind(
         self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
     ) -> list[StoreLag]:
         """See `Worker.behind`."""
         async with self._open_database(database) as db:
-            return await list_behind(self.resolved(db), name, db, on_progress)
+            return await list_behind(self, name, db, on_progress)
 
     async def frozen_stores(self, database: Source = None) -> list[str]:
         """See `Worker.frozen_stores`."""
@@ -119,7 +113,7 @@ class AsyncWorker(BaseWorker):
         """See `Worker.remove_consumer`."""
         async with self._open_database(database) as db:
             return await remove_subscriptions(
-                self.resolved(db), name, db, on_progress, discard_pending=discard_pending
+                self, name, db, on_progress, discard_pending=discard_pending
             )
 
     def _open_database(

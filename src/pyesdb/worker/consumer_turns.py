@@ -378,7 +378,13 @@ class ConsumerTurns:
     def _check_result(self, job: ConsumerJob, result: object) -> None:
         name = job.plan.name
         if inspect.isawaitable(result) and not self._is_async:
-            raise _awaitable_error(job, result)
+            if inspect.iscoroutine(result):
+                result.close()
+            error = RequestError(
+                f"The handler of consumer {name!r} returned an awaitable, so the event was "
+                "not handled. Use AsyncWorker, or make the handler a plain function."
+            )
+            raise Misuse(error)
         if job.plan.batch and _contains_defer(result):
             raise RequestError(
                 f"The handler of consumer {name!r} returned a list with Defer. Return one Defer "
@@ -427,14 +433,3 @@ def _defer_if_early(plan: ConsumerPlan, event: DeliveredEvent) -> Defer | None:
         if to_datetime(now_us()) < due:
             return Defer(due)
     return None
-
-
-def _awaitable_error(job: ConsumerJob, result: object) -> Misuse:
-    if inspect.iscoroutine(result):
-        result.close()
-    return Misuse(
-        RequestError(
-            f"The handler of consumer {job.plan.name!r} returned an awaitable, so the event was "
-            "not handled. Use AsyncWorker, or make the handler a plain function."
-        )
-    )

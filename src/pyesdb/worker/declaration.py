@@ -30,7 +30,6 @@ from pyesdb.projections.target import Target, read_model
 from pyesdb.runtime.concurrency.blocking import result_of
 
 if TYPE_CHECKING:
-    from pyesdb.projections import ProjectionStatus
     from pyesdb.projections.aio import AsyncProjection
     from pyesdb.projections.projection import Projection
 
@@ -109,7 +108,7 @@ class ProjectionPlan:
     group: Hashable
     """Identifies the `into` argument. Projections with the same `into` share a thread limit."""
 
-    async def status(self, store: Any) -> "ProjectionStatus":
+    async def status(self, store: Any) -> ProjectionStatus:
         """Return a store's progress. The store must belong to the same API as the projection."""
         return await result_of(self.projection.status(store, self.into(store.id)))
 
@@ -349,13 +348,10 @@ class Declaration:
                 clone.plans[name] = replace(plan, projection=plan.projection.resolved(resolve))
         return clone
 
-    def _check_projection(self, projection: object) -> None:
-        if not isinstance(projection, BaseProjection) or projection.is_async != self.is_async:
+    def _add_projection(self, projection: "Projection | AsyncProjection", into: Target) -> None:
+        if not isinstance(projection, BaseProjection) or projection.is_async != self.is_async:  # pyright: ignore[reportUnnecessaryIsInstance]
             expected = "an AsyncProjection" if self.is_async else "a Projection"
             raise RequestError(f"{type(self).__name__} needs {expected}, not {projection!r:.60}.")
-
-    def _add_projection(self, projection: "Projection | AsyncProjection", into: Target) -> None:
-        self._check_projection(projection)
         if {"Connection", "AsyncConnection"} & {kind.__name__ for kind in type(into).__mro__}:
             raise RequestError(
                 "A worker projects several stores at once, so they cannot share one connection. "

@@ -128,11 +128,6 @@ class FedClaims:
         self._warn_at = 0.0
 
     @property
-    def store_id(self) -> str:
-        """The id of the subscription's store."""
-        return self._subscription.store_id
-
-    @property
     def index(self) -> int:
         """The index of the consumer in the feed's credits."""
         return self._subscription.index
@@ -341,7 +336,7 @@ class FedClaims:
         positions, self._unsent, holder = self._unsent, [], self._holder
         delay_s = min(ACK_DELAY_MAX_S, self._lease_s / 4, max(0.0, self._unsent_deadline - now))
         self._unsent_deadline = inf
-        fields = self.store_id, self.index, holder.number, holder.epoch
+        fields = self._subscription.store_id, self.index, holder.number, holder.epoch
         return [
             Settlement(*fields, *batch, delay_s) for batch in self._to_batches(holder, positions)
         ]

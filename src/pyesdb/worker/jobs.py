@@ -2,19 +2,20 @@
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from math import inf
 
 from pyesdb.api.consuming.consumer import ConsumerSteps
 from pyesdb.api.for_workers import EitherStore
+from pyesdb.model.calls import worker_reports as w
 from pyesdb.model.calls.queries import Reached, SubscriptionRow
-from pyesdb.model.calls.worker_reports import ProjectionFailure
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.subscriptions import DeliveredEvent
+from pyesdb.projections import HandlerFailed, ProjectionSuperseded
 from pyesdb.projections.checkpoint import History
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.worker.batching import BatchHistory
 from pyesdb.worker.declaration import ConsumerPlan, Defer, ProjectionPlan
-from pyesdb.worker.failures import describe_failure
 from pyesdb.worker.fed_claims import FedClaims
 from pyesdb.worker.fed_events import FedEvents
 from pyesdb.worker.status import Failure
@@ -160,7 +161,7 @@ class ProjectionJob(_BaseJob):
     """The version that has built the store's rows, as last read."""
     must_reread: bool = False
     """Whether the next turn reads the checkpoint, even if the store has no new event."""
-    reported_failure: ProjectionFailure | None = None
+    reported_failure: w.ProjectionFailure | None = None
     """The failure as it is reported to the server. Valid while `failure` is set."""
 
 
@@ -173,6 +174,22 @@ def record_failure(job: Job, error: BaseException) -> Failure:
     since, count = (previous.since, previous.count) if previous else (to_datetime(now_us()), 0)
     text = f"{type(error).__name__}: {error}"
     if isinstance(job, ProjectionJob):
-        job.reported_failure = describe_failure(error, since)
+        job.reported_failure = _describe_failure(error, since)
     job.failure = failure = Failure(job.tenant.store_id, job.plan.name, text, since, count + 1)
     return failure
+
+
+def to_reportable(text: str, limit: int = w.LABEL_MAX) -> str:
+    """Shorten a text, and escape its lone surrogates, which UTF-8 cannot encode."""
+    text = text[: limit + 1].encode("utf-8", "backslashreplace").decode()
+    return text if len(text) <= limit else text[: limit - 1] + "…"
+
+
+def _describe_failure(error: BaseException, since: datetime) -> w.ProjectionFailure:
+    """Describe a failure for the server. For HandlerFailed, use its event and its cause."""
+    event, is_superseded = None, isinstance(error, ProjectionSuperseded)
+    if isinstance(error, HandlerFailed) and error.__cause__ is not None:
+        names = to_reportable(error.event.type), to_reportable(error.event.stream)
+        event, error = w.FailedEvent(error.event.position, *names), error.__cause__
+    text = to_reportable(f"{type(error).__name__}: {error}", w.ERROR_MAX)
+    return w.ProjectionFailure(text, since, event, is_superseded)

@@ -22,6 +22,7 @@ from pyesdb.worker.status import StoreLag
 
 async def total_lag(declaration: Declaration, name: object, database: EitherDatabase) -> int:
     """See `Worker.lag`."""
+    declaration = declaration.resolved(database)
     plan, states = _find_plan(declaration, name), await _list_states(declaration, database)
     total = 0
 
@@ -42,6 +43,7 @@ async def list_behind(
 ) -> list[StoreLag]:
     """See `Worker.behind`."""
     check_progress(on_progress)
+    declaration = declaration.resolved(database)
     plan, states = _find_plan(declaration, name), await _list_states(declaration, database)
     entries: list[StoreLag] = []
 

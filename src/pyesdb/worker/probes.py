@@ -6,7 +6,7 @@ threads, so it answers even if all handlers block.
 
 import socket
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
@@ -75,10 +75,8 @@ class _Server(ThreadingTCPServer):
     def process_request(self, request: Any, client_address: Any) -> None:
         self._connections = [other for other in self._connections if other.fileno() >= 0]
         if len(self._connections) >= CONNECTIONS_MAX:
-            try:
+            with suppress(OSError):  # the connection may just have closed
                 self._connections.pop(0).shutdown(socket.SHUT_RDWR)
-            except OSError:
-                pass  # the connection has just closed
         self._connections.append(request)
         super().process_request(request, client_address)
 

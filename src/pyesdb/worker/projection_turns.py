@@ -7,12 +7,13 @@ from typing import NamedTuple
 
 from pyesdb.model.errors import DatabaseClosed, Forked
 from pyesdb.platform.mutexes import new_lock
+from pyesdb.projections.worker_turn import StoreChange
 from pyesdb.runtime.telemetry.spans import bookkeeping
 from pyesdb.worker import schedule
 from pyesdb.worker.fed_claims import FeedState
 from pyesdb.worker.jobs import ProjectionJob, record_failure
 from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.projecting import RETRY_S, Projecting, StoreChange, TurnResult
+from pyesdb.worker.projecting import RETRY_S, Projecting, TurnResult
 from pyesdb.worker.stores import TenantStores
 
 
@@ -113,14 +114,11 @@ class ProjectionTurns:
     def _fail(self, job: ProjectionJob, error: Exception) -> JobResult:
         job.must_poll, job.model = True, None
         self._stores.drop_handle(job.tenant)
-        self._forget_events(job)
+        with self._feed.mutex:
+            self._feed.event_bytes += job.events.skip_to(job.events.head)
         return JobResult(inf, error=error)
 
     async def _drop(self, job: ProjectionJob) -> None:
         with self._feed.mutex:  # the store may return as an older copy
             self._feed.event_bytes += job.events.reset()
         await self._projecting.drop_store(job.tenant.store_id)
-
-    def _forget_events(self, job: ProjectionJob) -> None:
-        with self._feed.mutex:
-            self._feed.event_bytes += job.events.skip_to(job.events.head)

@@ -1,7 +1,7 @@
 """Rebuilds a worker's projection for its stores."""
 
 from pyesdb.api.for_workers import EitherDatabase, EitherStore
-from pyesdb.model.checks import check_progress
+from pyesdb.model.checks import check_bool, check_progress
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
 from pyesdb.projections import ProjectionSuperseded
@@ -25,16 +25,14 @@ async def rebuild_stores(
     outdated: bool,
 ) -> list[str]:
     """Rebuild a projection for all stores, or for the store `only`; see `Worker.rebuild`."""
+    worker = worker.resolved(database)
     plan = worker.projection_plan(name)
     plan.projection.reset_hook()  # raises RequestError if there is none
     check_progress(on_progress)
-    for argument, value in ("keep_going", keep_going), ("outdated", outdated):
-        if type(value) is not bool:
-            raise RequestError(f"{argument} must be True or False, not {value!r:.60}.")
-    walk, store_ids = (
-        StoreWalk(worker, database, plan),
-        await _served_stores(worker, database, only),
-    )
+    check_bool(keep_going, "keep_going")
+    check_bool(outdated, "outdated")
+    walk = StoreWalk(worker, database, plan)
+    store_ids = await _served_stores(worker, database, only)
     frozen = await list_frozen(worker, database) if only is None else []
     left_out, unchecked = await _find_unprojected(walk, plan, frozen, keep_going=keep_going)
     selected = [one for one in store_ids if one not in left_out and one not in unchecked]

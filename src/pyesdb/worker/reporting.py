@@ -19,8 +19,7 @@ from pyesdb.model.durations import to_datetime
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.wire.messages import package_version
 from pyesdb.worker.declaration import ConsumerPlan, Declaration, ProjectionPlan
-from pyesdb.worker.failures import to_reportable
-from pyesdb.worker.jobs import Job, ProjectionJob, Tenant
+from pyesdb.worker.jobs import Job, ProjectionJob, Tenant, to_reportable
 from pyesdb.worker.schedule import Schedule
 
 REPORT_S, FAILURE_S = 1.0, 0.05

@@ -7,7 +7,7 @@ from pyesdb.api import requests
 from pyesdb.api.for_workers import EitherDatabase, EitherStore, get_watched_backend
 from pyesdb.model.calls.browsing import ROWS_MAX
 from pyesdb.model.calls.monitoring import DescribeWorkers, ListNodeWorkers
-from pyesdb.model.checks import check_progress
+from pyesdb.model.checks import check_bool, check_progress
 from pyesdb.model.durations import seconds, to_datetime
 from pyesdb.model.errors import ConflictError, NewerFormat, RequestError, SubscriptionNotFound
 from pyesdb.model.subscriptions import SubscriptionInfo
@@ -50,10 +50,10 @@ async def remove_subscriptions(
     discard_pending: bool,
 ) -> list[str]:
     """See `Worker.remove_consumer`. All stores are checked before the first removal."""
+    worker = worker.resolved(database)
     check_retired(worker, name)
     check_progress(on_progress)
-    if type(discard_pending) is not bool:
-        raise RequestError(f"discard_pending must be True or False, not {discard_pending!r:.60}.")
+    check_bool(discard_pending, "discard_pending")
     store_ids = list(await result_of(database.list_stores(prefix=worker.prefix, tags=worker.tags)))
     walk, what = StoreWalk(worker, database), f"The removal of subscription {name!r}"
     infos: dict[str, SubscriptionInfo] = {}

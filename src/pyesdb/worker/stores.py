@@ -17,6 +17,7 @@ from pyesdb.model.commands import AppendEvents
 from pyesdb.model.context_metadata import ContextMetadata, to_context
 from pyesdb.model.events import cause_metadata
 from pyesdb.projections.checkpoint import History
+from pyesdb.projections.origin import Origin
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import worker_logger as logger
 from pyesdb.worker.declaration import Declaration
@@ -106,8 +107,7 @@ class TenantStores:
     async def history(self, tenant: Tenant) -> History:
         """Return the history to which the store's positions belong."""
         if (history := tenant.history) is None:
-            info = await result_of(self.open(tenant).info())
-            history = tenant.history = History(info.incarnation, info.created.isoformat())
+            history = tenant.history = await Origin(self.open(tenant)).history()
         return history
 
     def drop_handle(self, tenant: Tenant) -> None:

@@ -136,17 +136,10 @@ class Worker(BaseWorker):
             ProjectionSuperseded: With `outdated`, a higher version has run.
         """
         with self._open_database(database) as db:
-            return finish(
-                rebuild_stores(
-                    self.resolved(db),
-                    name,
-                    db,
-                    store_id,
-                    on_progress,
-                    keep_going=keep_going,
-                    outdated=outdated,
-                )
+            rebuild = rebuild_stores(
+                self, name, db, store_id, on_progress, keep_going=keep_going, outdated=outdated
             )
+            return finish(rebuild)
 
     def lag(self, name: str, database: Source = None) -> int:
         """Return how many events the consumer or projection `name` has left, in all stores.
@@ -161,7 +154,7 @@ class Worker(BaseWorker):
             database: Overrides the worker's database: an open database, or a target for `open`.
         """
         with self._open_database(database) as db:
-            return finish(total_lag(self.resolved(db), name, db))
+            return finish(total_lag(self, name, db))
 
     def behind(
         self, name: str, database: Source = None, *, on_progress: OnProgress | None = None
@@ -180,7 +173,7 @@ class Worker(BaseWorker):
             on_progress: Called with (stores done, stores total).
         """
         with self._open_database(database) as db:
-            return finish(list_behind(self.resolved(db), name, db, on_progress))
+            return finish(list_behind(self, name, db, on_progress))
 
     def frozen_stores(self, database: Source = None) -> list[str]:
         """List the frozen stores with this worker's prefix and tags. Their lag is not measured.
@@ -222,18 +215,15 @@ class Worker(BaseWorker):
         """
         with self._open_database(database) as db:
             return finish(
-                remove_subscriptions(
-                    self.resolved(db), name, db, on_progress, discard_pending=discard_pending
-                )
+                remove_subscriptions(self, name, db, on_progress, discard_pending=discard_pending)
             )
 
     def _open_database(
         self, database: Source, *, create: bool = False
     ) -> AbstractContextManager[pyesdb.Database]:
-        source = (
-            self._database if database is None else self._check_database(database, pyesdb.Database)
-        )
-        if isinstance(source, pyesdb.Database):
+        kind = pyesdb.Database
+        source = self._database if database is None else self._check_database(database, kind)
+        if isinstance(source, kind):
             return nullcontext(source)
         return pyesdb.open(source, create=create)
 

@@ -75,10 +75,11 @@ import resource, sys
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
 from pyesdb.projections import Projection
 from pyesdb.projections.checkpoint import History
+from pyesdb.projections.worker_turn import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.projecting import Projecting, StoreChange
+from pyesdb.worker.projecting import Projecting
 
 nothing = Projection("nothing")
 nothing.on("E")(print)
@@ -89,7 +90,7 @@ for number in range(int(sys.argv[1])):
     [result] = finish(turns.run(plan, [change], 600))
     assert (result.error, result.position) == (None, 1), result
 spare = [open(sys.executable, "rb") for _ in range(700)]
-finish(turns.close())
+finish(turns.models.close())
 spare += [open(sys.executable, "rb") for _ in range(300)]
 """
 

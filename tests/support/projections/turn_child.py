@@ -16,10 +16,11 @@ from typing import Any
 import pyesdb
 from pyesdb.projections import Projection, worker_turn
 from pyesdb.projections.checkpoint import History
+from pyesdb.projections.worker_turn import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.projecting import Projecting, StoreChange
+from pyesdb.worker.projecting import Projecting
 
 
 def change_of(store: pyesdb.Store, head: int) -> StoreChange:
@@ -55,7 +56,7 @@ def main(target: str, action: str) -> None:
                 results = finish(turns.run(plan, [change_of(s, head) for s in stores], 600))
                 assert {(r.error, r.wait_s) for r in results} == {(None, inf)}, results
         finally:
-            finish(turns.close())
+            finish(turns.models.close())
 
 
 if __name__ == "__main__":

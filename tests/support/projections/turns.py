@@ -12,10 +12,11 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.projections.checkpoint import History
+from pyesdb.projections.worker_turn import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters
-from pyesdb.worker.projecting import Projecting, StoreChange, TurnResult
+from pyesdb.worker.projecting import Projecting, TurnResult
 from tests.support.projections.fixtures import kit_of, marked
 from tests.support.projections.kits import KINDS, Kit, needs_postgres
 
@@ -84,7 +85,7 @@ class Turns:
             self.finish(self.change(store_id))
 
     def close(self) -> None:
-        self.call(self.turns.close)
+        self.call(self.turns.models.close)
 
 
 class Workers:

@@ -43,17 +43,17 @@ def test_a_file_closes_when_it_is_idle_or_its_store_is_removed(
     monkeypatch.setattr(model_cache, "IDLE_S", 0.0)
     monkeypatch.setattr(model_cache, "EARLY_S", 3600.0)
     worker, opened = file_per_store(workers)
-    assert worker.turns.next_close_time() == inf
+    assert worker.turns.models.next_close_time() == inf
     worker.start("a")
     monkeypatch.setattr(model_cache, "IDLE_S", 3600.0)
     worker.start("bc")
     assert opened("abc") == "abc"
-    worker.call(worker.turns.close_idle)
+    worker.call(worker.turns.models.close_idle)
     assert opened("abc") == "bc"
     worker.call(worker.turns.drop_store, "b")
-    assert (opened("abc"), worker.turns.next_close_time() < inf) == ("c", True)
+    assert (opened("abc"), worker.turns.models.next_close_time() < inf) == ("c", True)
     worker.close()
-    assert (opened("abc"), worker.turns.next_close_time()) == ("", inf)
+    assert (opened("abc"), worker.turns.models.next_close_time()) == ("", inf)
 
 
 @on("sqlite")
@@ -67,7 +67,7 @@ def test_memory_is_returned_after_many_idle_files_have_closed(
     worker, opened = file_per_store(workers)
     worker.start("abc")
     while opened("abc"):
-        worker.call(worker.turns.close_idle)
+        worker.call(worker.turns.models.close_idle)
     assert [len(ids) for ids in still_open] == [1]
 
 
@@ -298,11 +298,11 @@ def test_idle_files_are_closed_early_one_at_a_time(
     monkeypatch.setattr(model_cache, "EARLY_PAUSE_S", 3600.0)
     worker, opened = file_per_store(workers)
     worker.start("ab")
-    worker.call(worker.turns.close_idle)
+    worker.call(worker.turns.models.close_idle)
     assert opened("ab") == "ab"
     monkeypatch.setattr(model_cache, "EARLY_S", 0.0)
-    assert worker.turns.next_close_time() <= time.monotonic()
+    assert worker.turns.models.next_close_time() <= time.monotonic()
     for _ in range(2):
-        worker.call(worker.turns.close_idle)
+        worker.call(worker.turns.models.close_idle)
         assert opened("ab") == "b"
-    assert worker.turns.next_close_time() > time.monotonic()
+    assert worker.turns.models.next_close_time() > time.monotonic()
