@@ -32,8 +32,8 @@ class StepRunner(Protocol):
 class ModelAccess:
     """One call's access to the tables and the checkpoint of a projection.
 
-    `do` runs steps in the read model. `run_shielded` runs the steps that must finish even if the
-    caller is cancelled, because an unfinished step would lock out other connections.
+    `run_step` runs steps in the read model. `run_shielded` runs the steps that must finish even if
+    the caller is cancelled, because an unfinished step would lock out other connections.
     """
 
     def __init__(
@@ -41,16 +41,16 @@ class ModelAccess:
         declared: BaseProjection,
         store_id: str,
         model: ReadModel,
-        do: StepRunner,
+        run_step: StepRunner,
         run_shielded: StepRunner = run_inline,
     ) -> None:
         self._declared = declared
         self._name = declared.name
         self._store_id = store_id
         self._model = model
-        self._do = do
+        self._run = run_step
         self._run_shielded = run_shielded
-        self._process = os.getpid()
+        self._pid = os.getpid()
         self._checkpoint = Checkpoint(model, declared.name, store_id, new_owner())
         self._checks = CheckpointChecks(declared, store_id)
         self._handlers = HandlerRunner(declared, model)
@@ -62,14 +62,14 @@ class ModelAccess:
 
     async def close(self) -> None:
         """Close the read model. Safe to call again after an interrupt."""
-        await self._do(self._shield(self._model.close()))
+        await self._run(self._shield(self._model.close()))
 
     async def _shield(self, step: Coroutine[object, None, T]) -> T | None:
         """Run a step to completion, because other connections may be waiting for it.
 
         A process that was forked in a handler skips the step: its parent continues the transaction.
         """
-        if os.getpid() != self._process:
+        if os.getpid() != self._pid:
             step.close()
             leak(self._model)
             return None
@@ -83,7 +83,7 @@ class ModelAccess:
 
     async def stores(self) -> list[str]:
         """The ids of the stores that have a checkpoint. The read model is not changed."""
-        return await self._do(self._open_and_select(self._checkpoint.stores))
+        return await self._run(self._open_and_select(self._checkpoint.stores))
 
     async def forget(self) -> bool:
         """Delete the store's rows and its checkpoint. Returns False if there is no checkpoint."""
@@ -91,10 +91,10 @@ class ModelAccess:
         if not isinstance(store_id, str) or not store_id or not store_id.isprintable():  # pyright: ignore[reportUnnecessaryIsInstance]
             raise pyesdb.InvalidStoreId(f"forget takes the id of a store, not {store_id!r:.60}.")
         self._declared.reset_hook()  # raises RequestError if there is none
-        if await self._do(self._read_checkpoint()) is None:  # so that no file or table is created
+        if await self._run(self._read_checkpoint()) is None:  # so that no file or table is created
             return False
         try:
-            return await self._do(self._forget())
+            return await self._run(self._forget())
         finally:
             await self.close()
 

@@ -48,12 +48,12 @@ class AlchemyModel(ReadModel):
         self._sync_connection: Any = None
         """The synchronous connection that underlies `_connection`."""
         self._transaction: Any = None
-        self._file: locks.FileLock | None = None
+        self._lock: locks.FileLock | None = None
         self._key: int | None = None
-        self._guarding = False
+        self._is_guarding = False
         self._engine_begins = False
         """Whether the engine begins SQLite's transactions itself, as SQLAlchemy recommends."""
-        self._readers = sqlite.ReaderWarning()
+        self._reader_warning = sqlite.ReaderWarning()
         self._path = ""
         self._file_identity = sqlite.FileIdentity()
         self._interrupted = False
@@ -91,19 +91,19 @@ class AlchemyModel(ReadModel):
         event.listen(self._sync_connection, "rollback", self._refuse_transaction_end)
 
     def _refuse_transaction_end(self, _: object) -> None:
-        if self._guarding:
+        if self._is_guarding:
             raise pyesdb.RequestError(HINT)
 
     async def close(self) -> None:
         """See `ReadModel.close`."""
-        self._guarding = False
+        self._is_guarding = False
         try:
             if self._connection is not None:
                 await self._release_connection(self._connection)
         finally:
-            if self._file is not None:
-                self._file.free()
-                self._file = None
+            if self._lock is not None:
+                self._lock.free()
+                self._lock = None
 
     async def _release_connection(self, connection: Any) -> None:
         from sqlalchemy import event
@@ -115,8 +115,8 @@ class AlchemyModel(ReadModel):
             for name in ("commit", "rollback"):
                 if event.contains(self._sync_connection, name, self._refuse_transaction_end):
                     event.remove(self._sync_connection, name, self._refuse_transaction_end)
-            usable = not (self._interrupted or connection.invalidated or connection.closed)
-            if self._key is not None and usable:
+            is_usable = not (self._interrupted or connection.invalidated or connection.closed)
+            if self._key is not None and is_usable:
                 in_callers_transaction = connection.in_transaction()
                 await resolve(connection.execute(_text_clause(postgres.UNLOCK), {"key": self._key}))
                 if not in_callers_transaction:
@@ -197,10 +197,10 @@ class AlchemyModel(ReadModel):
                 return await self._lock_session(locks.lock_key(scope, name, store))
         if not scope:  # in memory
             return True
-        self._file = locks.FileLock(scope, locks.lock_key(name, store))
-        if self._file.take():
+        self._lock = locks.FileLock(scope, locks.lock_key(name, store))
+        if self._lock.take():
             return True
-        self._file = None
+        self._lock = None
         return False
 
     async def _lock_session(self, key: int) -> bool:
@@ -217,13 +217,13 @@ class AlchemyModel(ReadModel):
         with self._track_interrupt():
             if self.dialect is not SQLITE or reading:
                 self._transaction = await resolve(self._connection.begin())
-                begun = True
+                has_begun = True
             else:
-                begun = await self._repeat_while_busy(self._begin_sqlite, stopped)
-        if not begun:
+                has_begun = await self._repeat_while_busy(self._begin_sqlite, stopped)
+        if not has_begun:
             await self.rollback()
-        self._guarding = begun and not reading
-        return begun
+        self._is_guarding = has_begun and not reading
+        return has_begun
 
     async def _begin_sqlite(self) -> None:
         """Begin a write transaction, because a read transaction may fail to upgrade its lock.
@@ -258,7 +258,7 @@ class AlchemyModel(ReadModel):
                 if stopped():
                     return False
                 if step == self._commit_sqlite:
-                    self._readers.warn_once()
+                    self._reader_warning.warn_once()
                 await pause(blocking=self.blocking)
             else:
                 return True
@@ -268,7 +268,7 @@ class AlchemyModel(ReadModel):
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
         """See `ReadModel.commit`."""
-        self._guarding = False
+        self._is_guarding = False
         with self._track_interrupt():
             if self.dialect is not SQLITE or await self._repeat_while_busy(
                 self._commit_sqlite, stopped
@@ -291,7 +291,7 @@ class AlchemyModel(ReadModel):
 
     async def rollback(self) -> None:
         """See `ReadModel.rollback`."""
-        self._guarding = False
+        self._is_guarding = False
         transaction, self._transaction = self._transaction, None
         if transaction is None:
             return
@@ -349,10 +349,11 @@ class AlchemyModel(ReadModel):
         """Detect a plain COMMIT, or a failed statement in PostgreSQL. The listeners miss both."""
         if not self._transaction.is_active:
             return HINT
-        raw = self._sync_connection.connection.driver_connection
+        driver = self._sync_connection.connection.driver_connection
         if self.dialect is SQLITE:
-            return "" if getattr(raw, "in_transaction", True) else HINT
-        status = getattr(getattr(raw, "info", None), "transaction_status", postgres.IN_TRANSACTION)
+            return "" if getattr(driver, "in_transaction", True) else HINT
+        info = getattr(driver, "info", None)
+        status = getattr(info, "transaction_status", postgres.IN_TRANSACTION)
         return "" if status == postgres.IN_TRANSACTION else postgres.HINT
 
 

@@ -177,7 +177,7 @@ class Checkpoint:
         if self._model.dialect.lock_schema:
             await self._model.fetch(self._model.dialect.lock_schema)
 
-    async def make_table(self, version: int) -> None:
+    async def create_table(self, version: int) -> None:
         """Create the table if it is missing, and add missing columns if this user has the right.
 
         Call `lock_schema` first. Raises RequestError if the projection has a `version`, and the
@@ -258,7 +258,7 @@ class Checkpoint:
 
     async def advance(self, position: int, after: int, history: History) -> None:
         """Write the new position of this transaction. Raises ProjectionBusy."""
-        changed = await self._model.execute(
+        row_count = await self._model.execute(
             fill_layout(_ADVANCE, self.layout),
             **self._key,
             owner=self.owner,
@@ -267,15 +267,15 @@ class Checkpoint:
             incarnation=history.incarnation,
             created=history.created,
         )
-        if changed != 1:
+        if row_count != 1:
             raise self.busy_error("another projector changed its checkpoint")
 
-    def busy_error(self, why: str, owner: str = "") -> pyesdb.ProjectionBusy:
+    def busy_error(self, reason: str, owner: str = "") -> pyesdb.ProjectionBusy:
         """Build the error that reports another running projector."""
         owner_note = f" (last started by {owner})" if owner else ""
         return pyesdb.ProjectionBusy(
-            f"Projection {self._key['name']!r} of store {self._key['store']!r}: {why}{owner_note}; "
-            "let the other projector run, or stop it first.",
+            f"Projection {self._key['name']!r} of store {self._key['store']!r}: {reason}"
+            f"{owner_note}; let the other projector run, or stop it first.",
             projection=self._key["name"],
             store=self._key["store"],
         )

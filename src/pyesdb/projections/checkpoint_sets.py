@@ -106,10 +106,10 @@ class CheckpointSet:
 
     async def advance(self, name: str, owner: str, moves: Sequence[Move]) -> bool:
         """Write the new positions and their owner. Returns False if a row has changed meanwhile."""
-        model, changed = self._model, 0
+        model, row_count = self._model, 0
         if model.dialect is SQLITE or len(moves) == 1:
             for move in moves:
-                changed += await model.execute(
+                row_count += await model.execute(
                     fill_layout(_MOVE_ONE, self.layout),
                     name=name,
                     store=move.store_id,
@@ -119,7 +119,7 @@ class CheckpointSet:
                     after=move.after,
                 )
         elif moves:
-            changed = await model.execute(
+            row_count = await model.execute(
                 fill_layout(_MOVE_MANY, self.layout),
                 name=name,
                 owner=owner,
@@ -128,7 +128,7 @@ class CheckpointSet:
                 positions=_join_lines([move.row.position for move in moves]),
                 afters=_join_lines([move.after for move in moves]),
             )
-        return changed == len(moves)
+        return row_count == len(moves)
 
 
 def _join_lines(values: Iterable[str | int]) -> str:

@@ -33,10 +33,10 @@ def handler_error(
     projection: str, event: pyesdb.RecordedEvent, error: BaseException, hint: str
 ) -> HandlerFailed:
     """Build the error for an event whose handler raised `error`."""
-    where = f"event {event.position} ({event.type})"
+    event_label = f"event {event.position} ({event.type})"
     cause = f"{type(error).__name__}: {error}".rstrip(".")
     return HandlerFailed(
-        f"Projection {projection!r} failed at {where} of store {event.store!r}: {cause}"
+        f"Projection {projection!r} failed at {event_label} of store {event.store!r}: {cause}"
         f"{f' ({hint})' if hint else ''}; its transaction was rolled back and the checkpoint is "
         "unchanged: correct the handler and run it again.",
         projection=projection,

@@ -33,19 +33,19 @@ class HandlerRunner:
         self._declared = declared
         self._name = declared.name
         self._model = model
-        self._process = os.getpid()
+        self._pid = os.getpid()
         self.deadline: float | None = None
         """A handler that returns after this time (monotonic) raises SlowStoreError."""
 
     async def handle(self, events: Sequence[pyesdb.RecordedEvent]) -> None:
         """Call each event's handler. Raises HandlerFailed, or the error of a lost connection."""
-        find = self._declared.handler
+        find_handler = self._declared.handler
         if not self._declared.has_batches:
-            return await self._call_each(events, find)
-        for handler, adjacent in _group_by_handler(events, find):
-            is_batch = isinstance(handler, BatchHandler) and len(adjacent) > 1
-            if not (is_batch and await self._try_batch(cast(BatchHandler, handler), adjacent)):
-                await self._call_each(adjacent, find)
+            return await self._call_each(events, find_handler)
+        for handler, group in _group_by_handler(events, find_handler):
+            is_batch = isinstance(handler, BatchHandler) and len(group) > 1
+            if not (is_batch and await self._try_batch(cast(BatchHandler, handler), group)):
+                await self._call_each(group, find_handler)
         return None
 
     async def _try_batch(self, handler: BatchHandler, events: list[pyesdb.RecordedEvent]) -> bool:
@@ -75,11 +75,11 @@ class HandlerRunner:
         return True
 
     async def _call_each(
-        self, events: Sequence[pyesdb.RecordedEvent], find: Callable[[str], Handler | None]
+        self, events: Sequence[pyesdb.RecordedEvent], find_handler: Callable[[str], Handler | None]
     ) -> None:
         model, tx = self._model, self._model.tx
         for event in events:
-            handler = find(event.type)
+            handler = find_handler(event.type)
             if handler is None:
                 continue
             try:
@@ -102,7 +102,7 @@ class HandlerRunner:
                 raise SlowStoreError(event.store)
 
     def _check_not_forked(self) -> None:
-        if os.getpid() != self._process:
+        if os.getpid() != self._pid:
             raise pyesdb.Forked(
                 f"This process was forked in a handler of projection {self._name!r}, which "
                 "continues in its parent: end the child, or use multiprocessing with 'spawn'."
@@ -113,45 +113,45 @@ class HandlerRunner:
         if self._declared.setup_hook is not None:
             await self.run_hook(self._declared.setup_hook, "setup")
 
-    async def run_hook(self, hook: Hook, what: str, *args: str) -> None:
-        """Call a hook. `what` names the hook in errors."""
+    async def run_hook(self, hook: Hook, role: str, *args: str) -> None:
+        """Call a hook. `role` names the hook in errors."""
         try:
-            await self._await_result(hook(self._model.tx, *args), what)
+            await self._await_result(hook(self._model.tx, *args), role)
         except Exception as error:
             if hint := self._model.refusal_hint():
-                text = f"{what} of projection {self._name!r}: {error}: {hint}"
+                text = f"{role} of projection {self._name!r}: {error}: {hint}"
                 raise pyesdb.RequestError(text) from error
             raise
         self._check_not_forked()
         if problem := self._model.transaction_problem():
-            raise pyesdb.RequestError(f"{what} of projection {self._name!r}: {problem}")
+            raise pyesdb.RequestError(f"{role} of projection {self._name!r}: {problem}")
 
-    async def _await_result(self, result: Any, what: str) -> None:
+    async def _await_result(self, result: Any, role: str) -> None:
         """Await a handler's result, which must be awaitable exactly if the connection is async."""
         if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise pyesdb.RequestError(f"A {what} {NO_YIELD}")
+            raise pyesdb.RequestError(f"A {role} {NO_YIELD}")
         is_awaitable = hasattr(result, "__await__")
         if is_awaitable and self._model.blocking:
             if inspect.iscoroutine(result):
                 result.close()
             raise pyesdb.RequestError(
-                f"A {what} of this read model must be a plain `def`: its connection is synchronous."
+                f"A {role} of this read model must be a plain `def`: its connection is synchronous."
             )
         if is_awaitable:
             await result
         elif not self._model.blocking:
             raise pyesdb.RequestError(
-                f"A {what} of this read model must be `async def`: its connection is asynchronous."
+                f"A {role} of this read model must be `async def`: its connection is asynchronous."
             )
 
 
 def _group_by_handler(
-    events: Sequence[pyesdb.RecordedEvent], find: Callable[[str], Handler | None]
+    events: Sequence[pyesdb.RecordedEvent], find_handler: Callable[[str], Handler | None]
 ) -> list[tuple[Handler, list[pyesdb.RecordedEvent]]]:
     """Group consecutive events by their handler. Events without a handler are ignored."""
     runs: list[tuple[Handler, list[pyesdb.RecordedEvent]]] = []
-    for kind, same_type in groupby(events, attrgetter("type")):
-        if (handler := find(kind)) is not None:
+    for event_type, same_type in groupby(events, attrgetter("type")):
+        if (handler := find_handler(event_type)) is not None:
             if not runs or runs[-1][0] != handler:
                 runs.append((handler, []))
             runs[-1][1].extend(same_type)

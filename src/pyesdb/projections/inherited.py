@@ -21,7 +21,7 @@ _connections: WeakSet["OwnConnection"] = WeakSet()
 _parent_files: set[tuple[int, int]] = set()
 """The device and inode of each file that the parent had open."""
 _hooks: list[Callable[[], None]] = []
-_process = os.getpid()
+_pid = os.getpid()
 
 
 class OwnConnection(sqlite3.Connection):
@@ -35,7 +35,7 @@ class OwnConnection(sqlite3.Connection):
         _connections.discard(self)
 
 
-def connect(path: str, **named: Any) -> OwnConnection:
+def connect(path: str, **options: Any) -> OwnConnection:
     """Call `sqlite3.connect`. Raises Forked if the parent had the file open."""
     detect_fork()
     if _file_id(path) in _parent_files:
@@ -43,7 +43,7 @@ def connect(path: str, **named: Any) -> OwnConnection:
             f"The read model {path!r} was open in the parent when this process was forked: fork "
             "before you project into it, or use multiprocessing with 'spawn'."
         )
-    connection = sqlite3.connect(path, factory=OwnConnection, **named)
+    connection = sqlite3.connect(path, factory=OwnConnection, **options)
     connection.file = _file_id(path)
     _connections.add(connection)
     return connection
@@ -64,13 +64,13 @@ def register_fork_hook(function: Callable[[], None]) -> None:
 
 def detect_fork() -> None:
     """Run the hooks if this process was forked and the hooks have not run yet."""
-    if os.getpid() != _process:
+    if os.getpid() != _pid:
         _run_hooks()
 
 
 def _run_hooks() -> None:
-    global _process
-    _process = os.getpid()
+    global _pid
+    _pid = os.getpid()
     for function in _hooks:
         function()
 

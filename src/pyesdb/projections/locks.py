@@ -2,9 +2,9 @@
 
 A byte is locked with record locks of the operating system, so it is released when its holder dies.
 Record locks belong to a process, which loses them all by closing any descriptor of the file. So a
-process has one descriptor per file, closed with its last user, and `_open` lists its own locks. A
-forked child holds none. The file is never removed, because another process could be about to lock
-it.
+process has one descriptor per file, closed with its last user, and `_open_files` lists its own
+locks. A forked child holds none. The file is never removed, because another process could be about
+to lock it.
 """
 
 import hashlib
@@ -29,17 +29,17 @@ class _OpenLockFile:
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
         self.owners: dict[int, object] = {}
-        self.keepers: set[object] = set()
+        self.users: set[object] = set()
         """The `TransactionLocks` that keep the file open without a lock."""
 
 
-_open: dict[str, _OpenLockFile] = {}
+_open_files: dict[str, _OpenLockFile] = {}
 
 
 @lru_cache(maxsize=16_384)
-def lock_key(*words: str) -> int:
+def lock_key(*parts: str) -> int:
     """Hash the strings to a number below 2**62 that is the same in every process."""
-    text = "\0".join(words).encode()
+    text = "\0".join(parts).encode()
     return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big") % _OFFSETS
 
 
@@ -55,9 +55,9 @@ class FileLock:
         """Try to take the lock. After an interrupt, call `free`: the lock may have been taken."""
         inherited.detect_fork()
         with _mutex:
-            file = _open.get(self._path)
+            file = _open_files.get(self._path)
             if file is None:
-                file = _open[self._path] = _OpenLockFile(_open_lock_file(self._database))
+                file = _open_files[self._path] = _OpenLockFile(_open_lock_file(self._database))
             if self._key in file.owners:
                 return False
             file.owners[self._key] = self  # before locking, so that `free` always finds it
@@ -69,7 +69,7 @@ class FileLock:
     def free(self) -> None:
         """Release the lock if it is held. Does nothing in a forked child of the holder."""
         with _mutex:
-            file = _open.get(self._path)
+            file = _open_files.get(self._path)
             if file is not None and file.owners.get(self._key) is self:
                 locks.lockf(file.descriptor, locks.UNLOCK, 1, self._key)
                 self._release(file)
@@ -88,9 +88,9 @@ class TransactionLocks:
         self._keys: list[int] = []
         inherited.detect_fork()
         with _mutex:
-            self._file = _open.get(self._path) or _OpenLockFile(_open_lock_file(database))
-            self._file.keepers.add(self)
-            _open[self._path] = self._file
+            self._file = _open_files.get(self._path) or _OpenLockFile(_open_lock_file(database))
+            self._file.users.add(self)
+            _open_files[self._path] = self._file
 
     def take(self, key: int) -> bool:
         """Try to take the lock that a `FileLock` with this key would take."""
@@ -116,7 +116,7 @@ class TransactionLocks:
         """Release all locks, and close the file unless this process has other locks in it."""
         self.free()
         with _mutex:
-            self._file.keepers.remove(self)
+            self._file.users.remove(self)
             _close_if_unused(self._path, self._file)
 
 
@@ -128,8 +128,8 @@ def _open_lock_file(database: str) -> int:
 
 
 def _close_if_unused(path: str, file: _OpenLockFile) -> None:
-    if not file.owners and not file.keepers:
-        del _open[path]
+    if not file.owners and not file.users:
+        del _open_files[path]
         locks.close(file.descriptor)
 
 
@@ -145,9 +145,9 @@ def _reset_after_fork() -> None:
     """Close the inherited lock files in a forked child. The locks belong to the parent."""
     global _mutex
     _mutex = new_lock()
-    for file in _open.values():
+    for file in _open_files.values():
         locks.close(file.descriptor)
-    _open.clear()
+    _open_files.clear()
 
 
 inherited.register_fork_hook(_reset_after_fork)

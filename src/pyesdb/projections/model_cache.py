@@ -126,19 +126,19 @@ class ModelCache:
 
     def __init__(self, *, is_async: bool) -> None:
         self._is_async = is_async
-        self._process = os.getpid()
+        self._pid = os.getpid()
         self._mutex = new_lock()
         self._entries: dict[ModelKey, list[_Entry]] = {}
         self._files, self._connections = _IdleEntries(files_max()), _IdleEntries(CONNECTIONS_MAX)
         self._threads = ShrinkingPool(_THREADS_MAX, "pyesdb-projection")
-        self._early_not_before = 0.0
+        self._next_early_close = 0.0
         self._closed_count = 0
 
     def _idle(self, key: ModelKey) -> _IdleEntries:
         return self._connections if key.kind == "postgres" else self._files
 
     def _is_forked(self) -> bool:
-        if os.getpid() == self._process:
+        if os.getpid() == self._pid:
             return False
         leak(self)
         return True
@@ -168,7 +168,7 @@ class ModelCache:
             return await step
         # if aiosqlite is cancelled in a statement, it locks SQLite until it is garbage-collected
         steps = ThreadedSteps(self._threads) if key.kind == "path" else ShieldedSteps(SERVER_S)
-        steps.work = caller
+        steps.caller = caller
         return await steps(step)
 
     async def _transact(
@@ -256,13 +256,13 @@ class ModelCache:
     def next_close_time(self) -> float:
         """When `close_idle` has work (monotonic), or inf."""
         with self._mutex:
-            firsts = self._files.first(), self._connections.first()
+            oldest = self._files.first(), self._connections.first()
             early_time = self._early_close_time()
-        return min([early_time, *(first[1] for first in firsts if first)])
+        return min([early_time, *(first[1] for first in oldest if first)])
 
     def _early_close_time(self) -> float:
         first = self._files.first()
-        return max(first[1] - IDLE_S + EARLY_S, self._early_not_before) if first else inf
+        return max(first[1] - IDLE_S + EARLY_S, self._next_early_close) if first else inf
 
     async def close_idle(self) -> None:
         """Close the idle read models that are due. Some may remain for the next call."""
@@ -282,10 +282,10 @@ class ModelCache:
             if self._early_close_time() > start:
                 return
             entry = self._remove(next(iter(self._files.close_times)))
-            self._early_not_before = start + EARLY_PAUSE_S
+            self._next_early_close = start + EARLY_PAUSE_S
         await self._close(entry)
         pause_s = min(IDLE_S, EARLY_PAUSE_FACTOR * (time.monotonic() - start))
-        self._early_not_before = max(self._early_not_before, start + pause_s)
+        self._next_early_close = max(self._next_early_close, start + pause_s)
 
     async def close(self) -> None:
         """Close all read models. Call this after the last transaction."""

@@ -130,14 +130,14 @@ class OpenModel:
         """
 
         async def lock_rows() -> LockedRows:
-            free = self._lock_bytes(name, store_ids)
-            if not free or not await self._begin(stopped):
+            free_ids = self._lock_bytes(name, store_ids)
+            if not free_ids or not await self._begin(stopped):
                 rows = await self._read_unlocked(name, store_ids, stopped)
                 return LockedRows(rows or {}, frozenset(store_ids))
             locked = await self.lock_rows(name, store_ids, wait_s)
-            if len(free) == len(store_ids):
+            if len(free_ids) == len(store_ids):
                 return locked
-            return LockedRows(locked.rows, frozenset(store_ids).difference(free))
+            return LockedRows(locked.rows, frozenset(store_ids).difference(free_ids))
 
         return await self._start(lock_rows)
 

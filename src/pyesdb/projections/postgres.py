@@ -146,9 +146,9 @@ class PostgresModel(ReadModel):
         connection = self._connection
         if connection is None:
             return
-        ours = connection is not self._target
+        is_own = connection is not self._target
         if not connection.closed and not await self._clean_up():
-            if not ours:
+            if not is_own:
                 log.warning(
                     "A connection was closed, because a projection was interrupted while using it."
                 )
@@ -157,7 +157,7 @@ class PostgresModel(ReadModel):
             expect_release(self._key)
         if self._is_pool:
             await resolve(self._target.putconn(connection))
-        elif ours:
+        elif is_own:
             await resolve(connection.close())
         self._connection = self._transaction = None
         self._interrupted = False
@@ -177,10 +177,10 @@ class PostgresModel(ReadModel):
 
     async def _run_standalone(self, statement: str, **values: object) -> Any:
         """Run one statement. Without autocommit it opens a transaction, which is ended here."""
-        idle = self._connection.info.transaction_status == driver().pq.TransactionStatus.IDLE
+        was_idle = self._connection.info.transaction_status == driver().pq.TransactionStatus.IDLE
         self._interrupted = True
         row = await self.fetch(statement, **values)
-        if idle and not self._connection.autocommit:
+        if was_idle and not self._connection.autocommit:
             await resolve(self._connection.commit())
         self._interrupted = False
         return row

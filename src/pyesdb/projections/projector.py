@@ -43,7 +43,7 @@ POLL_S = 0.002, 0.05
 """The initial and maximum intervals at which `wait_for` polls the checkpoint."""
 GAP_CHECK_S = 0.5
 """`wait_for` may search this long for skipped events, even if its timeout is shorter."""
-TRIES = 5
+ATTEMPTS_MAX = 5
 """A batch that is rolled back by a deadlock or a conflict is tried at most this many times."""
 
 
@@ -59,10 +59,10 @@ class ProjectorCall(ModelAccess):
         declared: BaseProjection,
         origin: Origin,
         model: ReadModel,
-        do: StepRunner,
+        run_step: StepRunner,
         run_shielded: StepRunner = run_inline,
     ) -> None:
-        super().__init__(declared, origin.id, model, do, run_shielded)
+        super().__init__(declared, origin.id, model, run_step, run_shielded)
         self._origin = origin
         self._selector = declared.selector()
         self._selection = declared.selection()
@@ -93,7 +93,7 @@ class ProjectorCall(ModelAccess):
                     try:
                         await self._retry_outages(self._follow)
                     except pyesdb.ProjectionBusy:
-                        if not await self._do(self._reclaim()):
+                        if not await self._run(self._reclaim()):
                             raise
 
     async def _retry_outages(self, step: Callable[[], Coroutine[object, None, T]]) -> T:
@@ -112,7 +112,7 @@ class ProjectorCall(ModelAccess):
 
     async def _follow(self) -> None:
         await self._take_over_release()
-        idle = Backoff(IDLE_S, IDLE_MAX_S)
+        wait = Backoff(IDLE_S, IDLE_MAX_S)
         async with self._open_feed(self._position) as feed:
             # logged here only, because catch_up may be called every second
             log.info(
@@ -120,10 +120,10 @@ class ProjectorCall(ModelAccess):
             )
             while not self.stopped:
                 if self._model.dialect is POSTGRES and feed.caught_up:
-                    await self._shield(self._model.release_connection(idle=idle.pause_s > IDLE_S))
-                batch = await read_batch(feed, self._declared.batch, idle.take(), _is_unreachable)
+                    await self._shield(self._model.release_connection(idle=wait.pause_s > IDLE_S))
+                batch = await read_batch(feed, self._declared.batch, wait.take(), _is_unreachable)
                 if batch.upto > self._position:
-                    idle.reset()
+                    wait.reset()
                 self._model.check_file()
                 await self._store_batch(batch)
 
@@ -136,7 +136,7 @@ class ProjectorCall(ModelAccess):
                     await self._take_over_release()
                     return await self._catch_up(on_progress)
                 except pyesdb.ProjectionBusy:
-                    if not await self._do(self._reclaim()):
+                    if not await self._run(self._reclaim()):
                         raise
 
     @bookkeeping
@@ -146,24 +146,24 @@ class ProjectorCall(ModelAccess):
         A running projector continues after the rebuild: see `_reclaim`.
         """
         self._declared.reset_hook()  # raises RequestError if there is none
-        began = time.monotonic()
+        started_at = time.monotonic()
         self._checkpoint.owner = REBUILD_PREFIX + self._checkpoint.owner
         async with self._hold_ownership(rebuilding=True):
             stats = await self._origin.stats()
             head = stats.position
-            await self._do(self._begin_rebuild())
+            await self._run(self._begin_rebuild())
             try:
                 await self._replay(head, on_progress)
-                await self._do(self._checkpoint.advance(self._position, head, self._history))
-                committed = await self._do(self._shield(self._model.commit(lambda: self.stopped)))
+                await self._run(self._checkpoint.advance(self._position, head, self._history))
+                committed = await self._run(self._shield(self._model.commit(lambda: self.stopped)))
             except BaseException:
-                await self._do(self._shield(self._model.rollback()))
+                await self._run(self._shield(self._model.rollback()))
                 raise
             if not committed:
                 raise self._rebuild_stopped_error()
             self._position = head
             text, store_id = "Rebuilt the rows of store %s in projection %r", self._origin.id
-            log_done(log, began, text, store_id, self._name, store=store_id, position=head)
+            log_done(log, started_at, text, store_id, self._name, store=store_id, position=head)
             if stats.events < head:
                 log.warning(
                     "Projection %r of store %r was rebuilt without %d of its %d events, which a "
@@ -181,7 +181,7 @@ class ProjectorCall(ModelAccess):
     @bookkeeping
     async def status(self) -> ProjectionStatus:
         """The progress of the projection. The read model is not changed."""
-        row = await self._do(self._read_checkpoint())
+        row = await self._run(self._read_checkpoint())
         history = await self._origin.history()
         if row is None:
             return ProjectionStatus(self._name, self._origin.id, 0, await self._origin.head(), "")
@@ -208,16 +208,16 @@ class ProjectorCall(ModelAccess):
         notifications. Each poll opens and closes the read model, so that waiting callers do not
         exhaust a pool that the projector needs.
         """
-        limit = _check_wait_arguments(position, timeout)
+        timeout_s = _check_wait_arguments(position, timeout)
         if position is None:
             return
-        end, backoff = time.monotonic() + limit, Backoff(*POLL_S)
+        deadline, backoff = time.monotonic() + timeout_s, Backoff(*POLL_S)
         self._history = await self._origin.history()
         needed = 0  # the checkpoint must reach this position before another check can succeed
         gap: ProjectionGap | None = None
         gap_release: Release | None = None  # the gap remains until a rebuild changes the release
         while True:
-            row = await self._do(self._read_checkpoint())
+            row = await self._run(self._read_checkpoint())
             if row is None or row.release != gap_release:
                 gap = None
             if row is not None:
@@ -226,15 +226,15 @@ class ProjectorCall(ModelAccess):
                 if gap is None and row.position >= needed:
                     missing = await self._find_first_missing(row.position, position)
                     if missing is None:
-                        checked = await self._find_skipped(row, position, end)
+                        checked = await self._find_skipped(row, position, deadline)
                         if isinstance(checked, ProjectionGap):
                             gap, gap_release = checked, row.release
                         elif checked:
                             return
                     needed = missing or 0
-            remaining_s = end - time.monotonic()
+            remaining_s = deadline - time.monotonic()
             if remaining_s <= 0:
-                raise self._deadline_error(row, gap, position, limit) from gap
+                raise self._deadline_error(row, gap, position, timeout_s) from gap
             await self._origin.sleep(min(backoff.take(), remaining_s))
 
     async def _find_skipped(
@@ -303,7 +303,7 @@ class ProjectorCall(ModelAccess):
 
         self._history = await call_store(self._origin.history)
         try:
-            await self._do(self._open(rebuilding=rebuilding))
+            await self._run(self._open(rebuilding=rebuilding))
             if not rebuilding:  # read the head after the checkpoint, which may just have moved
                 await call_store(self._check_head)
             yield
@@ -313,7 +313,7 @@ class ProjectorCall(ModelAccess):
     async def _check_head(self) -> None:
         head = await self._checks.find_head(self._origin, self._history, self._position)
         if isinstance(head, pyesdb.HistoryChanged):
-            await self._do(self._record_failure("lost", head, self._position))
+            await self._run(self._record_failure("lost", head, self._position))
             raise head
 
     async def _open(self, *, rebuilding: bool) -> None:
@@ -350,7 +350,7 @@ class ProjectorCall(ModelAccess):
         if needs_setup := row is None:
             await checkpoint.lock_schema()
             await attempts.limit_waits(self._model)
-            await checkpoint.make_table(self._declared.version)
+            await checkpoint.create_table(self._declared.version)
             row = await checkpoint.read(lock=not rebuilding)
         # a new store shares the tables of the other stores, so their release applies
         release = row.release if row else await checkpoint.newest_release()
@@ -363,7 +363,7 @@ class ProjectorCall(ModelAccess):
         self._built = self._declared.version if row is None else row.built
         if row is None:
             await checkpoint.take_ownership(self._history, None)
-            await self._record(release, 0)
+            await self._record_release(release, 0)
         elif not rebuilding:  # a rebuild takes the checkpoint in its own transaction
             self._checks.check_history(row, self._history)
             self._checks.check_replaced(row)
@@ -410,7 +410,7 @@ class ProjectorCall(ModelAccess):
                 self._origin, self._history, previous, 0, self._position, lambda: self.stopped
             )
             if not self.stopped:  # a stop may have ended the check early
-                await self._do(self._commit_release(previous))
+                await self._run(self._commit_release(previous))
         self._previous_release = None
 
     async def _commit_release(self, previous: Release) -> None:
@@ -419,13 +419,13 @@ class ProjectorCall(ModelAccess):
             return
         try:
             await self._checkpoint.lock_row(self._position)
-            await self._record(previous, self._position)
+            await self._record_release(previous, self._position)
             await self._shield(model.commit(lambda: self.stopped))
         except BaseException:
             await self._shield(model.rollback())
             raise
 
-    async def _record(self, previous: Release, position: int) -> None:
+    async def _record_release(self, previous: Release, position: int) -> None:
         uses = switch_selection(previous.uses, self._selection, position)
         await self._checkpoint.record_release(self._declared.version, uses, self._built)
 
@@ -469,7 +469,7 @@ class ProjectorCall(ModelAccess):
                     raise self._rebuild_stopped_error()
                 batch = await read_batch(feed, self._declared.batch, 0)
                 events = [event for event in batch.events if event.position <= head]
-                await self._do(self._handle_replayed(events))
+                await self._run(self._handle_replayed(events))
                 examined = batch.upto
                 _report_progress(on_progress, examined, head)
                 if not batch.events and feed.caught_up:
@@ -485,10 +485,10 @@ class ProjectorCall(ModelAccess):
     async def _store_batch(self, batch: ProjectionBatch) -> None:
         """Store a batch in one transaction, unless it has neither events nor a new position."""
         if batch.events or batch.upto > self._position:
-            await self._do(self._transact(batch))
+            await self._run(self._transact(batch))
 
     async def _transact(self, batch: ProjectionBatch) -> None:
-        for retries_left in reversed(range(TRIES)):
+        for retries_left in reversed(range(ATTEMPTS_MAX)):
             try:
                 with process_span(self._name, batch.events):
                     await self._try_batch(batch)
@@ -525,7 +525,7 @@ class ProjectorCall(ModelAccess):
             await self._checkpoint.take_ownership(self._history, row)
             self._position = 0 if row is None else row.position
             self._built = self._declared.version
-            await self._record(row.release if row else Release(), 0)
+            await self._record_release(row.release if row else Release(), 0)
             await self._empty_tables()
         except BaseException:
             await self._shield(model.rollback())

@@ -172,19 +172,19 @@ class SqliteModel(ReadModel):
         self._target = target
         self._connection: sqlite3.Connection | None = None
         self._lock: locks.FileLock | None = None
-        self._authorizing = False
-        self._begun = False
+        self._has_authorizer = False
+        self._has_begun = False
         """Whether the transaction is ours and not the caller's."""
-        self._guarding = False
-        self._refused = False
-        self._written: set[str] = set()
+        self._is_guarding = False
+        self._has_refused = False
+        self._written_schemas: set[str] = set()
         """Attached databases that statements of handlers write to."""
         self._is_set_up = isinstance(target, sqlite3.Connection)
         self._stays_open = stays_open
         self._path = ""
-        self._readers = ReaderWarning()
+        self._reader_warning = ReaderWarning()
         self._file_identity = FileIdentity()
-        self._log: WriteAheadLog | None = None
+        self._wal: WriteAheadLog | None = None
 
     @property
     def tx(self) -> sqlite3.Connection:
@@ -202,33 +202,33 @@ class SqliteModel(ReadModel):
         # a reader must not replace the authorizer of a projector on the same connection
         if not reading:
             self._connection.set_authorizer(self._authorize)
-            self._authorizing = True
+            self._has_authorizer = True
 
     def _authorize(self, action: int, *details: object) -> int:
-        if self._guarding and action == sqlite3.SQLITE_TRANSACTION:
-            self._refused = True
+        if self._is_guarding and action == sqlite3.SQLITE_TRANSACTION:
+            self._has_refused = True
             return sqlite3.SQLITE_DENY
         if action in _WRITING and details[2] not in {"main", "temp"}:
-            self._written.add(str(details[2]))
+            self._written_schemas.add(str(details[2]))
         return sqlite3.SQLITE_OK
 
     async def close(self) -> None:
         """See `ReadModel.close`."""
         connection = self._connection
-        self._guarding = False
+        self._is_guarding = False
         try:
             if connection is not None and connection is self._target:
-                if self._authorizing:
+                if self._has_authorizer:
                     connection.set_authorizer(None)
-                if self._begun and connection.in_transaction:  # an interrupt came between two steps
+                if self._has_begun and connection.in_transaction:  # interrupted between two steps
                     connection.execute(_ROLLBACK)
             elif connection is not None:
-                if self._log is not None:
-                    self._log.remove_if_orphaned(connection)
+                if self._wal is not None:
+                    self._wal.remove_if_orphaned(connection)
                 connection.close()
                 if self._stays_open and self._path and not self._file_identity.is_replaced():
                     cache_read_model(str(self._target))
-            self._connection = self._log = None
+            self._connection = self._wal = None
         finally:
             if self._lock is not None:
                 self._lock.free()
@@ -273,21 +273,21 @@ class SqliteModel(ReadModel):
             raise pyesdb.RequestError(IN_USE)
         self._file_identity.check()
         while True:
-            self._begun = True
+            self._has_begun = True
             try:
                 if not reading and not self._is_set_up:
                     self._enable_wal()
                 self.tx.execute(_BEGIN_READING if reading else _BEGIN)
             except sqlite3.OperationalError as error:
-                self._begun = False
+                self._has_begun = False
                 if not is_busy(error):
                     raise
                 if stopped():
                     return False
                 await pause(blocking=True)
             else:
-                self._guarding = not reading
-                self._refused = False
+                self._is_guarding = not reading
+                self._has_refused = False
                 return True
 
     def _enable_wal(self) -> None:
@@ -305,14 +305,14 @@ class SqliteModel(ReadModel):
         except sqlite3.DatabaseError as error:
             if not is_busy(error):
                 raise _unusable_error(self._target, error) from error
-            self._readers.warn_once()
+            self._reader_warning.warn_once()
             raise
-        self._log = WriteAheadLog(self._path)
+        self._wal = WriteAheadLog(self._path)
         self._is_set_up = True
 
     async def commit(self, stopped: Callable[[], bool]) -> bool:
         """See `ReadModel.commit`."""
-        self._guarding = False
+        self._is_guarding = False
         while True:
             try:
                 self.tx.execute(_COMMIT)
@@ -322,18 +322,18 @@ class SqliteModel(ReadModel):
                 if stopped():
                     await self.rollback()
                     return False
-                self._readers.warn_once()
+                self._reader_warning.warn_once()
                 await pause(blocking=True)
             else:
-                self._begun = False
+                self._has_begun = False
                 return True
 
     async def rollback(self) -> None:
         """See `ReadModel.rollback`."""
-        self._guarding = False
+        self._is_guarding = False
         with suppress(sqlite3.Error):  # SQLite may have rolled back by itself
             self.tx.execute(_ROLLBACK)
-        self._begun = False
+        self._has_begun = False
 
     async def execute(self, statement: str, **values: object) -> int:
         """See `ReadModel.execute`."""
@@ -357,26 +357,26 @@ class SqliteModel(ReadModel):
 
     def transaction_problem(self) -> str:
         """See `ReadModel.transaction_problem`."""
-        if self._refused or not self.tx.in_transaction:
+        if self._has_refused or not self.tx.in_transaction:
             return HINT
-        return self._check_attached_writes() if self._written else ""
+        return self._check_attached_writes() if self._written_schemas else ""
 
     def _check_attached_writes(self) -> str:
         """Return an error message if a handler wrote to an attached store file."""
         cursor = self.tx.cursor()
         cursor.row_factory = None
         for _, name, file in cursor.execute(FILE).fetchall():
-            if name in self._written and file:
+            if name in self._written_schemas and file:
                 try:
                     refuse_store_file(file)
                 except pyesdb.RequestError as error:
                     return str(error)
-        self._written.clear()
+        self._written_schemas.clear()
         return ""
 
     def refusal_hint(self) -> str:
         """See `ReadModel.refusal_hint`."""
-        return HINT if self._refused else ""
+        return HINT if self._has_refused else ""
 
 
 def _check_usable(connection: sqlite3.Connection) -> sqlite3.Connection:

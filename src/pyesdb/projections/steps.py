@@ -21,9 +21,9 @@ class ShieldedSteps:
     The next step needs their result, and a driver that is interrupted in a step may keep a lock.
     """
 
-    def __init__(self, longest_s: float | None = None) -> None:
-        self.work: Stoppable | None = None
-        self._longest_s = longest_s
+    def __init__(self, timeout_s: float | None = None) -> None:
+        self.caller: Stoppable | None = None
+        self._timeout_s = timeout_s
 
     def start(self, step: Coroutine[object, None, T]) -> "asyncio.Future[T]":
         """Start a step."""
@@ -35,16 +35,16 @@ class ShieldedSteps:
         try:
             return await asyncio.shield(future)
         except asyncio.CancelledError:
-            if self.work is not None and not future.done():
-                self.work.stop()  # the step may wait for another writer
+            if self.caller is not None and not future.done():
+                self.caller.stop()  # the step may wait for another writer
             await self._wait_until_done(future)
             raise
 
     async def _wait_until_done(self, future: "asyncio.Future[T]") -> None:
         loop = asyncio.get_running_loop()
-        end = None if self._longest_s is None else loop.time() + self._longest_s
+        deadline = None if self._timeout_s is None else loop.time() + self._timeout_s
         while not future.done():
-            remaining_s = None if end is None else end - loop.time()
+            remaining_s = None if deadline is None else deadline - loop.time()
             if remaining_s is not None and remaining_s <= 0:  # the server does not answer
                 future.cancel()
                 remaining_s = None

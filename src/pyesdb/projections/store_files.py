@@ -50,7 +50,7 @@ def refuse_store_file(path: str) -> None:
         )
 
 
-def file_of(target: object) -> str:
+def get_engine_file(target: object) -> str:
     """Return the SQLite file of a SQLAlchemy engine or connection, or ""."""
     url = getattr(getattr(target, "engine", target), "url", None)
     if getattr(url, "drivername", "").partition("+")[0] != "sqlite":

@@ -13,7 +13,7 @@ from pyesdb.projections.alchemy import AlchemyModel
 from pyesdb.projections.postgres import PostgresModel, driver
 from pyesdb.projections.readmodel import ReadModel
 from pyesdb.projections.sqlite import SqliteModel
-from pyesdb.projections.store_files import file_of, refuse_store_file
+from pyesdb.projections.store_files import get_engine_file, refuse_store_file
 
 Target = Any
 """A path, a sqlite3.Connection, a postgresql:// address, a psycopg connection or pool, or a
@@ -26,7 +26,7 @@ def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> R
     if isinstance(target, str) and "://" in target:
         return _model_from_url(target, is_async=is_async)
     if isinstance(target, str | os.PathLike):
-        path = _path(target)
+        path = _check_path(target)
         refuse_store_file(path)
         return SqliteModel(path, stays_open=stays_open)
     if isinstance(target, sqlite3.Connection):
@@ -38,7 +38,7 @@ def read_model(target: Target, *, is_async: bool, stays_open: bool = False) -> R
     return _model_from_driver_object(target, is_async=is_async)
 
 
-def _path(target: "str | os.PathLike[Any]") -> str:
+def _check_path(target: "str | os.PathLike[Any]") -> str:
     path: object = os.fspath(target)
     if not isinstance(path, str) or not path or path == ":memory:" or "\0" in path:
         raise pyesdb.RequestError(
@@ -87,6 +87,6 @@ def _model_from_driver_object(target: Target, *, is_async: bool) -> ReadModel:
 def _new_model(package: str, target: Target, *, is_async: bool) -> ReadModel:
     if package == "psycopg":
         return PostgresModel(target, is_async=is_async)
-    if file := file_of(target):  # check before SQLAlchemy connects
+    if file := get_engine_file(target):  # check before SQLAlchemy connects
         refuse_store_file(file)
     return AlchemyModel(target, is_async=is_async)

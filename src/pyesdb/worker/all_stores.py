@@ -24,15 +24,15 @@ class SomeStoresFailed(Fault):
     """The errors by store id. Only the first ten have a traceback."""
 
 
-def to_summary(what: str, errors: Mapping[str, Exception], total: int) -> SomeStoresFailed:
-    """Build the error that lists all failed stores. `what` names the operation."""
-    first_id, first = next(iter(errors.items()))
+def combine_errors(label: str, errors: Mapping[str, Exception], total: int) -> SomeStoresFailed:
+    """Build the error that lists all failed stores. `label` begins its message."""
+    first_id, first_error = next(iter(errors.items()))
     summary = SomeStoresFailed(
-        f"{what} has failed for {len(errors):,} of {total:,} stores: {', '.join(errors)}. It is "
-        f"complete for the others. In {first_id!r}: {describe_error(first)}",
+        f"{label} has failed for {len(errors):,} of {total:,} stores: {', '.join(errors)}. "
+        f"It is complete for the others. In {first_id!r}: {describe_error(first_error)}",
         errors=dict(errors),
     )
-    summary.__cause__ = first
+    summary.__cause__ = first_error
     return summary
 
 
@@ -61,7 +61,7 @@ class StoreWalk:
         visit: Callable[[EitherStore], Awaitable[None]],
         *,
         keep_going: bool,
-        what: str,
+        label: str,
         on_progress: OnProgress | None = None,
     ) -> dict[str, Exception]:
         """Visit the stores, and return their errors. Skips stores that were removed meanwhile.
@@ -69,19 +69,19 @@ class StoreWalk:
         Without `keep_going`, or if all other stores would fail too, the first error is raised.
         """
         errors: dict[str, Exception] = {}
-        report: OnProgress = on_progress or (lambda _done, _total: None)
-        report(0, len(store_ids))
+        report_progress: OnProgress = on_progress or (lambda _done, _total: None)
+        report_progress(0, len(store_ids))
         for index, store_id in enumerate(store_ids):
             try:
                 await visit(self._database.store(store_id, types=self._worker.types))
             except (StoreNotFound, StoreRemoved):
                 pass
             except Exception as error:
-                if not keep_going or self._affects_all(error, store_id, store_ids[index - 1]):
-                    failed = f". It had failed for: {', '.join(errors)}" if errors else ""
+                if not keep_going or self._is_fatal(error, store_id, store_ids[index - 1]):
+                    note = f". It had failed for: {', '.join(errors)}" if errors else ""
                     error.add_note(
-                        f"In store {store_id!r}. {what} has stopped after {index} of "
-                        f"{len(store_ids)} stores, and has not reached those with later ids{failed}"
+                        f"In store {store_id!r}. {label} has stopped after {index} of "
+                        f"{len(store_ids)} stores, and has not reached those with later ids{note}"
                     )
                     raise
                 errors[store_id] = error
@@ -89,10 +89,10 @@ class StoreWalk:
                     for cause in iter_causes(error):
                         cause.__traceback__ = None
             await result_of(get_watched_backend(self._database).close_files(store_id))
-            report(index + 1, len(store_ids))
+            report_progress(index + 1, len(store_ids))
         return errors
 
-    def _affects_all(self, error: Exception, store_id: str, other_id: str) -> bool:
+    def _is_fatal(self, error: Exception, store_id: str, other_id: str) -> bool:
         """Whether the operation was stopped, or a server that the other stores need is down."""
         if isinstance(error, (DatabaseClosed, Forked)) or type(error) is Ended:
             return True

@@ -75,13 +75,13 @@ class HandlerCaller:
             requests = self._idle_threads.pop()
         except IndexError:
             requests = _Requests()
-            spawn_thread("pyesdb-handler", _serve, requests)
+            spawn_thread("pyesdb-handler", _run_requests, requests)
         future, start = Future[object](), time.monotonic()
         requests.put((partial(contextvars.copy_context().run, handler), future))
         while not wait([future], min(timeout_s, threading.TIMEOUT_MAX)).done:
             if self._abandon(future, job, start):
                 requests.put(None)
-                return _timeout_error(timeout_s)
+                return _to_overdue(timeout_s)
         self._idle_threads.append(requests)
         return future.result()
 
@@ -96,7 +96,7 @@ class HandlerCaller:
                 await asyncio.wait([task], timeout=CANCEL_S)
                 while not (task.done() or self._abandon(task, job, start)):
                     await asyncio.wait([task], timeout=CANCEL_S)
-                return _timeout_error(timeout_s)
+                return _to_overdue(timeout_s)
         except asyncio.CancelledError:  # the worker itself is cancelled
             task.cancel()
             await asyncio.wait([task], timeout=None if timeout_s is None else CANCEL_S)
@@ -122,7 +122,7 @@ class HandlerCaller:
         )
         return True
 
-    def abandoned(self, now: float) -> tuple[Turn, ...]:
+    def list_abandoned(self, now: float) -> tuple[Turn, ...]:
         """Return the calls that are still running after their timeout."""
         return tuple(
             Turn(job.tenant.store_id, job.plan.name, timedelta(seconds=now - start))
@@ -138,7 +138,7 @@ class HandlerCaller:
                 return
 
 
-def _serve(requests: _Requests) -> None:
+def _run_requests(requests: _Requests) -> None:
     while (request := requests.get()) is not None:
         handler, future = request
         try:
@@ -147,5 +147,5 @@ def _serve(requests: _Requests) -> None:
             future.set_exception(error)
 
 
-def _timeout_error(timeout_s: float) -> Overdue:
+def _to_overdue(timeout_s: float) -> Overdue:
     return Overdue(DeadlineExceeded(f"The handler did not return within {timeout_s:g} s."))

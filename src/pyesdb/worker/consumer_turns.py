@@ -48,7 +48,7 @@ PAST_DEFERS_MAX = 10
 Events = list[DeliveredEvent]
 
 
-class Misuse(BaseException):
+class FatalHandlerError(BaseException):
     """Wraps an error that must stop the worker without settling the event."""
 
     def __init__(self, error: Exception) -> None:
@@ -58,7 +58,7 @@ class Misuse(BaseException):
 class ConsumerTurns:
     """Runs the consumers of one worker on a sync or async database.
 
-    With `strict`, a handler's error is raised, and only events that are due count as work.
+    With `until_idle`, a handler's error is raised, and only events that are due count as work.
     """
 
     def __init__(
@@ -67,31 +67,31 @@ class ConsumerTurns:
         poller: Poller,
         detacher: SlowCallDetacher,
         lanes: Lanes,
-        meter: RunCounters,
+        counters: RunCounters,
         *,
         is_async: bool,
-        strict: bool,
+        until_idle: bool,
     ) -> None:
         self._stores = stores
         self._poller = poller
         self._detacher = detacher
         self._lanes = lanes
-        self._meter = meter
+        self._counters = counters
         self._is_async = is_async
-        self._strict = strict
-        self.calls = HandlerCaller(is_async=is_async)
-        self._warned: set[str] = set()
+        self._until_idle = until_idle
+        self.caller = HandlerCaller(is_async=is_async)
+        self._warned_of_result: set[str] = set()
         """The consumers whose handler has returned a datetime or timedelta instead of `Defer`."""
         self._warned_of_past: set[str] = set()
         """The consumers whose handler keeps deferring an event to a past time."""
         self._stopped = False
-        self.worked = False
+        self.has_called_handler = False
         """Set when a handler has run, because the handler may have written to any store."""
 
     def stop(self) -> None:
         """End the turns after their current event. Safe in a signal handler."""
         self._stopped = True
-        self.calls.stop()
+        self.caller.stop()
 
     async def run(self, turn: ActiveTurn) -> float:
         """Run a turn, and return when the job must poll next (monotonic)."""
@@ -105,10 +105,10 @@ class ConsumerTurns:
             return inf
         try:
             if job.row is None and (start := await self._find_start_time(job)):
-                return inf if self._strict else start
+                return inf if self._until_idle else start
             due = await self._consume(turn)
         except BaseException as error:
-            if not turn.detached:
+            if not turn.is_detached:
                 job.row, job.must_poll = None, True
                 self._stores.drop_handle(job.tenant)
                 await self._release_events(job, error)
@@ -116,7 +116,7 @@ class ConsumerTurns:
         finally:
             if turn.own_consumer is not None:
                 await self._poller.close(turn.own_consumer)
-        if not (turn.detached or job.has_failed_event):
+        if not (turn.is_detached or job.has_failed_event):
             job.failure = None
         return due
 
@@ -145,8 +145,8 @@ class ConsumerTurns:
     async def _consume(self, turn: ActiveTurn) -> float:
         """Handle the claimed events, and poll if necessary. Fed events cannot delay a due poll."""
         job, now = turn.job, time.monotonic()
-        end, due, polls = now + schedule.TURN_S, job.due, 0
-        is_due = due <= now or self._strict
+        deadline, due, poll_count = now + schedule.TURN_S, job.due, 0
+        is_due = due <= now or self._until_idle
         job.must_poll = job.must_poll or is_due
         if job.lanes:
             if len(job.lanes) >= job.plan.parallel:
@@ -154,24 +154,24 @@ class ConsumerTurns:
             await self._lanes.isolate_slow_lanes(job)
         is_drained = False
         while not self._stopped:
-            if claimed := self._take_events(turn, may_be_fed=bool(polls) or not is_due):
+            if claimed := self._take_events(turn, allow_fed=bool(poll_count) or not is_due):
                 if job.plan.parallel > 1:
                     await self._run_lane(turn, *claimed, due)
                 else:
                     await self._handle(turn, *claimed)
-                if turn.detached:
+                if turn.is_detached:
                     return inf
             elif job.must_poll or (job.consumer and not is_drained):
-                wait_s, polls = await self._poller.poll(job, is_due=is_due), polls + 1
+                wait_s, poll_count = await self._poller.poll(job, is_due=is_due), poll_count + 1
                 if is_drained := wait_s > 0:
-                    wait_s = await self._check_idle(job, wait_s)
+                    wait_s = await self._choose_idle_wait(job, wait_s)
                     due = min(time.monotonic() + wait_s, next_check_time(job))
-                elif polls == 1:  # after a slow claim, the turn would end with its first event
-                    end = time.monotonic() + schedule.TURN_S
+                elif poll_count == 1:  # after a slow claim, the turn would end with its first event
+                    deadline = time.monotonic() + schedule.TURN_S
                     continue
             else:
                 return due
-            if time.monotonic() >= end:
+            if time.monotonic() >= deadline:
                 break
         must_poll = job.must_poll or (job.consumer and not is_drained)
         return time.monotonic() if must_poll or job.has_claimed_events else due
@@ -182,21 +182,21 @@ class ConsumerTurns:
         try:
             while events:
                 await self._handle(turn, source, events)
-                is_over = time.monotonic() >= turn.lane_start + schedule.TURN_S
-                is_over = is_over or self._stopped or bool(turn.positions)
-                events = [] if is_over else self._take_from(turn, source)
+                must_end = time.monotonic() >= turn.lane_start + schedule.TURN_S
+                must_end = must_end or self._stopped or bool(turn.positions)
+                events = [] if must_end else self._take_from(turn, source)
         except BaseException as error:
             cause = error
             raise
         finally:
             await self._lanes.leave(turn, cause)
 
-    def _take_events(self, turn: ActiveTurn, *, may_be_fed: bool) -> tuple[Source, Events] | None:
+    def _take_events(self, turn: ActiveTurn, *, allow_fed: bool) -> tuple[Source, Events] | None:
         """Start the next claimed events. The machine never gives one stream to both sources."""
         job = turn.job
         if job.consumer is not None and (events := self._take_from(turn, job.consumer)):
             return job.consumer, events
-        if may_be_fed and job.claims is not None and (events := self._take_from(turn, job.claims)):
+        if allow_fed and job.claims is not None and (events := self._take_from(turn, job.claims)):
             job.must_poll = job.must_poll or job.polls_after_events
             return job.claims, events
         return None
@@ -213,13 +213,13 @@ class ConsumerTurns:
             choose_events,
             size=plan.batch or 1,
             by_stream=in_order and plan.parallel > 1,
-            is_alone=partial(self._is_alone, job, in_order=in_order),
+            needs_own_call=partial(self._needs_own_call, job, in_order=in_order),
         )
         if isinstance(source, FedClaims):
             return source.take_chosen(choose)
         return source.take_chosen(turn, choose)
 
-    def _is_alone(self, job: ConsumerJob, event: DeliveredEvent, *, in_order: bool) -> bool:
+    def _needs_own_call(self, job: ConsumerJob, event: DeliveredEvent, *, in_order: bool) -> bool:
         """Whether an event cannot join a batch, because it may fail or must be held back."""
         return bool(
             (job.batches and job.batches.is_suspect(event))
@@ -228,14 +228,14 @@ class ConsumerTurns:
             or self._detacher.find_blocker(job, event, in_order=in_order)
         )
 
-    async def _check_idle(self, job: ConsumerJob, wait_s: float) -> float:
+    async def _choose_idle_wait(self, job: ConsumerJob, wait_s: float) -> float:
         """Return the time until the next poll, after a poll has found no event."""
-        if self._strict or (job.has_failed_event and wait_s > RETRY_SOON_S):
+        if self._until_idle or (job.has_failed_event and wait_s > RETRY_SOON_S):
             with q.allow_stale_reads():
                 store = self._stores.open(job.tenant)
                 info = await result_of(store.subscription_info(job.plan.name))
             pending = info.lag or info.in_flight
-            if self._strict and not job.lagging_turns:
+            if self._until_idle and not job.lagging_turns:
                 wait_s = min(wait_s, BUSY_S) if pending else inf
             elif not (pending or info.parked):  # another process has settled the failed event
                 job.has_failed_event = False
@@ -243,17 +243,17 @@ class ConsumerTurns:
 
     async def _handle(self, turn: ActiveTurn, source: Source, events: Events) -> None:
         """Call the handler, and settle the events. A special case is always a single event."""
-        self.worked = True
+        self.has_called_handler = True
         job, event, defer = turn.job, events[0], None
         if len(events) == 1:
             if self._hold_back(turn, source, event):
                 return
             defer = job.late_defers.pop(event.position, None)
         try:
-            result = defer or await self._call(turn, source, events)
+            result = defer or await self._call_handler(turn, source, events)
             if isinstance(result, Defer):
                 for deferred in events:
-                    self._defer(turn, source, deferred, self._slow_down(job, deferred, result))
+                    self._defer(turn, source, deferred, self._back_off(job, deferred, result))
             elif result is not None:
                 self._check_result(job, result)
         except Exception as error:  # noqa: BLE001  (the events are retried)
@@ -273,7 +273,7 @@ class ConsumerTurns:
             source.ack(events)
             job.forget_past_defers(events)
 
-    def _slow_down(self, job: ConsumerJob, event: DeliveredEvent, defer: Defer) -> Defer:
+    def _back_off(self, job: ConsumerJob, event: DeliveredEvent, defer: Defer) -> Defer:
         """Replace a past time with a growing pause, if the handler keeps returning past times."""
         now, count = now_us(), job.past_defers.pop(event.position, 0) + 1
         if time_us(defer.until, "until", now) > now:
@@ -311,7 +311,7 @@ class ConsumerTurns:
         if job.batches is not None:
             job.batches.on_failure(events, source.settings.window)
         if len(events) > 1:
-            self._fail(job, events, error)
+            self._count_failure(job, events, error)
             logger.warning(
                 "Consumer %r repeats %d events of store %r one by one, because their batch has "
                 "failed: %r",
@@ -321,7 +321,7 @@ class ConsumerTurns:
         elif isinstance(result, Overdue):
             self._nack(job, source, event, error)
         else:
-            self._fail(job, events, error)
+            self._count_failure(job, events, error)
             source.handled_at = job.handled_at
             settle_after_handler(source, event, error)
 
@@ -335,7 +335,7 @@ class ConsumerTurns:
     def _nack(
         self, job: ConsumerJob, source: Source, event: DeliveredEvent, error: Exception
     ) -> None:
-        reason = self._fail(job, [event], error).error
+        reason = self._count_failure(job, [event], error).error
         text = "Consumer %r failed to handle event %d of store %r: %s"
         extra = {"store": event.store, "position": event.position}
         logger.warning(text, job.plan.name, event.position, event.store, error, extra=extra)
@@ -349,11 +349,11 @@ class ConsumerTurns:
             if event.attempt <= 2:  # this attempt must count, or the store ignores the late ack
                 self._nack(blocker.job, source, event, error)
                 return
-        reason = self._fail(blocker.job, [event], error).error
+        reason = self._count_failure(blocker.job, [event], error).error
         lease_s = source.settings.ack_timeout / 1_000_000
         source.retry_uncounted(event, reason, min(POSTPONE_S, lease_s))
 
-    async def _call(self, turn: ActiveTurn, source: Source, events: Events) -> object:
+    async def _call_handler(self, turn: ActiveTurn, source: Source, events: Events) -> object:
         plan, start = turn.job.plan, time.monotonic()
         stores, tenant = self._stores, turn.job.tenant
         if plan.batch is None:
@@ -364,7 +364,7 @@ class ConsumerTurns:
         self._detacher.begin_call(turn, events, start, is_fed=isinstance(source, FedClaims))
         try:
             with process_span(plan.name, events, is_delayed=plan.delay is not None):
-                result = await self.calls.call(turn.job, handler, plan.timeout_s)
+                result = await self.caller.call(turn.job, handler, plan.timeout_s)
                 if isinstance(result, Overdue):
                     fail_current_span(result.error)
                 return result
@@ -373,7 +373,7 @@ class ConsumerTurns:
             # a call begins within the first quarter of its lease
             is_late = duration_s * 1_000_000 >= 0.75 * source.settings.ack_timeout
             self._detacher.end_call(turn, is_late=is_late)
-            self._meter.count_call(plan.name, duration_s)
+            self._counters.count_call(plan.name, duration_s)
 
     def _check_result(self, job: ConsumerJob, result: object) -> None:
         name = job.plan.name
@@ -384,14 +384,14 @@ class ConsumerTurns:
                 f"The handler of consumer {name!r} returned an awaitable, so the event was "
                 "not handled. Use AsyncWorker, or make the handler a plain function."
             )
-            raise Misuse(error)
+            raise FatalHandlerError(error)
         if job.plan.batch and _contains_defer(result):
             raise RequestError(
                 f"The handler of consumer {name!r} returned a list with Defer. Return one Defer "
                 "for all events, or remove batch= to defer each event separately."
             )
-        if isinstance(result, (timedelta, datetime)) and name not in self._warned:
-            self._warned.add(name)
+        if isinstance(result, (timedelta, datetime)) and name not in self._warned_of_result:
+            self._warned_of_result.add(name)
             logger.warning(
                 "The handler of consumer %r returned a %s, which acknowledges the event. To get "
                 "the event again later, return Defer(until).",
@@ -399,15 +399,15 @@ class ConsumerTurns:
                 type(result).__name__,
             )
 
-    def _fail(self, job: ConsumerJob, events: Events, error: Exception) -> Failure:
-        if self._strict:
-            first, more = events[0], f" and {len(events) - 1} more" * (len(events) > 1)
+    def _count_failure(self, job: ConsumerJob, events: Events, error: Exception) -> Failure:
+        if self._until_idle:
+            first, others_note = events[0], f" and {len(events) - 1} more" * (len(events) > 1)
             error.add_note(
-                f"In consumer {job.plan.name!r} of store {first.store!r}: {first!r}{more}"
+                f"In consumer {job.plan.name!r} of store {first.store!r}: {first!r}{others_note}"
             )
             raise error
         job.has_failed_event = job.must_poll = True
-        self._meter.count_failure(job.plan.name)
+        self._counters.count_failure(job.plan.name)
         return record_failure(job, error)
 
 

@@ -93,7 +93,7 @@ class ConsumerPlan:
     parallel: int = 1
 
     @property
-    def width(self) -> int:
+    def events_at_once(self) -> int:
         """The maximum number of events of one store that are handled at once."""
         return (self.batch or 1) * self.parallel
 
@@ -288,13 +288,13 @@ class Declaration:
         settings = self._fit_window(settings, batch, parallel)
         requests.check_hidden(hidden)
         previous_names = check_replaces(name, replaces)
-        wait = None if delay is None else timedelta(seconds=seconds(delay, "delay"))
+        delay_duration = None if delay is None else timedelta(seconds=seconds(delay, "delay"))
 
         def register(handler: H) -> H:
             check_run(handler, 1)
             if is_handler_kind(handler, inspect.iscoroutinefunction) and not self.is_async:
                 raise RequestError("An asynchronous handler needs AsyncWorker.")
-            self._add(
+            self._add_plan(
                 ConsumerPlan(
                     name,
                     previous_names,
@@ -303,7 +303,7 @@ class Declaration:
                     after,
                     settings,
                     handler,
-                    wait,
+                    delay_duration,
                     timeout_s,
                     hidden,
                     batch,
@@ -361,19 +361,19 @@ class Declaration:
             read_model(into, is_async=self.is_async)  # checks the target, and opens nothing
         target_of: Callable[[str], Target] = into if callable(into) else lambda _: into
         group = str(into) if isinstance(into, (str, PurePath)) else id(into)
-        self._add(ProjectionPlan(projection.name, projection, target_of, group))
+        self._add_plan(ProjectionPlan(projection.name, projection, target_of, group))
 
-    def _add(self, plan: Plan) -> None:
+    def _add_plan(self, plan: Plan) -> None:
         if plan.name in self.plans:
             raise RequestError(
                 f"This worker already has a consumer or a projection named {plan.name!r}. Choose "
                 "another name."
             )
         for other in self.plans.values():
-            if shared := _subscription_names(plan) & _subscription_names(other):
+            if shared_names := _subscription_names(plan) & _subscription_names(other):
                 raise RequestError(
                     f"Consumers {other.name!r} and {plan.name!r} both use or replace subscription "
-                    f"{min(shared)!r}. Only one consumer can continue it."
+                    f"{min(shared_names)!r}. Only one consumer can continue it."
                 )
         self.plans[plan.name] = plan
 

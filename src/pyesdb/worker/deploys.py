@@ -34,7 +34,7 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
     info = await find_subscription(store, plan.name)
     if info is None or [name for name in plan.replaces if await find_subscription(store, name)]:
         after = plan.after  # can be in the future only if a subscription is replaced
-        saving = store.save_subscription(
+        call = store.save_subscription(
             plan.name,
             plan.select,
             after=min(after, to_datetime(now_us())) if isinstance(after, datetime) else after,
@@ -42,9 +42,9 @@ async def ensure_subscription(plan: ConsumerPlan, store: EitherStore) -> None:
             exist_ok=True,
             **plan.settings,
         )
-        info = await result_of(saving)
-    if gained := _compare_selectors(plan, store, info):
-        await follow_renaming(plan, store, gained)
+        info = await result_of(call)
+    if new_names := _compare_selectors(plan, store, info):
+        await widen_subscription(plan, store, new_names)
     if not check_settings(plan.settings).items() <= check_settings(info.settings).items():
         await result_of(store.update_subscription(plan.name, **plan.settings))
 
@@ -81,8 +81,8 @@ def _compare_selectors(plan: ConsumerPlan, store: EitherStore, info: Subscriptio
     """Return the type names that a subscription lacks. Raises for any other difference."""
     if set(info.select.clauses) == set(plan.select.clauses):
         return set()
-    if gained := find_gained_names(plan, store, info):
-        return gained
+    if new_names := find_gained_names(plan, store, info):
+        return new_names
     raise SubscriptionAlreadyExists(
         f"Subscription {plan.name!r} of store {store.id!r} has the selector "
         f"{format_selector(info.select)}, but the worker's consumer has "
@@ -115,22 +115,23 @@ def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: Subscription
     unknown = added_types(plan.select.clauses, info.select.clauses)
     if unknown and not any(map(types.has_name, unknown)):
         raise SubscriptionAlreadyExists(
-            f"Subscription {plan.name!r} of store {store.id!r} also selects {_listing(unknown)}, "
+            f"Subscription {plan.name!r} of store {store.id!r} also selects {_quote(unknown)}, "
             "which this worker's types lack. No events were handled. If this is the latest "
             "release, register the missing names, or give the consumer a new name and pass "
             f"replaces={plan.name!r}.",
             replaced_by=plan.name,
         )
-    gained = added_types(info.select.clauses, plan.select.clauses)
-    return gained if gained and _has_same_classes(plan.declared, types, info.select) else set()
+    new_names = added_types(info.select.clauses, plan.select.clauses)
+    is_renaming = new_names and _has_same_classes(plan.declared, types, info.select)
+    return new_names if is_renaming else set()
 
 
-async def follow_renaming(plan: ConsumerPlan, store: EitherStore, gained: set[str]) -> None:
+async def widen_subscription(plan: ConsumerPlan, store: EitherStore, new_names: set[str]) -> None:
     """Add the new names of the selected classes to a subscription's selector."""
     backend = await result_of(store_backend(store))
     outcome = await result_of(backend.submit(requests.widen_subscription(plan.name, plan.select)))
     # not `info.position`, because the previous release has continued since it was read
-    await _warn_if_skipped(plan, store, gained, cast(Done, outcome).value)
+    await _warn_if_skipped(plan, store, new_names, cast(Done, outcome).value)
 
 
 def _has_same_classes(declared: ClassSelector, types: Types, stored: Selector) -> bool:
@@ -145,24 +146,24 @@ def _has_same_classes(declared: ClassSelector, types: Types, stored: Selector) -
 
 
 async def _warn_if_skipped(
-    plan: ConsumerPlan, store: EitherStore, gained: set[str], position: int
+    plan: ConsumerPlan, store: EitherStore, new_names: set[str], position: int
 ) -> None:
     """Warn if the subscription has already passed an event that it selects now."""
-    skipped = plan.select & select.event_type(*gained)
-    events = store.plain().read_all(select=skipped, before=position + 1, limit=1)
+    selector = plan.select & select.event_type(*new_names)
+    events = store.plain().read_all(select=selector, before=position + 1, limit=1)
     if (event := await result_of(events.first())) is not None:
         logger.warning(
             "Consumer %r of store %r now also selects %s, but continues after position %d. It "
             "will not get the earlier events of these types. The first is at position %d.",
             plan.name,
             store.id,
-            _listing(gained),
+            _quote(new_names),
             position,
             event.position,
         )
 
 
-def _listing(names: set[str]) -> str:
+def _quote(names: set[str]) -> str:
     return ", ".join(map(repr, sorted(names)))
 
 

@@ -29,32 +29,32 @@ class SlowCallDetacher:
         self._limit = limit
         self._on_detach = on_detach
         self._mutex = new_lock()
-        self._calls: dict[ActiveTurn, float] = {}
+        self._call_starts: dict[ActiveTurn, float] = {}
         """The start time of each call that is not detached, the earliest first."""
         self._detached: set[ActiveTurn] = set()
-        self._is_armed = False
+        self._has_timer = False
 
     def begin_call(
         self, turn: ActiveTurn, events: Sequence[DeliveredEvent], now: float, *, is_fed: bool
     ) -> None:
         """Record that a turn calls its handler."""
         turn.events, turn.is_fed = events, is_fed
-        if turn.detached:  # a lane
+        if turn.is_detached:  # a lane
             _block_events(turn)
             return
         with self._mutex:
-            self._calls[turn] = now
-            if self._limit and not self._is_armed:
-                self._is_armed = timer().at(now + SLOW_S, self._detach_slow_calls)
+            self._call_starts[turn] = now
+            if self._limit and not self._has_timer:
+                self._has_timer = timer().at(now + SLOW_S, self._detach_slow_calls)
 
     def end_call(self, turn: ActiveTurn, *, is_late: bool) -> None:
-        """Record that the call has ended. `turn.detached` does not change after this.
+        """Record that the call has ended. `turn.is_detached` does not change after this.
 
         With `is_late`, a redelivery of its events may be in flight, so they stay blocked.
         """
         with self._mutex:
-            self._calls.pop(turn, None)
-        if turn.detached and not (is_late or turn.has_lost_lease):
+            self._call_starts.pop(turn, None)
+        if turn.is_detached and not (is_late or turn.has_lost_lease):
             turn.positions, turn.streams = frozenset(), frozenset()
 
     def end_detached(self, turn: ActiveTurn) -> None:
@@ -68,27 +68,27 @@ class SlowCallDetacher:
     ) -> ActiveTurn | None:
         """Return the detached turn that handles this event or, with `in_order`, its stream."""
         for turn in (*self._detached.copy(), *job.lanes) if job.detached_calls else job.lanes:
-            is_same = event.stream in turn.streams if in_order else event.position in turn.positions
-            if turn.job is job and is_same:
+            is_held = event.stream in turn.streams if in_order else event.position in turn.positions
+            if turn.job is job and is_held:
                 return turn
         return None
 
     def _detach_slow_calls(self) -> float | None:
         now = time.monotonic()
         with self._mutex:
-            for turn, start in list(self._calls.items()):
+            for turn, start in list(self._call_starts.items()):
                 if now < start + SLOW_S:
                     return start + SLOW_S
                 if len(self._detached) >= self._limit:
                     return now + SLOW_S / 4
-                del self._calls[turn]
-                turn.detached = True
+                del self._call_starts[turn]
+                turn.is_detached = True
                 self._detached.add(turn)
                 _block_events(turn)
-                _keep_only_event(turn)
+                _release_other_events(turn)
                 self._schedule.detach(turn.job, turn)
                 self._on_detach()
-            self._is_armed = False
+            self._has_timer = False
             return None
 
 
@@ -97,7 +97,7 @@ def _block_events(turn: ActiveTurn) -> None:
     turn.streams = frozenset([event.stream for event in turn.events])
 
 
-def _keep_only_event(turn: ActiveTurn) -> None:
+def _release_other_events(turn: ActiveTurn) -> None:
     """Release the events that the slow call does not handle, and stop its source's claims."""
     job = turn.job
     if turn.is_fed and job.claims is not None:

@@ -18,6 +18,8 @@ from math import inf
 from os import urandom
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from pyesdb.api.consuming.consumer import WARN_EVERY_S, warn_of_slow_handler
 from pyesdb.api.consuming.in_flight import Choice
 from pyesdb.model import commands as c
@@ -97,8 +99,8 @@ class FedClaims:
 
     __slots__ = (
         "_feed", "_held", "_holder", "_is_announced", "_ready", "_running", "_subscription",
-        "_unsent", "_unsent_deadline", "_unstored", "_warn_at", "bytes", "handled_at",
-        "lost_consumers", "name", "settings",
+        "_unsent", "_unsent_deadline", "_unstored", "_warn_at", "handled_at", "lost_consumers",
+        "name", "ready_bytes", "settings",
     )  # fmt: skip
 
     def __init__(
@@ -115,7 +117,7 @@ class FedClaims:
         self._held: set[int] = set()
         """The positions that the consumer may hold, and that the worker has not released."""
         self._ready: deque[_Delivery] | None = None
-        self.bytes = 0
+        self.ready_bytes = 0
         """The size of the unstarted events."""
         self._running: dict[int, _Delivery] = {}
         self._unstored: dict[tuple[_Holder, int], c.Nack | None] = {}
@@ -166,13 +168,11 @@ class FedClaims:
     def pause(self) -> None:
         """Release all events, including running ones, and ask the feed to stop claiming."""
         with self._feed.mutex:
-            self.give_back()
+            self.release_unstarted()
             self._held.clear()
-            old = self._subscription
-            place = old.store_id, old.incarnation, old.index, old.number, old.epoch
-            self._announce(FedSubscription(*place, old.hidden, is_on=False))
+            self._announce(replace(self._subscription, is_on=False))
 
-    def on_store_away(self) -> None:
+    def on_store_unavailable(self) -> None:
         """Pause in a frozen or removed store, where the node cannot return undelivered claims."""
         self.pause()
         with self._feed.mutex:
@@ -188,7 +188,7 @@ class FedClaims:
             self._feed.mark_unsent(self)
 
     def _replace_holder(self, holder: _Holder) -> None:
-        self.give_back()
+        self.release_unstarted()
         self._holder, self._held, self._unsent = holder, set(), []
 
     def on_new_feed(self) -> None:
@@ -208,8 +208,8 @@ class FedClaims:
         """Queue a claim's events. False: they were released. The caller holds the mutex."""
         holder = _Holder(claim.number, claim.epoch, self._feed.consumer)
         is_expected = self._subscription.is_on and holder == self._holder
-        is_whole = all(position in rows for position in claim.positions)
-        if not (is_expected and is_whole and self._held.issuperset(claim.held)):
+        has_all_rows = all(position in rows for position in claim.positions)
+        if not (is_expected and has_all_rows and self._held.issuperset(claim.held)):
             self._return_claims(holder, claim.positions)
             return False
         self._held = {*claim.held, *claim.positions}
@@ -221,7 +221,7 @@ class FedClaims:
             size = len(row[DATA]) + len(row[METADATA])
             event = DeliveredEvent(origin, *row, 1, "", lease)
             ready.append(_Delivery(event, holder, claimed_at, claimed_us, size))
-            self.bytes += size
+            self.ready_bytes += size
         self._feed.ready[self] = None
         return True
 
@@ -236,10 +236,10 @@ class FedClaims:
         if not self._ready:
             return None
         with self._feed.mutex:
-            if not (ready := self._fresh_deliveries()):
+            if not (ready := self._get_startable()):
                 return None
             delivery = ready.popleft()
-            self.bytes -= delivery.size
+            self.ready_bytes -= delivery.size
             if not ready:
                 self._clear_ready()
             self._running[delivery.event.position] = delivery
@@ -248,36 +248,36 @@ class FedClaims:
     def take_chosen(self, choose: Choice) -> list[DeliveredEvent]:
         """Like `take`, for the events that `choose` returns. Each stream has one call at a time."""
         with self._feed.mutex:
-            if not (ready := self._fresh_deliveries()):
+            if not (ready := self._get_startable()):
                 return []
             running = self._running.values() if self.settings.in_order else ()
-            busy = {delivery.event.stream for delivery in running}
-            events = choose(one.event for one in ready if one.event.stream not in busy)
+            busy_streams = {delivery.event.stream for delivery in running}
+            events = choose(item.event for item in ready if item.event.stream not in busy_streams)
             positions = {event.position for event in events}
-            self._ready = deque([one for one in ready if one.event.position not in positions])
-            for delivery in [one for one in ready if one.event.position in positions]:
-                self.bytes -= delivery.size
+            self._ready = deque([item for item in ready if item.event.position not in positions])
+            for delivery in [item for item in ready if item.event.position in positions]:
+                self.ready_bytes -= delivery.size
                 self._running[delivery.event.position] = delivery
             if not self._ready:
                 self._clear_ready()
             return events
 
-    def _fresh_deliveries(self) -> deque[_Delivery] | None:
+    def _get_startable(self) -> deque[_Delivery] | None:
         if ready := self._ready:
             # the monotonic clock stops while the machine sleeps, but the lease does not
             is_overdue = now_us() > ready[0].claimed_us + self.settings.ack_timeout // 4
             if is_overdue or time.monotonic() > self.stale_at:
-                self.give_back()
+                self.release_unstarted()
         return self._ready
 
-    def give_back(self) -> None:
+    def release_unstarted(self) -> None:
         """Release the unstarted events. The caller holds the mutex."""
         if ready := self._ready:
             self._clear_ready()
             self._return_claims(ready[0].holder, [delivery.event.position for delivery in ready])
 
     def _clear_ready(self) -> None:
-        self._ready, self.bytes = None, 0  # an empty deque would cost each idle store 600 bytes
+        self._ready, self.ready_bytes = None, 0  # an empty deque costs an idle store 600 bytes
         self._feed.ready.pop(self, None)
 
     def _return_claims(self, holder: _Holder, positions: Iterable[int]) -> None:
@@ -311,7 +311,7 @@ class FedClaims:
             delivery = self._running.pop(event.position)
             self._add_settlement(delivery.holder, event.position, nack)
             if nack is not None and nack.action != "defer":
-                self.give_back()
+                self.release_unstarted()
             deadline = delivery.claimed_at + self._lease_s / 2
             self._unsent_deadline = min(self._unsent_deadline, deadline)
             return delivery

@@ -13,7 +13,7 @@ _EVENT_BYTES = 500
 """The estimated memory of an event, without its data and metadata."""
 
 
-def size_of(events: Sequence[RecordedEvent]) -> int:
+def estimate_size(events: Sequence[RecordedEvent]) -> int:
     """Estimate the memory of events, in bytes."""
     return sum([_EVENT_BYTES + len(event.data) + len(raw_metadata(event)) for event in events])
 
@@ -34,11 +34,11 @@ class FedEvents:
         """Add the events between two positions. After a gap, the earlier events are dropped."""
         if head <= self.head:
             return 0
-        size = self.skip_to(after) if after > self.head else 0
+        size_change = self.skip_to(after) if after > self.head else 0
         new_events = [event for event in events if event.position > self.head]
         self.events += new_events
         self.head = head
-        return size + size_of(new_events)
+        return size_change + estimate_size(new_events)
 
     def skip_to(self, position: int) -> int:
         """Drop the events up to a position, because they are projected, outdated or too many."""
@@ -47,10 +47,10 @@ class FedEvents:
         dropped = [event for event in self.events if event.position <= position]
         self.events = self.events[len(dropped) :]
         self.after, self.head = position, max(position, self.head)
-        return -size_of(dropped)
+        return -estimate_size(dropped)
 
     def reset(self) -> int:
         """Drop all events and positions, because an older copy may have replaced the store."""
-        size = self.skip_to(self.head)
+        size_change = self.skip_to(self.head)
         self.after = self.head = 0
-        return size
+        return size_change

@@ -36,10 +36,10 @@ class Tenant:
     is_removed: bool = False
     entry: int = 0
     """In a cluster: the last log entry that was reported. A replica may not have the entry yet."""
-    reports: int = 0
+    report_count: int = 0
     """How many times the store was reported as changed."""
     progress: tuple[int, Reached] | None = None
-    """The store's progress, and the value of `reports` before the progress was read."""
+    """The store's progress, and the value of `report_count` before the progress was read."""
     history: History | None = None
     store: EitherStore | None = None
     """The store's handle, from its first use until the worker closes the store."""
@@ -51,11 +51,11 @@ class Tenant:
         """The consumers and the projections."""
         return [*self.consumers, *self.projections]
 
-    def known_progress(self) -> Reached | None:
+    def current_progress(self) -> Reached | None:
         """Return the store's progress if it covers the last report."""
-        known = self.progress
-        is_current = known and known[0] == self.reports and known[1].applied >= self.entry
-        return known[1] if known and is_current else None
+        cached = self.progress
+        is_current = cached and cached[0] == self.report_count and cached[1].applied >= self.entry
+        return cached[1] if cached and is_current else None
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -63,16 +63,16 @@ class _BaseJob:
     """One consumer or one projection in one store."""
 
     tenant: Tenant
-    running: bool = False
-    changed: bool = False
+    is_running: bool = False
+    has_new_work: bool = False
     """Whether new work arrived during the current turn."""
     must_poll: bool = True
     """Whether the next turn must query the store, because the feed did not deliver a change."""
     due: float = inf
     """When the job must poll, even if its store does not change."""
-    not_after: float = inf
+    requested_due: float = inf
     """The earliest `due` that was requested during the current turn."""
-    paused: bool = False
+    is_paused: bool = False
     """True if the last turn failed. The job then waits until `due`, even if its store changes."""
     failure: Failure | None = None
     lagging_turns: int = 0
@@ -127,7 +127,7 @@ class ConsumerJob(_BaseJob):
 
 @dataclass(eq=False, slots=True)
 class ActiveTurn:
-    """A consumer's turn. Once `detached`, it must not modify the job, which later turns own."""
+    """A consumer's turn. Once `is_detached`, it must not modify the job, which later turns own."""
 
     job: ConsumerJob
     own_consumer: ConsumerSteps | None = None
@@ -139,7 +139,7 @@ class ActiveTurn:
     positions: frozenset[int] = frozenset()
     streams: frozenset[str] = frozenset()
     """The positions and streams that a detached turn blocks for all other calls."""
-    detached: bool = False
+    is_detached: bool = False
     has_lost_lease: bool = False
     """True if an event being handled was redelivered during the call."""
     source: Source | None = None
@@ -157,7 +157,7 @@ class ProjectionJob(_BaseJob):
     events: FedEvents = field(default_factory=FedEvents)
     checkpoint: int | None = None
     """The checkpoint's position when a turn last read it."""
-    built: int | None = None
+    built_by: int | None = None
     """The version that has built the store's rows, as last read."""
     must_reread: bool = False
     """Whether the next turn reads the checkpoint, even if the store has no new event."""

@@ -33,7 +33,7 @@ async def total_lag(declaration: Declaration, name: object, database: EitherData
 
     running = [store_id for store_id, state in states.items() if state == "running"]
     await StoreWalk(declaration, database, plan).run(
-        running, add, keep_going=False, what="The check"
+        running, add, keep_going=False, label="The check"
     )
     return total
 
@@ -52,7 +52,7 @@ async def list_behind(
             entries.append(entry)
 
     errors = await StoreWalk(declaration, database, plan).run(
-        list(states), add, keep_going=True, what="The check", on_progress=on_progress
+        list(states), add, keep_going=True, label="The check", on_progress=on_progress
     )
     for store_id, error in errors.items():
         outdated = isinstance(error, HistoryChanged) and isinstance(plan, ProjectionPlan)

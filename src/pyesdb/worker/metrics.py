@@ -25,21 +25,21 @@ class RunCounters:
     def __init__(self, names: Iterable[str]) -> None:
         self._mutex = new_lock()
         self._buckets = {name: [0] * (len(_BOUNDS) + 1) for name in names}
-        self._seconds = dict.fromkeys(self._buckets, 0.0)
+        self._total_s = dict.fromkeys(self._buckets, 0.0)
         self._failures = dict.fromkeys(self._buckets, 0)
-        self._recent = dict.fromkeys(self._buckets, _FIRST_ESTIMATE_S)
+        self._average_s = dict.fromkeys(self._buckets, _FIRST_ESTIMATE_S)
 
     def count_call(self, name: str, seconds: float) -> None:
         """Count a call of a consumer's handler, or a batch of a projection."""
         bucket = bisect_left(_BOUNDS, seconds)
         with self._mutex:
             self._buckets[name][bucket] += 1
-            self._seconds[name] += seconds
-            self._recent[name] += _WEIGHT * (seconds - self._recent[name])
+            self._total_s[name] += seconds
+            self._average_s[name] += _WEIGHT * (seconds - self._average_s[name])
 
-    def recent_seconds(self, name: str) -> float:
+    def get_average_duration(self, name: str) -> float:
         """Return the moving average of a handler's call duration. It is never 0."""
-        return max(1e-6, self._recent[name])
+        return max(1e-6, self._average_s[name])
 
     def count_failure(self, name: str) -> None:
         """Count a failed attempt or turn."""
@@ -93,7 +93,7 @@ class RunCounters:
         for name, buckets in self._buckets.items():
             for bound, calls in zip((*_BOUNDS, "+Inf"), accumulate(buckets), strict=True):
                 yield _format_sample("handler_seconds_bucket", name, calls, f',le="{bound}"')
-            yield _format_sample("handler_seconds_sum", name, self._seconds[name])
+            yield _format_sample("handler_seconds_sum", name, self._total_s[name])
             yield _format_sample("handler_seconds_count", name, sum(buckets))
 
 

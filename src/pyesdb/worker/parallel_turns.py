@@ -33,7 +33,7 @@ class Lanes:
 
     def start(self, turn: ActiveTurn, source: Source, due: float) -> None:
         """Make a turn a lane. `due` is when its job must poll next."""
-        turn.detached, turn.source, turn.lane_start = True, source, time.monotonic()
+        turn.is_detached, turn.source, turn.lane_start = True, source, time.monotonic()
         turn.is_fed = source is turn.job.claims
         self._schedule.start_lane(turn, due)
         self._on_start()

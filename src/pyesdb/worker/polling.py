@@ -101,7 +101,7 @@ class Poller:
             hidden=requests.check_hidden(plan.hidden),
             consumer=self._feed.new_consumer_id(),
         )
-        consumer.page.set_unit(plan.width)
+        consumer.page.set_unit(plan.events_at_once)
         return consumer
 
     def _return_to_feed(self, job: ConsumerJob, consumer: ConsumerSteps, *, is_slow: bool) -> None:
@@ -112,12 +112,12 @@ class Poller:
         row = row._replace(kept=consumer.settings)
         if not self._uses_feed or is_slow:
             return
-        place = job.tenant.store_id, job.tenant.incarnation, job.index, row.number, row.kept.epoch
-        subscription = FedSubscription(*place, job.plan.hidden, is_on=True)
+        key = job.tenant.store_id, job.tenant.incarnation, job.index, row.number, row.kept.epoch
+        subscription = FedSubscription(*key, job.plan.hidden, is_on=True)
         if job.claims is None:
             with self._feed.mutex:  # a new feed must find the claims that have the old consumer
-                off = replace(subscription, is_on=False)
-                job.claims = FedClaims(self._feed, job.plan.name, off, row)
+                paused = replace(subscription, is_on=False)
+                job.claims = FedClaims(self._feed, job.plan.name, paused, row)
         job.claims.resume(subscription, row)
 
     async def store_settlements(self, job: ConsumerJob) -> None:
@@ -144,8 +144,8 @@ class Poller:
         lost = claims.lost_consumers
         await self.store_settlements(job)
         for consumer in lost if has_deliveries else ():
-            gone = c.with_digest(c.Gone, uuid7_bytes(), row.number, consumer, well=True)
-            await result_of(store.submit(gone))
+            command = c.with_digest(c.Gone, uuid7_bytes(), row.number, consumer, well=True)
+            await result_of(store.submit(command))
         with self._feed.mutex:
             claims.lost_consumers = tuple(id_ for id_ in claims.lost_consumers if id_ not in lost)
         return has_deliveries

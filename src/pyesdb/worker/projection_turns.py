@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from pyesdb.model.errors import DatabaseClosed, Forked
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.projections.worker_turn import StoreChange
+from pyesdb.projections.shared_transactions import StoreChange
 from pyesdb.runtime.telemetry.spans import bookkeeping
 from pyesdb.worker import schedule
 from pyesdb.worker.fed_claims import FeedState
@@ -29,12 +29,12 @@ class ProjectionTurns:
     """Runs the projections of one worker on a sync or async database."""
 
     def __init__(
-        self, stores: TenantStores, feed: FeedState, projecting: Projecting, meter: RunCounters
+        self, stores: TenantStores, feed: FeedState, projecting: Projecting, counters: RunCounters
     ) -> None:
         self._stores = stores
         self._feed = feed
         self._projecting = projecting
-        self._meter = meter
+        self._counters = counters
         self._mutex = new_lock()
         self._running: set[tuple[str, str]] = set()
         """The store and the projection of each running job. A removed store's id may be reused."""
@@ -55,12 +55,12 @@ class ProjectionTurns:
     async def _run(self, jobs: list[ProjectionJob]) -> dict[ProjectionJob, JobResult]:
         results: dict[ProjectionJob, JobResult] = {}
         changes: dict[ProjectionJob, tuple[StoreChange, float]] = {}
-        last_query = time.monotonic() + schedule.TURN_S / 2
+        query_deadline = time.monotonic() + schedule.TURN_S / 2
         for job in jobs:
             if job.tenant.is_removed:
-                await self._drop(job)
+                await self._drop_store(job)
                 results[job] = JobResult(inf)
-            elif job.must_poll and job is not jobs[0] and time.monotonic() > last_query:
+            elif job.must_poll and job is not jobs[0] and time.monotonic() > query_deadline:
                 results[job] = JobResult(time.monotonic())
             else:
                 try:
@@ -73,7 +73,7 @@ class ProjectionTurns:
             store_changes = [change for change, _ in changes.values()]
             outcomes = await self._projecting.run(jobs[0].plan, store_changes, schedule.TURN_S)
             for (job, (_, pause_s)), outcome in zip(changes.items(), outcomes, strict=True):
-                results[job] = self._apply(job, outcome, pause_s)
+                results[job] = self._apply_result(job, outcome, pause_s)
         return results
 
     async def _describe_change(self, job: ProjectionJob) -> tuple[StoreChange, float]:
@@ -91,14 +91,14 @@ class ProjectionTurns:
         with self._feed.mutex:
             if head > events.head:
                 self._feed.event_bytes += events.skip_to(head)
-            known = events.head, events.after, tuple(events.events)
-        return StoreChange(tenant.store_id, history, *known, open_store), pause_s
+            cached = events.head, events.after, tuple(events.events)
+        return StoreChange(tenant.store_id, history, *cached, open_store), pause_s
 
-    def _apply(self, job: ProjectionJob, outcome: TurnResult, pause_s: float) -> JobResult:
+    def _apply_result(self, job: ProjectionJob, outcome: TurnResult, pause_s: float) -> JobResult:
         job.model = outcome.model
         if outcome.position is not None:
             job.checkpoint = outcome.position
-            job.built = self._projecting.built_version(job.plan.name, job.tenant.store_id)
+            job.built_by = self._projecting.built_version(job.plan.name, job.tenant.store_id)
         if outcome.error is not None and not outcome.blocked:
             return self._fail(job, outcome.error)
         with self._feed.mutex:
@@ -107,7 +107,7 @@ class ProjectionTurns:
         if outcome.error is None:
             job.failure = None
         else:
-            self._meter.count_failure(job.plan.name)
+            self._counters.count_failure(job.plan.name)
             record_failure(job, outcome.error)
         return JobResult(time.monotonic() + min(outcome.wait_s, pause_s), outcome.blocked)
 
@@ -118,7 +118,7 @@ class ProjectionTurns:
             self._feed.event_bytes += job.events.skip_to(job.events.head)
         return JobResult(inf, error=error)
 
-    async def _drop(self, job: ProjectionJob) -> None:
+    async def _drop_store(self, job: ProjectionJob) -> None:
         with self._feed.mutex:  # the store may return as an older copy
             self._feed.event_bytes += job.events.reset()
         await self._projecting.drop_store(job.tenant.store_id)

@@ -30,11 +30,11 @@ class ThreadShares:
         self._model_turns: dict[Hashable, int] = {}
         self._groups = groups
         self._threads = threads
-        self._busy = Counter(dict.fromkeys(groups.values(), 0))
+        self._busy_threads = Counter(dict.fromkeys(groups.values(), 0))
 
     def add(self, name: str, threads: int, model: Model = None) -> None:
         """Record that a plan has taken (1) or released (-1) a thread."""
-        self._busy[self._groups[name]] += threads
+        self._busy_threads[self._groups[name]] += threads
         if model is not None and (turns := self._model_turns.pop(model, 0) + threads):
             self._model_turns[model] = turns
 
@@ -49,7 +49,7 @@ class ThreadShares:
         A projection must leave one thread free for each idle group, up to half of all threads. If
         its own group is idle, it must leave a thread free only for the consumers.
         """
-        group, busy = self._groups[name], self._busy
+        group, busy = self._groups[name], self._busy_threads
         if group is CONSUMERS:
             return True
         idle_groups = [other for other, threads in busy.items() if not threads]
@@ -62,22 +62,22 @@ class FairQueue(Generic[J]):
 
     def __init__(self, names: list[str], shares: ThreadShares) -> None:
         self._by_plan = {name: OrderedDict[Model, OrderedDict[J, None]]() for name in names}
-        self._places: dict[J, tuple[str, Model]] = {}
+        self._queue_keys: dict[J, tuple[str, Model]] = {}
         self._order = deque(names)
         self._shares = shares
 
     def __iter__(self) -> Iterator[J]:
-        return iter(self._places)
+        return iter(self._queue_keys)
 
     def __bool__(self) -> bool:
-        return bool(self._places)
+        return bool(self._queue_keys)
 
     def __contains__(self, job: J) -> bool:
-        return job in self._places
+        return job in self._queue_keys
 
     def add(self, job: J, name: str, model: Model = None, *, first: bool = False) -> None:
         """Queue a job that is not queued yet. With `first`, it overtakes its plan's other jobs."""
-        self._places[job] = name, model
+        self._queue_keys[job] = name, model
         models = self._by_plan[name]
         if (jobs := models.get(model)) is None:
             jobs = models[model] = OrderedDict()
@@ -88,15 +88,15 @@ class FairQueue(Generic[J]):
 
     def discard(self, job: J) -> None:
         """Remove a job if it is queued."""
-        if (place := self._places.pop(job, None)) is not None:
-            models = self._by_plan[place[0]]
-            del models[place[1]][job]
-            if not models[place[1]]:
-                del models[place[1]]
+        if (key := self._queue_keys.pop(job, None)) is not None:
+            models = self._by_plan[key[0]]
+            del models[key[1]][job]
+            if not models[key[1]]:
+                del models[key[1]]
 
-    def next_place(self) -> tuple[str, Model] | None:
+    def next_key(self) -> tuple[str, Model] | None:
         """Return the next plan and read model that have a job and may take a thread."""
-        for name in self._order if self._places else ():
+        for name in self._order if self._queue_keys else ():
             if (models := self._by_plan[name]) and self._shares.allows(name):
                 for model in models:
                     if self._shares.allows_model(model):
@@ -105,9 +105,9 @@ class FairQueue(Generic[J]):
 
     def pop(self, count: int = 1) -> list[J]:
         """Remove the jobs of the next turn: one, or up to `count` that share a read model."""
-        if (place := self.next_place()) is None:
+        if (key := self.next_key()) is None:
             return []
-        name, model = place
+        name, model = key
         self._order.remove(name)
         self._order.append(name)
         self._by_plan[name].move_to_end(model)

@@ -9,7 +9,7 @@ from pyesdb.projections.target import Target
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.log import Summary
 from pyesdb.runtime.telemetry.log import worker_logger as logger
-from pyesdb.worker.all_stores import OnProgress, StoreWalk, to_summary
+from pyesdb.worker.all_stores import OnProgress, StoreWalk, combine_errors
 from pyesdb.worker.declaration import Declaration, ProjectionPlan
 from pyesdb.worker.lag import list_frozen, needs_rebuild, to_store_lag
 
@@ -18,13 +18,13 @@ async def rebuild_stores(
     worker: Declaration,
     name: str,
     database: EitherDatabase,
-    only: str | None,
+    only_id: str | None,
     on_progress: OnProgress | None,
     *,
     keep_going: bool,
     outdated: bool,
 ) -> list[str]:
-    """Rebuild a projection for all stores, or for the store `only`; see `Worker.rebuild`."""
+    """Rebuild a projection for all stores, or for the store `only_id`; see `Worker.rebuild`."""
     worker = worker.resolved(database)
     plan = worker.projection_plan(name)
     plan.projection.reset_hook()  # raises RequestError if there is none
@@ -32,33 +32,33 @@ async def rebuild_stores(
     check_bool(keep_going, "keep_going")
     check_bool(outdated, "outdated")
     walk = StoreWalk(worker, database, plan)
-    store_ids = await _served_stores(worker, database, only)
-    frozen = await list_frozen(worker, database) if only is None else []
-    left_out, unchecked = await _find_unprojected(walk, plan, frozen, keep_going=keep_going)
-    selected = [one for one in store_ids if one not in left_out and one not in unchecked]
+    store_ids = await _list_served_stores(worker, database, only_id)
+    frozen = await list_frozen(worker, database) if only_id is None else []
+    skipped, check_errors = await _find_unprojected(walk, plan, frozen, keep_going=keep_going)
+    selected = [id_ for id_ in store_ids if id_ not in skipped and id_ not in check_errors]
     if outdated:
         selected = await _select_outdated(walk, plan, selected)
     checkpoints = set[str]()
-    set_up: Target = None
+    last_target: Target = None
     """The read model of the previous store, if its rebuild has succeeded."""
 
     async def rebuild(store: EitherStore) -> None:
-        nonlocal set_up
-        target, previous, set_up = plan.into(store.id), set_up, None
+        nonlocal last_target
+        target, previous, last_target = plan.into(store.id), last_target, None
         is_set_up = previous is not None and target == previous
         status = await plan.rebuild(store, target, is_set_up=is_set_up)
         summary.add(store.id, status.position)
-        set_up = target
-        if only is None and store.id not in checkpoints:  # list a shared read model once
+        last_target = target
+        if only_id is None and store.id not in checkpoints:  # list a shared read model once
             checkpoints.update(await result_of(plan.projection.stores(target)))
 
     with Summary(logger, "Rebuilt the rows of %s in projection %r", name) as summary:
         errors = await walk.run(
-            selected, rebuild, keep_going=keep_going, what="The rebuild", on_progress=on_progress
+            selected, rebuild, keep_going=keep_going, label="The rebuild", on_progress=on_progress
         )
-    if errors := dict(sorted((unchecked | errors).items())):
-        total = len(selected) + len(unchecked)
-        raise to_summary(f"The rebuild of projection {name!r}", errors, total)
+    if errors := dict(sorted((check_errors | errors).items())):
+        total = len(selected) + len(check_errors)
+        raise combine_errors(f"The rebuild of projection {name!r}", errors, total)
     if others := checkpoints.difference(store_ids):
         others.difference_update(await result_of(database.list_stores(prefix=worker.prefix)))
     return sorted(store_id for store_id in others if store_id.startswith(worker.prefix))
@@ -72,18 +72,21 @@ async def _find_unprojected(
     Such a store is usually a restored copy, whose rows would count its tenant twice.
     """
     projected, unprojected = set[str](), set[str]()
-    listed: Target = None
+    listed_target: Target = None
     """The read model whose checkpoints are in `projected`."""
 
     async def check(store: EitherStore) -> None:
-        nonlocal listed, projected
+        nonlocal listed_target, projected
         target = plan.into(store.id)
-        if listed is None or target != listed:
-            listed, projected = target, set[str](await result_of(plan.projection.stores(target)))
+        if listed_target is None or target != listed_target:
+            projected = set[str](await result_of(plan.projection.stores(target)))
+            listed_target = target
         if store.id not in projected:
             unprojected.add(store.id)
 
-    errors = await walk.run(frozen, check, keep_going=keep_going, what="The check of frozen stores")
+    errors = await walk.run(
+        frozen, check, keep_going=keep_going, label="The check of frozen stores"
+    )
     if unprojected:
         logger.warning(
             "The rebuild of %r leaves out these frozen stores, which have no checkpoint and may be "
@@ -101,7 +104,7 @@ async def _select_outdated(
 
     A store whose status cannot be read is included. Its rebuild repairs it, or reports the error.
     """
-    current, superseded, version = set[str](), dict[str, int](), plan.projection.version
+    current_ids, superseded, version = set[str](), dict[str, int](), plan.projection.version
 
     async def check(store: EitherStore) -> None:
         status = await plan.status(store)
@@ -109,32 +112,32 @@ async def _select_outdated(
             superseded[store.id] = status.superseded_by
         entry = to_store_lag(status, version, is_frozen=False)
         if entry is None or not needs_rebuild(entry):
-            current.add(store.id)
+            current_ids.add(store.id)
 
-    await walk.run(store_ids, check, keep_going=True, what="The search for outdated stores")
-    for store_id, higher in superseded.items():
+    await walk.run(store_ids, check, keep_going=True, label="The search for outdated stores")
+    for store_id, higher_version in superseded.items():
         raise ProjectionSuperseded(
-            f"Projection {plan.name!r} has version {version}, but version {higher} has run for "
-            f"store {store_id!r}. Nothing was rebuilt. Rebuild with the newer release. To go back, "
-            "stop that release, then rebuild all stores, not only the outdated ones.",
+            f"Projection {plan.name!r} has version {version}, but version {higher_version} has run "
+            f"for store {store_id!r}. Nothing was rebuilt. Rebuild with the newer release. To go "
+            "back, stop that release, then rebuild all stores, not only the outdated ones.",
             projection=plan.name,
             store=store_id,
-            version=higher,
+            version=higher_version,
         )
-    return [store_id for store_id in store_ids if store_id not in current]
+    return [store_id for store_id in store_ids if store_id not in current_ids]
 
 
-async def _served_stores(
-    worker: Declaration, database: EitherDatabase, only: str | None
+async def _list_served_stores(
+    worker: Declaration, database: EitherDatabase, only_id: str | None
 ) -> list[str]:
-    prefix = worker.prefix if only is None else check_store_id(only)
+    prefix = worker.prefix if only_id is None else check_store_id(only_id)
     store_ids = await result_of(database.list_stores(prefix=prefix, tags=worker.tags))
-    if only is None:
+    if only_id is None:
         return list(store_ids)
-    if only not in store_ids or not only.startswith(worker.prefix):
-        await result_of(database.store(only).info())  # raises StoreNotFound
+    if only_id not in store_ids or not only_id.startswith(worker.prefix):
+        await result_of(database.store(only_id).info())  # raises StoreNotFound
         raise RequestError(
-            f"This worker does not serve store {only!r}, which lacks its prefix or its tags. "
+            f"This worker does not serve store {only_id!r}, which lacks its prefix or its tags. "
             "Nothing was rebuilt."
         )
-    return [only]
+    return [only_id]

@@ -44,7 +44,7 @@ class Reporter:
         self._schedule = schedule
         self._wake = wake
         self._is_active = False
-        self._marked: dict[str, None] = {}
+        self._marked_ids: dict[str, None] = {}
         """The stores that have had a turn since their last comparison."""
         self._has_new_failure = self._needs_wake = False
         self._reported: dict[str, w.ServedStore] = {}
@@ -52,7 +52,7 @@ class Reporter:
         """The changes for the next report. None: the worker no longer serves the store."""
         self._compared_at = -inf
         self._next_check = inf
-        self._rereads = 0
+        self._reread_offset = 0
         self._has_rereads = False
         """Whether turns were queued to reread checkpoints. They start only after a `Pull`."""
 
@@ -60,7 +60,7 @@ class Reporter:
         """Mark a job's store. Thread-safe."""
         if not self._is_active:
             return
-        self._marked[job.tenant.store_id] = None
+        self._marked_ids[job.tenant.store_id] = None
         if job.failure and job.failure.count == 1 and isinstance(job, ProjectionJob):
             self._has_new_failure = self._needs_wake = True
         if self._needs_wake:
@@ -78,7 +78,7 @@ class Reporter:
         """Compare all stores, because the node knows only the first report."""
         self._is_active = True
         store_ids = [tenant.store_id for tenant in self._schedule.tenants()]
-        self._marked.update(dict.fromkeys([*self._reported, *store_ids]))
+        self._marked_ids.update(dict.fromkeys([*self._reported, *store_ids]))
         self._compared_at, self._needs_wake = -inf, True
         self._next_check = now + WAITING_S if self._identity.projections else inf
 
@@ -94,7 +94,7 @@ class Reporter:
 
     def _next_comparison(self) -> float:
         pause_s = FAILURE_S if self._has_new_failure else REPORT_S
-        return self._compared_at + pause_s if self._marked else inf
+        return self._compared_at + pause_s if self._marked_ids else inf
 
     def take(self, now: float, *, is_last: bool = False) -> w.WorkerReport | None:
         """Return the report for the next `Pull`, if one is due."""
@@ -105,19 +105,20 @@ class Reporter:
         self._has_rereads = False
         store_ids = list(islice(self._unsent, self._stores_per_report))
         changes = {store_id: self._unsent.pop(store_id) for store_id in store_ids}
-        left = [store_id for store_id, store in changes.items() if store is None]
-        return w.WorkerReport(None, list(filter(None, changes.values())), left) if changes else None
+        removed_ids = [store_id for store_id, store in changes.items() if store is None]
+        stores = list(filter(None, changes.values()))
+        return w.WorkerReport(None, stores, removed_ids) if changes else None
 
     def _check_projections(self, now: float) -> None:
         outdated: list[ProjectionJob] = []
         for tenant in self._schedule.tenants():
             for job in tenant.projections:
                 if job.lags_since <= now - WAITING_S:
-                    self._marked[tenant.store_id] = None
-                elif job.built is not None and job.built < job.plan.projection.version:
+                    self._marked_ids[tenant.store_id] = None
+                elif job.built_by is not None and job.built_by < job.plan.projection.version:
                     outdated.append(job)
-        start = self._rereads if self._rereads < len(outdated) else 0
-        jobs, self._rereads = outdated[start : start + REREADS_MAX], start + REREADS_MAX
+        start = self._reread_offset if self._reread_offset < len(outdated) else 0
+        jobs, self._reread_offset = outdated[start : start + REREADS_MAX], start + REREADS_MAX
         for job in jobs:
             job.must_reread = self._has_rereads = True
         self._schedule.set_due(jobs, now)
@@ -125,8 +126,8 @@ class Reporter:
     def _compare(self, now: float) -> None:
         self._compared_at, self._has_new_failure = now, False
         self._needs_wake = True  # the loop may wait without a timer after this
-        for store_id in list(self._marked):
-            del self._marked[store_id]  # first, so that no later turn is missed
+        for store_id in list(self._marked_ids):
+            del self._marked_ids[store_id]  # first, so that no later turn is missed
             tenant, previous = self._schedule.find(store_id), self._reported.get(store_id)
             if tenant is None:
                 if self._reported.pop(store_id, None):
@@ -145,8 +146,10 @@ def _describe_store(tenant: Tenant, previous: w.ServedStore | None, now: float) 
             if reported and abs(reported - waiting_since) < timedelta(seconds=1):
                 waiting_since = reported  # ignore the jitter of the conversion
         failure = job.reported_failure if job.failure else None
-        projections.append(w.ProjectionProgress(job.checkpoint, waiting_since, failure, job.built))
-    paused = [job.index for job in tenant.consumers[: w.PLANS_MAX] if job.paused]
+        projections.append(
+            w.ProjectionProgress(job.checkpoint, waiting_since, failure, job.built_by)
+        )
+    paused = [job.index for job in tenant.consumers[: w.PLANS_MAX] if job.is_paused]
     return w.ServedStore(tenant.store_id, tenant.incarnation, tuple(projections), tuple(paused))
 
 

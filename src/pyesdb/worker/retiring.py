@@ -15,7 +15,7 @@ from pyesdb.model.wording import plural
 from pyesdb.runtime.concurrency.blocking import result_of
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import worker_logger as logger
-from pyesdb.worker.all_stores import OnProgress, StoreWalk, to_summary
+from pyesdb.worker.all_stores import OnProgress, StoreWalk, combine_errors
 from pyesdb.worker.declaration import ConsumerPlan, Declaration
 from pyesdb.worker.deploys import find_subscription
 from pyesdb.worker.lag import list_frozen
@@ -55,7 +55,7 @@ async def remove_subscriptions(
     check_progress(on_progress)
     check_bool(discard_pending, "discard_pending")
     store_ids = list(await result_of(database.list_stores(prefix=worker.prefix, tags=worker.tags)))
-    walk, what = StoreWalk(worker, database), f"The removal of subscription {name!r}"
+    walk, label = StoreWalk(worker, database), f"The removal of subscription {name!r}"
     infos: dict[str, SubscriptionInfo] = {}
     removed: list[str] = []
 
@@ -68,19 +68,19 @@ async def remove_subscriptions(
             await result_of(store.remove_subscription(name))
             removed.append(store.id)
 
-    errors = await walk.run(store_ids, inspect, keep_going=True, what="The check")
+    errors = await walk.run(store_ids, inspect, keep_going=True, label="The check")
     if not infos and not errors:
         raise SubscriptionNotFound(
             f"None of this worker's {plural(len(store_ids), 'store')} has a subscription {name!r}. "
             "Nothing was removed. Check the name."
         )
-    frozen = [one for one in await list_frozen(worker, database) if infos.pop(one, None)]
+    frozen = [id_ for id_ in await list_frozen(worker, database) if infos.pop(id_, None)]
     await _check_workers(name, list(infos), database)
     _check_leases(name, infos)
     if not discard_pending:
         _check_pending(name, infos)
     errors |= await walk.run(
-        list(infos), remove, keep_going=True, what=what, on_progress=on_progress
+        list(infos), remove, keep_going=True, label=label, on_progress=on_progress
     )
     if frozen:
         logger.warning(
@@ -91,31 +91,31 @@ async def remove_subscriptions(
             ", ".join(frozen),
         )
     if errors:
-        raise to_summary(what, dict(sorted(errors.items())), len(store_ids))
+        raise combine_errors(label, dict(sorted(errors.items())), len(store_ids))
     return removed
 
 
 async def _check_workers(name: str, store_ids: list[str], database: EitherDatabase) -> None:
     """Raise ConflictError if a connected worker declares the consumer for one of these stores."""
-    unseen = ""
+    warning = ""
     try:
         users, silent_nodes = await _ask_server(name, store_ids, database)
         if silent_nodes:
-            unseen = f"The workers of node {' and '.join(silent_nodes)} are not known"
+            warning = f"The workers of node {' and '.join(silent_nodes)} are not known"
     except NewerFormat:
-        users, unseen = [], "The server is too old to know its workers"
+        users, warning = [], "The server is too old to know its workers"
     except RequestError:  # the database is a directory
-        users, unseen = await _ask_process(name, store_ids, database), _UNSEEN_IN_DIRECTORY
+        users, warning = await _ask_process(name, store_ids, database), _UNSEEN_IN_DIRECTORY
     if users:
         raise ConflictError(
             f"The running worker {users[0]} declares consumer {name!r}. {_STOP_FIRST} If the "
             "consumer is no longer needed, stop all workers that have it."
         )
-    if unseen and store_ids:
+    if warning and store_ids:
         logger.warning(
             "%s. If one of them declares consumer %r, it will create the subscription again, and "
             "repeat its effects.",
-            unseen,
+            warning,
             name,
         )
 
@@ -128,29 +128,29 @@ async def _ask_server(
     overview = await result_of(administer(DescribeWorkers(limit=1)))
     rows = [row for row in overview.workers if row.state in _CONNECTED and name in row.consumers]
     # a worker that has just connected has not reported its stores yet
-    serving = {row.id for row in rows if store_ids and (row.is_partial or not row.stores)}
+    serving_ids = {row.id for row in rows if store_ids and (row.is_partial or not row.stores)}
     for start in range(0, len(store_ids) if rows else 0, ROWS_MAX):
         request = DescribeWorkers(tuple(store_ids[start : start + ROWS_MAX]), limit=1)
-        serving.update(row.id for row in (await result_of(administer(request))).workers)
-    users = [_label(row.name, row.host) for row in rows if row.id in serving]
+        serving_ids.update(row.id for row in (await result_of(administer(request))).workers)
+    users = [_format_worker(row.name, row.host) for row in rows if row.id in serving_ids]
     return users, overview.silent_nodes
 
 
 async def _ask_process(name: str, store_ids: list[str], database: EitherDatabase) -> list[str]:
     """Return the workers of this process that may run the consumer in these stores."""
     node = await result_of(get_watched_backend(database).administer(ListNodeWorkers()))
-    wanted = set(store_ids)
+    wanted_ids = set(store_ids)
     return [
-        _label(record.identity.name, record.identity.host)
+        _format_worker(record.identity.name, record.identity.host)
         for record in node.workers
-        if record.state in _CONNECTED and name in record.identity.consumers and wanted
+        if record.state in _CONNECTED and name in record.identity.consumers and wanted_ids
         if record.is_partial
         or not record.stores
-        or any(store.store_id in wanted for store in record.stores)
+        or any(store.store_id in wanted_ids for store in record.stores)
     ]
 
 
-def _label(name: str, host: str) -> str:
+def _format_worker(name: str, host: str) -> str:
     return f"{name!r} on {host!r}" if host else repr(name)
 
 

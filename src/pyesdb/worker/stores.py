@@ -91,8 +91,8 @@ class TenantStores:
 
     async def progress(self, tenant: Tenant) -> q.Reached:
         """Return the store's progress. The store's jobs share one query for each report."""
-        if (progress := tenant.known_progress()) is None:
-            report, store = tenant.reports, await self.backend(tenant)
+        if (progress := tenant.current_progress()) is None:
+            report, store = tenant.report_count, await self.backend(tenant)
             progress = await result_of(store.ask(q.Progress()))
             tenant.progress = report, progress
         return progress

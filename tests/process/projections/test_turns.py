@@ -75,7 +75,7 @@ import resource, sys
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
 from pyesdb.projections import Projection
 from pyesdb.projections.checkpoint import History
-from pyesdb.projections.worker_turn import StoreChange
+from pyesdb.projections.shared_transactions import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters
@@ -84,7 +84,7 @@ from pyesdb.worker.projecting import Projecting
 nothing = Projection("nothing")
 nothing.on("E")(print)
 plan = ProjectionPlan("nothing", nothing, "{}.db".format, 0)
-turns = Projecting(is_async=False, meter=RunCounters(["nothing"]))
+turns = Projecting(is_async=False, counters=RunCounters(["nothing"]))
 for number in range(int(sys.argv[1])):
     change = StoreChange(f"t-{number}", History(number, ""), 1, 0, (), sys.exit)
     [result] = finish(turns.run(plan, [change], 600))

@@ -12,7 +12,7 @@ import pytest
 
 from pyesdb import NewEvent
 from pyesdb.projections.checkpoint import History
-from pyesdb.projections.worker_turn import StoreChange
+from pyesdb.projections.shared_transactions import StoreChange
 from pyesdb.runtime.concurrency.blocking import finish
 from pyesdb.worker.declaration import ProjectionPlan
 from pyesdb.worker.metrics import RunCounters
@@ -39,7 +39,7 @@ class Turns:
         self.kit = kit
         self.plan = ProjectionPlan(projection.name, projection, into or (lambda _: kit.target), 0)
         self.batches = _Batches([projection.name])
-        self.turns = Projecting(is_async=kit.is_async, meter=self.batches)
+        self.turns = Projecting(is_async=kit.is_async, counters=self.batches)
         self.opened: list[str] = []
         """The stores that turns have read."""
 

@@ -157,7 +157,7 @@ def test_a_transaction_is_limited_by_the_batch_size_and_the_number_of_stores(
     assert worker.batches.count == 3
     worker.finish(*[worker.append(store_id, 1, 1) for store_id in "abc"])
     assert worker.batches.count == 5
-    monkeypatch.setattr("pyesdb.projections.worker_turn.STORES_MAX", 1)
+    monkeypatch.setattr("pyesdb.projections.shared_transactions.STORES_MAX", 1)
     worker.finish(*[worker.append(store_id, 1) for store_id in "abc"])
     assert worker.batches.count == 8
     assert workers.kit.totals() == {"a": (12, 12), "b": (3, 3), "c": (3, 3)}
@@ -233,7 +233,7 @@ def test_stores_get_separate_transactions_for_a_while_after_a_deadlock(
 
     worker = workers.new(workers.calling(fail))
     worker.start("ab")
-    monkeypatch.setattr("pyesdb.projections.worker_turn.SEPARATE_S", 3600)
+    monkeypatch.setattr("pyesdb.projections.shared_transactions.SEPARATE_S", 3600)
     for batches in 2, 4:
         worker.finish(worker.append("a", 1), worker.append("b", 1))
         assert worker.batches.count == batches
@@ -241,7 +241,7 @@ def test_stores_get_separate_transactions_for_a_while_after_a_deadlock(
 
     other = workers.new(workers.calling(fail))
     other.finish(other.change("a"), other.change("b"))
-    monkeypatch.setattr("pyesdb.projections.worker_turn.SEPARATE_S", -1)
+    monkeypatch.setattr("pyesdb.projections.shared_transactions.SEPARATE_S", -1)
     errors.append(Deadlock())
     for batches in 2, 3:
         other.finish(other.append("a", 1), other.append("b", 1))

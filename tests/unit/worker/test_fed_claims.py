@@ -138,4 +138,4 @@ def test_a_stream_has_one_handler_call_at_a_time(claims: FedClaims) -> None:
     assert claims.take_chosen(list) == []
     claims.ack(first)
     assert [event.position for event in claims.take_chosen(list)] == [2, 3]
-    assert (claims.ready_count, claims.bytes) == (0, 0)
+    assert (claims.ready_count, claims.ready_bytes) == (0, 0)

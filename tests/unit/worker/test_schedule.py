@@ -79,12 +79,12 @@ def test_a_complete_report_removes_the_stores_that_it_does_not_list() -> None:
 def test_known_progress_is_discarded_after_a_newer_report() -> None:
     schedule = started("a")
     tenant = take(schedule).tenant
-    tenant.progress = tenant.reports, Reached(7, 3)
-    assert tenant.known_progress() == (7, 3)
+    tenant.progress = tenant.report_count, Reached(7, 3)
+    assert tenant.current_progress() == (7, 3)
     tenant.entry = 8  # the replica lags
-    assert tenant.known_progress() is None
+    assert tenant.current_progress() is None
     report(schedule, "a")
-    assert tenant.known_progress() is None
+    assert tenant.current_progress() is None
 
 
 def test_open_stores_are_limited_in_number_and_closed_after_a_while() -> None:

@@ -1,4 +1,4 @@
-"""A worker's turn: projects the changes of several stores into one read model, for a limited time.
+"""Projects several stores into one read model in shared transactions, for one turn of a worker.
 
 Each store has a next `Step`. Stores with the same step share a transaction.
 
@@ -38,7 +38,7 @@ from pyesdb.projections.handlers import HandlerRunner, SlowStoreError
 from pyesdb.projections.model_cache import ModelCache, ModelInUseError, ModelKey
 from pyesdb.projections.open_model import LockedRows, OpenModel
 from pyesdb.projections.origin import BATCH_BYTES, Feed, Origin, read_batch
-from pyesdb.projections.projector import TRIES
+from pyesdb.projections.projector import ATTEMPTS_MAX
 from pyesdb.projections.readmodel import is_lock_timeout, is_retryable_conflict
 from pyesdb.projections.selections import switch_selection
 from pyesdb.projections.setups import SetupAttempts, may_need_setup
@@ -89,9 +89,9 @@ class StoreProgress:
     was_busy: bool = False
     is_slow: bool = False
     """Whether its last batch in PostgreSQL took a whole turn. If so, it shares no turn."""
-    gapless: tuple[Release, int] | None = None
+    gap_check: tuple[Release, int] | None = None
     """Another release in the checkpoint, and the position up to which it has skipped nothing."""
-    last_served: float = 0.0
+    served_at: float = 0.0
     lost_row: CheckpointRow | None = None
     """A checkpoint that was past the head. It stays invalid when new events reach its position."""
     built: int | None = None
@@ -117,7 +117,7 @@ class Step(Enum):
     FAILED = auto()
 
 
-_LAST_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.FAILED
+_FINAL_STEPS = Step.DONE, Step.BUSY, Step.LAGGING, Step.POSTPONED, Step.FAILED
 _FAILURE_KINDS: dict[Step, FailureKind] = {Step.TAKE_OVER: "setup", Step.PROJECT: "events"}
 
 
@@ -222,7 +222,7 @@ class ProjectionTurn:
         self._key = key
         self._target = target
         self._turn_s = turn_s
-        self._end = time.monotonic() + turn_s
+        self._deadline = time.monotonic() + turn_s
         self._feeds: AsyncExitStack | None = None
         self._opened: OpenModel | None = None
         self._has_progressed = False
@@ -234,7 +234,7 @@ class ProjectionTurn:
         self._stopped = True
 
     def _is_overdue(self) -> bool:
-        return self._stopped or time.monotonic() >= self._end
+        return self._stopped or time.monotonic() >= self._deadline
 
     async def run(self, stores: Sequence[StoreTurn]) -> None:
         """Run steps until each store has a final step, or must continue in its next turn.
@@ -244,11 +244,11 @@ class ProjectionTurn:
         for store in stores:
             self._plan_first_step(store)
         try:
-            while pending := [store for store in stores if store.step not in _LAST_STEPS]:
+            while pending := [store for store in stores if store.step not in _FINAL_STEPS]:
                 if self._stopped or (self._has_progressed and self._is_overdue()):
                     break
                 if len(pending) > 1:
-                    pending.sort(key=lambda store: store.progress.last_served)
+                    pending.sort(key=lambda store: store.progress.served_at)
                 await self._run_step(pending)
             for store in stores:
                 if store.failure_kind is not None:
@@ -343,27 +343,27 @@ class ProjectionTurn:
 
     async def _record_failure(self, store: StoreTurn, kind: FailureKind) -> None:
         """Record a store's error in its checkpoint, for other processes. This is best effort."""
-        store_id, seen, error = store.change.store_id, store.row, store.error
-        if seen is None or error is None:
+        store_id, row, error = store.change.store_id, store.row, store.error
+        if row is None or error is None:
             return
-        failure = to_failure(kind, error, seen.position, seen.owner)
+        failure = to_failure(kind, error, row.position, row.owner)
 
         async def record(opened: OpenModel) -> None:
             locked = await opened.lock(self._name, [store_id], lambda: True)
-            if not locked.busy and locked.rows.get(store_id) == seen:
-                checkpoint = Checkpoint(opened.model, self._name, store_id, seen.owner)
+            if not locked.busy and locked.rows.get(store_id) == row:
+                checkpoint = Checkpoint(opened.model, self._name, store_id, row.owner)
                 checkpoint.layout = opened.checkpoints.layout
                 await checkpoint.record_failure(failure)
                 await opened.commit(lambda: True)
 
         is_reachable = self._opened is None or self._opened.is_reachable
-        if is_reachable and seen.failure != failure and not seen.is_lost:
+        if is_reachable and row.failure != failure and not row.is_lost:
             with suppress(Exception):
                 await self._transact(record)
 
     def _leave_busy(self, store: StoreTurn, row: CheckpointRow | None) -> None:
         store.step, store.busy_row, store.progress.was_busy = Step.BUSY, row, True
-        store.progress.last_served = time.monotonic()
+        store.progress.served_at = time.monotonic()
         self._has_progressed = True
 
     # -- checkpoints
@@ -448,7 +448,7 @@ class ProjectionTurn:
             checked = await checks.check_gap(
                 origin, history, row.release, after, row.position, self._is_overdue
             )
-            progress.gapless, progress.last_served = (row.release, checked), time.monotonic()
+            progress.gap_check, progress.served_at = (row.release, checked), time.monotonic()
             if checked == row.position:
                 await take()
             self._has_progressed = True
@@ -469,7 +469,7 @@ class ProjectionTurn:
         if time.monotonic() < attempts.not_before:
             raise ModelInUseError
         await attempts.limit_waits(opened.model)
-        await checkpoint.make_table(self._declared.version)
+        await checkpoint.create_table(self._declared.version)
         return True
 
     async def _set_up_and_take(
@@ -518,7 +518,7 @@ class ProjectionTurn:
             attempts.on_success(store_id)
         if has_gap:
             return row
-        progress.is_owner, progress.gapless = is_taking, None
+        progress.is_owner, progress.gap_check = is_taking, None
         store.continue_at(position)
         if is_taking and store.step is Step.CHECK_HEAD:  # a loss is recorded for the changed row
             store.step = Step.READ_CHECKPOINT
@@ -529,14 +529,14 @@ class ProjectionTurn:
     async def _read_backlogs(self, stores: Sequence[StoreTurn]) -> list[StoreTurn]:
         """Read until a batch is full, and return the stores that have something to project."""
         ready: list[StoreTurn] = []
-        room, size = self._declared.batch, 0
+        remaining, size = self._declared.batch, 0
         for store in stores:
             await self._attempt([store], self._read_backlog(store))
             if store.step is Step.PROJECT:
                 ready.append(store)
-                room -= len(store.window.events)
+                remaining -= len(store.window.events)
                 size += sum(len(event.data) for event in store.window.events)
-            if room <= 0 or size >= BATCH_BYTES or self._is_overdue():
+            if remaining <= 0 or size >= BATCH_BYTES or self._is_overdue():
                 break
         return ready
 
@@ -547,8 +547,8 @@ class ProjectionTurn:
         if feed is None or feed.position != position:
             self._feeds = self._feeds or AsyncExitStack()
             cursor = pyesdb.Cursor(store.progress.history.incarnation, position)
-            following = store.origin.follow(self._projection.selector, cursor)
-            store.feed = feed = await self._feeds.enter_async_context(following)
+            follower = store.origin.follow(self._projection.selector, cursor)
+            store.feed = feed = await self._feeds.enter_async_context(follower)
         batch = await read_batch(feed, self._declared.batch, 0)
         if batch.upto > position:
             events = [event for event in batch.events if event.position <= head]
@@ -559,15 +559,15 @@ class ProjectionTurn:
 
     def _fill_batch(self, stores: Sequence[StoreTurn]) -> Sequence[StoreTurn]:
         """Return the first stores whose events fit into one batch, but at least one store."""
-        room = self._declared.batch
+        remaining = self._declared.batch
         for index, store in enumerate(stores):
-            room -= len(store.window.events)
-            if room < 0:
+            remaining -= len(store.window.events)
+            if remaining < 0:
                 return stores[: index or 1]
         return stores
 
     async def _retry_conflicts(self, stores: Sequence[StoreTurn]) -> None:
-        for retries_left in reversed(range(TRIES if len(stores) == 1 else 1)):
+        for retries_left in reversed(range(ATTEMPTS_MAX if len(stores) == 1 else 1)):
             try:
                 await self._transact(lambda opened: self._try_batch(opened, stores))
             except Exception as error:
@@ -613,7 +613,7 @@ class ProjectionTurn:
         if await opened.commit(lambda: self._stopped):
             now = time.monotonic()
             for store, move in moves.items():
-                store.progress.is_owner, store.progress.last_served = True, now
+                store.progress.is_owner, store.progress.served_at = True, now
                 store.is_alone = False
                 store.continue_at(move.after)
             self._has_progressed = True
@@ -629,7 +629,8 @@ async def _refuse_lost_events(store: StoreTurn, checks: CheckpointChecks, positi
 
 def _gapless_position(progress: StoreProgress, row: CheckpointRow) -> int:
     """The position up to which the gap of the row's release has been checked."""
-    return progress.gapless[1] if progress.gapless and progress.gapless[0] == row.release else 0
+    release, position = progress.gap_check or (None, 0)
+    return position if release == row.release else 0
 
 
 def _is_cancelling() -> bool:
