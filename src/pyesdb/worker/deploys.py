@@ -122,8 +122,9 @@ def find_gained_names(plan: ConsumerPlan, store: EitherStore, info: Subscription
             replaced_by=plan.name,
         )
     new_names = added_types(info.select.clauses, plan.select.clauses)
-    is_renaming = new_names and _has_same_classes(plan.declared, types, info.select)
-    return new_names if is_renaming else set()
+    if new_names and _has_same_classes(plan.declared, types, info.select):
+        return new_names
+    return set()
 
 
 async def widen_subscription(plan: ConsumerPlan, store: EitherStore, new_names: set[str]) -> None:

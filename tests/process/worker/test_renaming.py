@@ -124,14 +124,14 @@ def test_an_event_that_is_skipped_just_before_the_widening_is_reported(
 ) -> None:
     store, (old, by_old) = local.db.create_store("t-1"), release(local, Issued, "Old")
     old.run_until_idle()
-    follow = deploys.follow_renaming
+    follow = deploys.widen_subscription
 
     async def skip_first(*arguments: Any) -> bool:
         store.append("s", [NewEvent("New"), NewEvent("Old")])
         old.run_until_idle()
         return await follow(*arguments)
 
-    monkeypatch.setattr(deploys, "follow_renaming", skip_first)
+    monkeypatch.setattr(deploys, "widen_subscription", skip_first)
     new, by_new = release(local, Issued, "New", "Old")
     new.run_until_idle()
     assert (by_old, by_new) == ([2], [])
