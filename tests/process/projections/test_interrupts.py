@@ -95,7 +95,7 @@ def test_ctrl_c_right_after_the_lock_was_taken_releases_it(
         patch.setattr(locks, "_try_lock", and_interrupted)
         with pytest.raises(KeyboardInterrupt):
             lite.catch_up(lite.projection())
-    assert locks._open == {}, "another process may take it"
+    assert locks._open_files == {}, "another process may take it"
     assert lite.catch_up(lite.projection()).position == 1
 
 

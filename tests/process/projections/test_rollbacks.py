@@ -70,7 +70,7 @@ def test_a_batch_that_keeps_rolling_back_is_an_error(kit: Kit) -> None:
     kit.append("a", 0, type="Undone")
     with pytest.raises(HandlerFailed, match="undone"):
         kit.catch_up(made)
-    assert tries(kit) == projector.TRIES
+    assert tries(kit) == projector.ATTEMPTS_MAX
     assert kit.totals() == {}
     assert kit.catch_up(kit.projection()).position == 2
 
