@@ -179,11 +179,7 @@ class Streams:
 
     def _expected_version(self, stream: str, first: int) -> ExpectedVersion:
         """Return `expected=` for an append that starts at `first`. Raises IntegrityError."""
-        base = self._bases.get(stream)
-        if base is None and first > FIRST:
-            base = self._read_base(stream)
-            if base is not None:
-                self._cache_base(stream, base)
+        base = self.base(stream) if first > FIRST else self._bases.get(stream)
         if base is None:
             if first in (0, FIRST):
                 return StreamState.NO_STREAM

@@ -13,9 +13,8 @@ from pathlib import Path
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.sqlite.backup_format import read_manifest
 from pyesdb.operations import stale_backups
-from pyesdb.operations.backup_files import backups_in, parse_start_time
+from pyesdb.operations.backup_files import backups_in, parse_start_time, try_read_manifest
 from pyesdb.operations.backups import (
     BACKED_UP,
     back_up_one,
@@ -128,11 +127,7 @@ class BackupSchedule:
         for path in reversed(backups_in(self._directory, info.store_id)):
             if parse_start_time(path) > now:  # the clock was wrong
                 continue
-            if stale_backups.is_marked(path):
-                continue
-            try:
-                manifest = read_manifest(path)
-            except pyesdb.PyesdbError:
+            if stale_backups.is_marked(path) or (manifest := try_read_manifest(path)) is None:
                 continue
             if (manifest.database, manifest.incarnation) == (self._identity, info.incarnation):
                 self.newest[info.store_id] = parse_start_time(path)
@@ -147,9 +142,7 @@ class BackupSchedule:
         while not self._stop.is_set():
             try:
                 self.back_up_due()
-            except _ShutdownError:
-                return
-            except (pyesdb.DatabaseClosed, pyesdb.Forked):
+            except (_ShutdownError, pyesdb.DatabaseClosed, pyesdb.Forked):
                 return
             except Exception:  # noqa: BLE001  (the next check tries again)
                 logger.exception("The scheduled backups failed.")

@@ -18,10 +18,13 @@ from pyesdb.operations.access import check_expiries, tokens
 from pyesdb.operations.catalog import verify_catalog
 from pyesdb.operations.continuous_backup import backup_status
 from pyesdb.operations.diagnosis import Diagnosis, Finding, name_list
-from pyesdb.operations.environment import check_disk, check_environment, check_permissions
-from pyesdb.operations.keys import check_keys
-from pyesdb.operations.node_directory import check_members, is_node_directory, node_files
-from pyesdb.platform.files import is_system_entry
+from pyesdb.operations.engine_checks import check_keys, check_members, is_node_directory, node_files
+from pyesdb.operations.environment import (
+    check_disk,
+    check_environment,
+    check_permissions,
+    list_names,
+)
 
 WAL_LARGE = 256 << 20
 NEARLY = 0.9
@@ -109,7 +112,7 @@ def _to_finding(area: str, message: str) -> Finding:
 def _check_foreign_files(base: Path) -> Iterator[Finding]:
     own = _OWN_NAMES.union(node_files(base))
     names = [
-        name for name in _list_names(base) if name not in own and not name.startswith(".pyesdb")
+        name for name in list_names(base) if name not in own and not name.startswith(".pyesdb")
     ]
     if names:
         yield Finding(
@@ -121,7 +124,7 @@ def _check_foreign_files(base: Path) -> Iterator[Finding]:
 def _check_litestream(base: Path) -> Iterator[Finding]:
     """Recognize Litestream by the folder that it keeps beside a file, which may be unreadable."""
     stores, folder = base / "stores", ".store.db-litestream"
-    names = [name for name in _list_names(stores) if os.path.exists(stores / name / folder)]
+    names = [name for name in list_names(stores) if os.path.exists(stores / name / folder)]
     if names:
         yield Finding(
             "stores", "hint",
@@ -129,13 +132,6 @@ def _check_litestream(base: Path) -> Iterator[Finding]:
             "checksums, so calls raise Corrupt while it runs",
             f"stop Litestream, delete its folders {folder}, and use `pyesdb backup ship`",
         )  # fmt: skip
-
-
-def _list_names(folder: Path) -> list[str]:
-    try:
-        return sorted(name for name in os.listdir(folder) if not is_system_entry(name))
-    except OSError:
-        return []
 
 
 def _check_database(
@@ -183,7 +179,7 @@ def _check_directories(
     db: pyesdb.Database, base: Path, stores: Mapping[str, pyesdb.StoreInfo]
 ) -> Iterator[Finding]:
     """Compare the directory with the catalog. Missing files are reported with their stores."""
-    names = _list_names(base / "stores")
+    names = list_names(base / "stores")
     unknown = [name for name in names if name not in stores and not name.startswith(".")]
     if unknown:
         yield Finding(
@@ -191,7 +187,7 @@ def _check_directories(
             "open the database once for writing: it moves remains of a crash to the trash; if they "
             "stay, move them away",
         )  # fmt: skip
-    drafts = [name for name in names if name.startswith(".")] + _list_names(base / "drafts")
+    drafts = [name for name in names if name.startswith(".")] + list_names(base / "drafts")
     if drafts:
         yield Finding(
             "database", "hint", f"{len(drafts):,} drafts of stores: {name_list(drafts)}",
@@ -199,7 +195,7 @@ def _check_directories(
             "them",
         )  # fmt: skip
     recoverable = {f"{trashed.store_id}.{trashed.incarnation}" for trashed in db.trash()}
-    names = _list_names(base / "trash")
+    names = list_names(base / "trash")
     aside = [name for name in names if ".unknown." in name]
     if aside:
         yield Finding(

@@ -199,15 +199,16 @@ def _database_paths(base: Path) -> Iterator[Path]:
     yield base / "pyesdb.json"
     for name in ("stores", "locks", "trash", "drafts"):
         yield base / name
-    yield from _list_folder(base / "locks")
-    for folder in _list_folder(base / "stores"):
-        yield folder
-        yield from _list_folder(folder)
+    yield from (base / "locks" / name for name in list_names(base / "locks"))
+    for store_id in list_names(base / "stores"):
+        yield (folder := base / "stores" / store_id)
+        yield from (folder / name for name in list_names(folder))
 
 
-def _list_folder(folder: Path) -> list[Path]:
+def list_names(folder: Path) -> list[str]:
+    """Return the sorted names in a folder, or none if it cannot be read."""
     try:
-        return sorted(path for path in folder.iterdir() if not is_system_entry(path.name))
+        return sorted(name for name in os.listdir(folder) if not is_system_entry(name))
     except OSError:
         return []
 

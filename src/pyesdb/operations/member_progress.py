@@ -12,6 +12,7 @@ from collections.abc import Collection, Sequence
 from pyesdb.model.errors import ConflictError
 from pyesdb.model.members import MemberList
 from pyesdb.model.results import ClusterState, ReplicatedStore
+from pyesdb.model.wording import plural
 
 _BEHIND = "the node that answers does not have the new list of members yet"
 
@@ -58,7 +59,7 @@ def removal_blockers(
         )
     left = {node.name: node.left for node in state.nodes}
     reasons = [
-        f"node {name} has {_count_stores(count)} left"
+        f"node {name} has {plural(count, 'store')} left"
         if (count := left.get(name))
         else f"node {name} is leaving"
         for name in names
@@ -97,7 +98,3 @@ def _describe_problems(stores: Sequence[ReplicatedStore]) -> list[str]:
     first = min(problems)
     others = f" (and {len(problems) - 1:,} more)" if len(problems) > 1 else ""
     return [f"store {first}{others}: {problems[first]}"]
-
-
-def _count_stores(count: int) -> str:
-    return f"{count:,} store{'s' * (count != 1)}"

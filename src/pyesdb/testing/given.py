@@ -12,7 +12,7 @@ from difflib import ndiff
 from inspect import isasyncgen, isawaitable
 from pprint import pformat
 from types import AsyncGeneratorType
-from typing import Any, Generic, Never, NoReturn, TypeVar
+from typing import Any, Generic, Never, TypeVar
 
 from pyesdb import Append, Decider, EventTypes, NewEvent, RecordedEvent, StreamState
 from pyesdb.model.durations import to_us
@@ -122,7 +122,7 @@ class When:
         raised = self.raised
         if raised is None:
             listing = "\n".join(_to_lines(self.decided)) or "nothing"
-            _fail(
+            raise AssertionError(
                 f"{error.__name__} was expected, but no error was raised; the decided events "
                 f"are:\n{listing}"
             )
@@ -135,11 +135,6 @@ class When:
             text = f"The text of {error.__name__} does not match {match!r}: {raised}"
             raise AssertionError(text) from raised
         return raised
-
-
-def _fail(text: str) -> NoReturn:
-    __tracebackhide__ = True
-    raise AssertionError(text)
 
 
 def _run_coroutine(answer: Coroutine[object, None, object]) -> object:

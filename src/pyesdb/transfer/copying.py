@@ -46,8 +46,7 @@ def copy_events(
         SourceConflict: The source's name was used for other events.
         TrackingConflict: Another copy or import of the source is running.
     """
-    if type(batch) is not int or batch < 1:
-        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
+    engine.check_batch_size(batch)
     source_info, target_info = source.info(), target.info()
     if _store_identity(source_info) == _store_identity(target_info):
         raise pyesdb.RequestError(f"Store {source_info.store_id!r} cannot be copied into itself.")

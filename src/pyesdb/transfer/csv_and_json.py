@@ -7,9 +7,11 @@ from another event store. Invariant: an event with an ambiguous format is an err
 import csv
 import warnings
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from hashlib import blake2b, sha1
 from itertools import chain
 from typing import Literal, NamedTuple
-from uuid import UUID
+from uuid import NAMESPACE_URL, UUID
 
 import msgspec
 
@@ -31,13 +33,6 @@ from pyesdb.transfer.errors import InvalidExport
 from pyesdb.transfer.export_format import is_json_text
 from pyesdb.transfer.other_stores import FOREIGN_FORMATS, find_format
 from pyesdb.transfer.reading import PG_COPY_HINT, LineReader
-from pyesdb.transfer.repeats import (
-    Item,
-    chain_digest,
-    derive_event_id,
-    tracking_name,
-    whitespace_variants,
-)
 
 Read = Callable[[bytes, NewId], Row]
 """Converts a JSON object to an event, generating an id if it has none."""
@@ -48,6 +43,14 @@ _HEADER_SEARCH_LINES = 20
 _REQUIRED_FIELDS = {"stream", "type"}
 _PANDAS_SPLIT_FIELDS = {"columns", "index", "data"}
 """The fields that pandas writes with orient='split'."""
+
+
+class Item(NamedTuple):
+    """A raw event from a headerless file. `content` is the running digest of the events so far."""
+
+    position: int
+    raw: bytes
+    content: bytes
 
 
 class Documents(NamedTuple):
@@ -134,6 +137,64 @@ class HeaderlessFile:
         if len(self._last_positions) == 65_536:
             self._last_positions.clear()
         self._last_positions[stream] = number
+
+
+# -- identifying a file and its events
+
+
+def chain_digest(raw: bytes, before: bytes) -> bytes:
+    """Digest the value of a JSON object, ignoring its formatting, chained to `before`."""
+    return blake2b(before + normalise_json(raw), digest_size=16).digest()
+
+
+_DIGITS_MAX = 15
+"""A float preserves any decimal number with at most this many digits."""
+
+
+def _normalise_number(text: str) -> object:
+    """Normalise a number with a fraction: 1.50 is 1.5, 2.0 is 2, and no digit is lost."""
+    if "." in text and "e" not in text and "E" not in text:
+        text = text.rstrip("0")
+    if len(text) > _DIGITS_MAX:
+        return {"number": text}
+    value = float(text)
+    return int(value) if value.is_integer() else value
+
+
+_decode = msgspec.json.Decoder(float_hook=_normalise_number).decode
+_encode = msgspec.json.Encoder(order="sorted").encode
+
+
+def normalise_json(data: bytes) -> bytes:
+    """Normalise JSON, so that equal values have equal bytes."""
+    try:
+        return _encode(_decode(data))
+    except (msgspec.MsgspecError, ValueError, OverflowError, RecursionError):
+        return data  # declared as JSON but invalid, or nested too deeply: unchanged
+
+
+def whitespace_variants(raw: bytes) -> list[bytes]:
+    """Return a line, and the whitespace variants that an earlier import may have seen.
+
+    Files are tracked by the bytes of their first line, and an event without an id gets one derived
+    from its bytes. With these variants both are found again.
+    """
+    body = raw.strip()
+    bodies = [body] * 3
+    with suppress(msgspec.MsgspecError, RecursionError):
+        bodies[1:] = (msgspec.json.format(body, indent=indent) for indent in (-1, 0))
+    return [raw, *(text + end for text in bodies for end in (b"\n", b"\r\n", b""))]
+
+
+def tracking_name(first: bytes) -> str:
+    """Return the tracking name for a file with this first line."""
+    return f"lines:{blake2b(first, digest_size=12).hexdigest()}"
+
+
+def derive_event_id(name: str, position: int, raw: bytes) -> UUID:
+    """Derive a repeatable id for an event that has none in its file."""
+    text = b"%b%b\n%d\n%b" % (NAMESPACE_URL.bytes, name.encode(), position, raw)
+    return UUID(bytes=sha1(text, usedforsecurity=False).digest()[:16], version=5)  # as uuid5 does
 
 
 # -- recognising the format

@@ -130,6 +130,12 @@ class BatchWriter:
             )
 
 
+def check_batch_size(batch: int) -> None:
+    """Raise RequestError for an invalid argument `batch`."""
+    if type(batch) is not int or batch < 1:
+        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
+
+
 def run(
     store: pyesdb.Store,
     supply: EventSource,
@@ -184,16 +190,11 @@ def _check_and_yield(
 
 def _check_last_skipped(store: pyesdb.Store, source: str, skipped: SkippedEvent) -> None:
     """Check that the store has the last skipped event, unless its stream has lost events."""
-    try:
-        info = store.stream_info(skipped.stream)
-    except pyesdb.StreamNotFound:
-        info = None
-    if info is not None:
-        if info.state != "active" or info.first_version > 0:
-            return  # truncated or deleted since: this cannot be checked
-        for event in store.read(skipped.stream, backwards=True, missing_ok=True):
-            if event.id == skipped.id:
-                return
+    if has_lost_events(store, skipped.stream):
+        return
+    for event in store.read(skipped.stream, backwards=True, missing_ok=True):
+        if event.id == skipped.id:
+            return
     raise SourceConflict(
         f"Source {source!r} is recorded up to a position past {skipped.position}, but the event "
         f"at that position now ({skipped.id} of {skipped.stream!r}) was never stored: other events "
@@ -201,6 +202,15 @@ def _check_last_skipped(store: pyesdb.Store, source: str, skipped: SkippedEvent)
         source=source,
         position=skipped.position,
     )
+
+
+def has_lost_events(store: pyesdb.Store, stream: str) -> bool:
+    """True if a stream was truncated or deleted, or if some of its events have expired."""
+    try:
+        info = store.stream_info(stream)
+    except pyesdb.StreamNotFound:
+        return False
+    return info.state != "active" or info.first_version > 0
 
 
 def _read_head(store: pyesdb.Store) -> int:

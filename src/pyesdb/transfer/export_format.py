@@ -77,8 +77,8 @@ decode_trailer = msgspec.json.Decoder(Trailer).decode
 _decode_json = msgspec.json.Decoder().decode
 
 
-def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Header, str]:
-    """Return the header for a full export, and the name under which target stores track it.
+def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> Header:
+    """Return the header for a full export. Target stores track it under the name in `source`.
 
     The name stands for one history and one selection: store id, incarnation and time of creation,
     which differs between databases that use the same ids.
@@ -88,8 +88,7 @@ def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> tuple[Head
     identity = (info.store_id, info.incarnation, info.created, clauses)
     digest = blake2b(encode(identity), digest_size=12).hexdigest()
     name = f"store:{info.store_id}@{info.incarnation}:{digest}"
-    header = Header(VERSION, info.store_id, info.incarnation, info.created, clauses, 0, 0, name)
-    return header, name
+    return Header(VERSION, info.store_id, info.incarnation, info.created, clauses, 0, 0, name)
 
 
 def selector_to_plain(select: pyesdb.Selector | None) -> list[Json] | None:
@@ -181,14 +180,14 @@ def is_json(content_type: str) -> bool:
     return content_type.startswith(JSON) or media in (JSON, "text/json") or media.endswith("+json")
 
 
-def copy_of(event: pyesdb.RecordedEvent, id_: UUID) -> pyesdb.NewEvent:
-    """Copy an event for appending under the id `id_`, keeping data, metadata, tags and time."""
+def copy_of(event: pyesdb.RecordedEvent) -> pyesdb.NewEvent:
+    """Copy an event for appending, with its id, data, metadata, tags and time."""
     return pyesdb.NewEvent._as_stored(  # pyright: ignore[reportPrivateUsage]
         event.type,
         event.data,
         metadata=_get_metadata(event) or None,
         tags=event.tags,
-        id=id_,
+        id=event.id,
         time=event.time,
         content_type=event.content_type,
     )

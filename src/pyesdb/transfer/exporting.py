@@ -11,7 +11,7 @@ from pyesdb.model.formats.json_text import escape_separators
 from pyesdb.transfer import export_format
 from pyesdb.transfer.files import PathOrFile, open_for_writing
 from pyesdb.transfer.results import ExportResult
-from pyesdb.transfer.visible import filter_visible
+from pyesdb.transfer.sources import filter_visible
 
 FORMATS = ("jsonl", "cloudevents")
 _PROGRESS_EVENTS = 1_000
@@ -56,7 +56,7 @@ def export_events(
     if format not in FORMATS:
         raise pyesdb.RequestError(f"format must be one of {FORMATS}, not {format!r:.40}.")
     select = select and store.resolve(select)
-    header, source = export_format.source_of(store, select)
+    header = export_format.source_of(store, select)
     all_events = store.read_all(after=after, before=before, select=select)
     head = max(all_events.head, after)
     header = msgspec.structs.replace(header, after=after, head=head)
@@ -80,7 +80,7 @@ def export_events(
             size += file.write(_encode_line(trailer))
     if on_progress is not None:
         on_progress(head, head)
-    return ExportResult(events, size, digest.hexdigest(), head, source)
+    return ExportResult(events, size, digest.hexdigest(), head, header.source)
 
 
 def _encode_line(document: object) -> bytes:

@@ -6,7 +6,7 @@ import os
 import sys
 import tempfile
 from collections.abc import Generator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
 from os import PathLike
 from pathlib import Path
@@ -55,13 +55,11 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
             flush(file.fileno())
         replace_file(temporary_path, path)
         sync(folder)
-    except OSError as error:
-        _delete_unfinished(temporary_path, writer_pid)
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+    except BaseException as error:
+        if os.getpid() == writer_pid:  # a forked child must not delete the file of its parent
+            remove_file(temporary_path, missing_ok=True)
+        if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise pyesdb.DiskFull(f"There is no space for {path}: it was not written.") from error
-        raise
-    except BaseException:
-        _delete_unfinished(temporary_path, writer_pid)
         raise
 
 
@@ -105,10 +103,3 @@ def refuse_database_file(path: str) -> None:
             raise pyesdb.RequestError(
                 f"{path} is one of a database's own files: choose another name."
             )
-
-
-def _delete_unfinished(path: str, writer_pid: int) -> None:
-    """Delete an unfinished file. A forked child must not delete the file of its parent."""
-    if os.getpid() == writer_pid:
-        with suppress(FileNotFoundError):
-            remove_file(path)

@@ -11,7 +11,7 @@ from pyesdb.transfer.files import PathOrFile
 from pyesdb.transfer.reading import LineReader
 from pyesdb.transfer.repeats import DeduplicatedFile, SealMismatch, conflict, refuse_changed_start
 from pyesdb.transfer.results import ImportResult
-from pyesdb.transfer.sources import EventSource, ExportFile
+from pyesdb.transfer.sources import ExportFile
 
 
 def import_events(
@@ -52,20 +52,21 @@ def import_events(
         TrackingConflict: Another import of the source is running.
         WrongExpectedVersion: With `keep_versions`, an event cannot get its version.
     """
-    if type(batch) is not int or batch < 1:
-        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
+    engine.check_batch_size(batch)
     store = store.plain()
     if isinstance(source, (str, PathLike)) and os.path.isfile(source):
         _check_file(source, encoding, store if source_id is None else None)
     rewind = _rewind_function(source)
     for thorough in (False, True):
         with LineReader(source, encoding) as lines:
-            events = _open_source(lines, store, allow_partial=allow_partial, thorough=thorough)
+            events = _detect_format(lines, allow_partial=allow_partial)
             if keep_versions and not isinstance(events, ExportFile):
                 raise pyesdb.RequestError(
                     "Versions can be kept only for an export of pyesdb. Nothing was stored. Import "
                     "this file without that option."
                 )
+            if isinstance(events, HeaderlessFile):
+                events = DeduplicatedFile(store, events, thorough=thorough)
             try:
                 return engine.run(
                     store, events, source_id, batch, on_progress, keep_versions=keep_versions
@@ -121,12 +122,3 @@ def _detect_format(lines: LineReader, *, allow_partial: bool) -> ExportFile | He
     if first.startswith(export_format.HEADER_KEY):
         return ExportFile(lines, first, allow_partial=allow_partial)
     return HeaderlessFile(lines, detect_format(lines, first) if first else None)
-
-
-def _open_source(
-    lines: LineReader, store: pyesdb.Store, *, allow_partial: bool, thorough: bool
-) -> EventSource:
-    file = _detect_format(lines, allow_partial=allow_partial)
-    if isinstance(file, ExportFile):
-        return file
-    return DeduplicatedFile(store, file, thorough=thorough)

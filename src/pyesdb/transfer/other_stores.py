@@ -5,6 +5,7 @@ the metadata, or left out if they only hold the position of the event.
 """
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import datetime
 from typing import NamedTuple
 from uuid import UUID
@@ -116,10 +117,8 @@ def _read_axon(cells: Cells) -> Row:
 def _read_eventsourcing(cells: Cells) -> Row:
     """Convert a row to the format of `pyesdb.eventsourcing`, so its application can continue."""
     stream = cells.require_text("originator_id")
-    try:
+    with suppress(ValueError):
         stream = str(UUID(stream))  # its SQLite module writes UUIDs without hyphens
-    except ValueError:
-        pass
     version = cells.number("originator_version")
     if version is None:
         raise pyesdb.InvalidEvent("originator_version is missing.")
@@ -174,7 +173,8 @@ class ForeignFormat(NamedTuple):
     """Another event store's format: the field names that identify it, and its reader."""
 
     name: str
-    fields: frozenset[str]
+    fields: str
+    """Separated by spaces."""
     read: Callable[[Cells], Row]
 
     def row(self, raw: bytes, new: NewId) -> Row:
@@ -182,28 +182,22 @@ class ForeignFormat(NamedTuple):
         return self.read(Cells(raw, new))
 
 
-def _foreign_format(name: str, fields: str, read: Callable[[Cells], Row]) -> ForeignFormat:
-    return ForeignFormat(name, frozenset(fields.split()), read)
-
-
 FOREIGN_FORMATS = (
-    _foreign_format(
+    ForeignFormat(
         "eventsourcing", "originator_id originator_version topic state", _read_eventsourcing
     ),
-    _foreign_format(
-        "Axon", "aggregate_identifier sequence_number payload_type payload", _read_axon
-    ),
-    _foreign_format("Marten", "seq_id stream_id type data", _read_marten),
-    _foreign_format("KurrentDB", "stream_id event_type event_number data", _read_kurrent),
-    _foreign_format("KurrentDB", "event_stream_id event_type event_number data", _read_kurrent),
-    _foreign_format("KurrentDB", "stream_id type revision data", _read_kurrent),
-    _foreign_format("KurrentDB", "stream_name type stream_position data", _read_kurrent),
-    _foreign_format("message-db", "stream_name type position data", _read_message_db),
-    _foreign_format("message-db", "stream_name type global_position data", _read_message_db),
+    ForeignFormat("Axon", "aggregate_identifier sequence_number payload_type payload", _read_axon),
+    ForeignFormat("Marten", "seq_id stream_id type data", _read_marten),
+    ForeignFormat("KurrentDB", "stream_id event_type event_number data", _read_kurrent),
+    ForeignFormat("KurrentDB", "event_stream_id event_type event_number data", _read_kurrent),
+    ForeignFormat("KurrentDB", "stream_id type revision data", _read_kurrent),
+    ForeignFormat("KurrentDB", "stream_name type stream_position data", _read_kurrent),
+    ForeignFormat("message-db", "stream_name type position data", _read_message_db),
+    ForeignFormat("message-db", "stream_name type global_position data", _read_message_db),
 )
 
 
 def find_format(names: Iterable[str]) -> ForeignFormat | None:
     """Identify an event store's format by its field names."""
     fields = set(map(normalise_name, names))
-    return next((other for other in FOREIGN_FORMATS if other.fields <= fields), None)
+    return next((other for other in FOREIGN_FORMATS if fields >= {*other.fields.split()}), None)

@@ -161,7 +161,7 @@ class LineReader(Iterator[bytes]):
             self._file = _to_buffered(self._raw)
             self._convert_errors(self._decompress)
             self._file = self._convert_errors(lambda: self._to_utf8(encoding))
-            start = self._convert_errors(self._peek)
+            start = self._convert_errors(self._file.peek)
             if b"\r" in start[:-1] and b"\n" not in start:
                 self._file = _to_buffered(_CarriageReturnConverter(self._file))
         except BaseException:
@@ -169,12 +169,12 @@ class LineReader(Iterator[bytes]):
             raise
 
     def _decompress(self) -> None:
-        if self._peek().startswith(b"\x1f\x8b"):
+        if self._file.peek().startswith(b"\x1f\x8b"):
             self._file = _to_buffered(gzip.GzipFile(fileobj=self._file))
-        elif self._peek().startswith(b"\x28\xb5\x2f\xfd"):
+        elif self._file.peek().startswith(b"\x28\xb5\x2f\xfd"):
             self._file = _to_buffered(self._open_zstd())
         for magic, description in _UNSUPPORTED_FORMATS.items():
-            if self._peek().startswith(magic):
+            if self._file.peek().startswith(magic):
                 raise self.invalid(f"not a file of events but {description}", 1)
 
     def _open_zstd(self) -> _Readable:
@@ -189,7 +189,7 @@ class LineReader(Iterator[bytes]):
         return zstd.ZstdFile(self._file, options=options)
 
     def _to_utf8(self, encoding: str | None) -> io.BufferedReader:
-        start = self._peek()
+        start = self._file.peek()
         for mark, name in _BYTE_ORDER_MARKS:
             if start.startswith(mark):
                 self._file.read(len(mark))
@@ -210,9 +210,6 @@ class LineReader(Iterator[bytes]):
         if codecs.lookup(encoding).name == "utf-8":
             return self._file
         return _to_buffered(_Utf8Transcoder(self._file, encoding))
-
-    def _peek(self) -> bytes:
-        return self._file.peek()
 
     def _convert_errors(self, read: Callable[[], T]) -> T:
         try:
@@ -240,7 +237,7 @@ class LineReader(Iterator[bytes]):
 
     def begins_with(self, start: bytes) -> bool:
         """Whether the next bytes after white space are these. Consumes nothing."""
-        return self._convert_errors(self._peek).lstrip().startswith(start)
+        return self._convert_errors(self._file.peek).lstrip().startswith(start)
 
     def objects(self, first: bytes = b"") -> Iterator[bytes]:
         """Yield the JSON objects of an array or a sequence. `first` is a line already read."""

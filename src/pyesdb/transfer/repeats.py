@@ -10,17 +10,24 @@ Invariants: an event that was never stored is never skipped, and no event is sto
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from hashlib import blake2b, sha1
+from hashlib import blake2b
 from itertools import islice
-from typing import NamedTuple, Protocol
-from uuid import NAMESPACE_URL, UUID
-
-import msgspec
+from typing import NamedTuple
+from uuid import UUID
 
 import pyesdb
 from pyesdb.model.formats.encoding import is_object
 from pyesdb.transfer import export_format
 from pyesdb.transfer.cells import Row
+from pyesdb.transfer.csv_and_json import (
+    HeaderlessFile,
+    Item,
+    chain_digest,
+    derive_event_id,
+    normalise_json,
+    whitespace_variants,
+)
+from pyesdb.transfer.engine import has_lost_events
 from pyesdb.transfer.errors import SourceConflict
 from pyesdb.transfer.sources import SkippedEvent, SourceEvent
 
@@ -32,89 +39,8 @@ _LOOK_UP_BYTES = 16 << 20
 _CURSORS_MAX = 65_536
 
 
-class Item(NamedTuple):
-    """A raw event from a headerless file. `content` is the running digest of the events so far."""
-
-    position: int
-    raw: bytes
-    content: bytes
-
-
-class HeaderlessFile(Protocol):
-    """A file without a header. The target may track it under any of its `names`."""
-
-    names: tuple[str, ...]
-
-    def items(self) -> Iterator[Item]:
-        """Yield all events in the file."""
-        ...
-
-    def row(self, item: Item, source: str) -> Row:
-        """Decode the item that was read last. A missing id is derived from `source`."""
-        ...
-
-    def progress(self) -> tuple[int, int]:
-        """Return the bytes read so far, and the file size."""
-        ...
-
-
 class SealMismatch(Exception):
     """The seal does not match the file: read the file again and look up every event."""
-
-
-def chain_digest(raw: bytes, before: bytes) -> bytes:
-    """Digest the value of a JSON object, ignoring its formatting, chained to `before`."""
-    return blake2b(before + _normalise(raw), digest_size=16).digest()
-
-
-_DIGITS_MAX = 15
-"""A float preserves any decimal number with at most this many digits."""
-
-
-def _normalise_number(text: str) -> object:
-    """Normalise a number with a fraction: 1.50 is 1.5, 2.0 is 2, and no digit is lost."""
-    if "." in text and "e" not in text and "E" not in text:
-        text = text.rstrip("0")
-    if len(text) > _DIGITS_MAX:
-        return {"number": text}
-    value = float(text)
-    return int(value) if value.is_integer() else value
-
-
-_decode = msgspec.json.Decoder(float_hook=_normalise_number).decode
-_encode = msgspec.json.Encoder(order="sorted").encode
-
-
-def _normalise(data: bytes) -> bytes:
-    """Normalise JSON, so that equal values have equal bytes."""
-    try:
-        return _encode(_decode(data))
-    except (msgspec.MsgspecError, ValueError, OverflowError, RecursionError):
-        return data  # declared as JSON but invalid, or nested too deeply: unchanged
-
-
-def whitespace_variants(raw: bytes) -> list[bytes]:
-    """Return a line, and the whitespace variants that an earlier import may have seen.
-
-    Files are tracked by the bytes of their first line, and an event without an id gets one derived
-    from its bytes. With these variants both are found again.
-    """
-    body = raw.strip()
-    bodies = [body] * 3
-    with suppress(msgspec.MsgspecError, RecursionError):
-        bodies[1:] = (msgspec.json.format(body, indent=indent) for indent in (-1, 0))
-    return [raw, *(text + end for text in bodies for end in (b"\n", b"\r\n", b""))]
-
-
-def tracking_name(first: bytes) -> str:
-    """Return the tracking name for a file with this first line."""
-    return f"lines:{blake2b(first, digest_size=12).hexdigest()}"
-
-
-def derive_event_id(name: str, position: int, raw: bytes) -> UUID:
-    """Derive a repeatable id for an event that has none in its file."""
-    text = b"%b%b\n%d\n%b" % (NAMESPACE_URL.bytes, name.encode(), position, raw)
-    return UUID(bytes=sha1(text, usedforsecurity=False).digest()[:16], version=5)  # as uuid5 does
 
 
 class _TailDigest:
@@ -339,7 +265,7 @@ class _StoredEventCheck:
                 if not missing:
                     return None
         first = min(records[0] for records in missing.values())
-        if self._strict or not self._may_have_lost_events(name):
+        if self._strict or not has_lost_events(self._store, name):
             return first
         self._lost = self._lost or first
         return None
@@ -352,13 +278,6 @@ class _StoredEventCheck:
             if not record.row.own_id
             for name, raw in zip(self._names, whitespace_variants(record.raw), strict=True)
         }
-
-    def _may_have_lost_events(self, name: str) -> bool:
-        try:
-            info = self._store.stream_info(name)
-        except pyesdb.StreamNotFound:
-            return False
-        return info.state != "active" or info.first_version > 0
 
     def _conflict_error(self, sought: _FileEvent, problem: str) -> SourceConflict:
         return conflict(
@@ -374,7 +293,10 @@ def _is_same(sought: _FileEvent, event: pyesdb.RecordedEvent) -> bool:
     expected = sought.row.event
     has_same_content = (
         _core_metadata(expected.metadata) == _core_metadata(event.metadata)
-        and (expected.data == event.data or _normalise(expected.data) == _normalise(event.data))
+        and (
+            expected.data == event.data
+            or normalise_json(expected.data) == normalise_json(event.data)
+        )
     ) or bool(event.redacted)  # the file still has the values that were replaced
     return (
         (expected.type, expected.content_type, expected.tags)

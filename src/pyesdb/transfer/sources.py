@@ -1,6 +1,7 @@
 """Exports and stores as event sources. The target tracks their increasing positions."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple, Protocol
 from uuid import UUID
@@ -11,9 +12,9 @@ import pyesdb
 from pyesdb.transfer import export_format
 from pyesdb.transfer.errors import InvalidExport, TruncatedExport
 from pyesdb.transfer.reading import LineReader
-from pyesdb.transfer.visible import filter_visible
 
 _TOO_OLD = "it was written by a newer version of pyesdb: upgrade pyesdb"
+_CACHED_STREAMS_MAX = 65_536
 
 
 class SourceEvent(NamedTuple):
@@ -88,11 +89,9 @@ class ExportFile:
 
     def check(self) -> None:
         """Read the whole export. Raises InvalidExport if it was modified, but not if truncated."""
-        try:
+        with suppress(TruncatedExport):
             for _ in self._read_lines():
                 pass
-        except TruncatedExport:
-            pass
 
     def events(self, past: int, source: str) -> Iterator[SourceEvent]:
         """The events after a position. At the end, the trailer is checked."""
@@ -109,14 +108,16 @@ class ExportFile:
             last = self._check_position(line, last)
             if line.id is None:
                 raise self.lines.invalid("every event of an export must have an id")
-            stream = self._decode_stream(line.stream)
-            if last <= past:
-                self.skipped += 1
-                self.last_skipped = SkippedEvent(last, stream or export_format.EVENTS, line.id)
-                continue
-            yield SourceEvent(
-                last, stream, self._decode_event(line, line.id), len(raw), line.version
-            )
+            try:
+                stream = export_format.target_stream(line.stream)
+                if last <= past:
+                    self.skipped += 1
+                    self.last_skipped = SkippedEvent(last, stream or export_format.EVENTS, line.id)
+                    continue
+                event = export_format.line_to_event(line, line.id, recorded=True)
+            except pyesdb.RequestError as error:
+                raise self.lines.invalid(str(error)) from error
+            yield SourceEvent(last, stream, event, len(raw), line.version)
 
     def _read_lines(self) -> Iterator[bytes]:
         """Yield the event lines, then check their count and digest against the trailer."""
@@ -136,18 +137,6 @@ class ExportFile:
             return export_format.decode_line(raw)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise self._to_file_error(error) from None
-
-    def _decode_event(self, line: export_format.Line, id_: UUID) -> pyesdb.NewEvent:
-        try:
-            return export_format.line_to_event(line, id_, recorded=True)
-        except pyesdb.RequestError as error:
-            raise self.lines.invalid(str(error)) from error
-
-    def _decode_stream(self, name: str | None) -> str | None:
-        try:
-            return export_format.target_stream(name)
-        except pyesdb.RequestError as error:
-            raise self.lines.invalid(str(error)) from error
 
     def _to_file_error(self, error: Exception) -> InvalidExport:
         if not self.lines.has_line_end:
@@ -193,7 +182,7 @@ class StoreEvents:
         self._select = select
         self._before = before
         self._last_position = self._head = 0
-        self.names = (export_format.source_of(store, select)[1],)
+        self.names = (export_format.source_of(store, select).source,)
         self.after = after
         self.last_skipped: SkippedEvent | None = None
         self.skipped = 0
@@ -208,7 +197,7 @@ class StoreEvents:
         self._head = events.head
         for event in filter_visible(self._store, events):
             self._last_position = event.position
-            copy = export_format.copy_of(event, event.id)
+            copy = export_format.copy_of(event)
             stream = export_format.target_stream(event.stream)
             yield SourceEvent(event.position, stream, copy, _estimate_size(event), event.version)
 
@@ -226,6 +215,26 @@ class StoreEvents:
 
     def on_stored(self, position: int) -> None:
         """Nothing to record: the ids of the events are sufficient proof."""
+
+
+def filter_visible(
+    store: pyesdb.Store, events: Iterable[pyesdb.RecordedEvent]
+) -> Iterator[pyesdb.RecordedEvent]:
+    """Yield the events of a `read_all` that are not deleted, truncated or expired.
+
+    A transfer must not revive such events in another store. The first visible version of a stream
+    is read once, at its first event. So an event that is hidden during the transfer may be
+    included, because it was visible when the transfer started.
+    """
+    first_versions: dict[str, int] = {}
+    for event in events:
+        first = first_versions.get(event.stream)
+        if first is None:
+            if len(first_versions) == _CACHED_STREAMS_MAX:
+                first_versions.clear()
+            first = first_versions[event.stream] = store.stream_info(event.stream).first_version
+        if event.version >= first:
+            yield event
 
 
 def _estimate_size(event: pyesdb.RecordedEvent) -> int:

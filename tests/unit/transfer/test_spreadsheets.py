@@ -10,7 +10,7 @@ import pytest
 import pyesdb
 from pyesdb.model.events import raw_metadata
 from pyesdb.transfer import InvalidExport, copy_events, import_events
-from pyesdb.transfer.times import parse_time
+from pyesdb.transfer.cells import parse_time
 
 NOON = datetime(2024, 1, 31, 12, tzinfo=UTC)
 HEADER = "stream_name,type,global_position,data,time"

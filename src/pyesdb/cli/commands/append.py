@@ -83,7 +83,7 @@ def _is_json(content_type: str | None) -> bool:
 
 def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
     """Decode an event in the format that `pyesdb read --json` prints."""
-    from pyesdb.transfer.times import parse_time
+    from pyesdb.transfer.cells import parse_time
 
     fields = parse_object(line, what)
     if unknown := fields.keys() - EVENT_FIELDS - STORED_FIELDS:

@@ -18,12 +18,9 @@ _GENERATION = "imported"
 def import_group(store: pyesdb.Store, source: str, info: SubscriptionInfo) -> ImportedGroup:
     """Create or update one group, or say why not."""
     stream, checkpoint = info.event_source, info.last_checkpointed_event_position
-    start = (
-        _parse_position(info.start_from)
-        if _parse_position(checkpoint) is None
-        else _parse_position(checkpoint)
-    )
-    if start is not None and _parse_position(checkpoint) is not None and stream != "$all":
+    if (start := _parse_position(checkpoint)) is None:
+        start = _parse_position(info.start_from)
+    elif stream != "$all":
         start += 1
     if stream == "$all":
         reason = "KurrentDB does not report its filter. Create it again"

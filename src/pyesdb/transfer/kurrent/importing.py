@@ -83,8 +83,7 @@ def import_kurrentdb(
         RequestError: The store refuses an event, with LimitExceeded, InvalidEvent or
             InvalidStreamName.
     """
-    if type(batch) is not int or batch < 1:
-        raise pyesdb.RequestError(f"batch must be an int of at least 1, not {batch!r:.40}.")
+    engine.check_batch_size(batch)
     if isinstance(skip_streams, str):
         raise pyesdb.RequestError("skip_streams must be a collection of names, not one name.")
     store = store.plain()

@@ -1,16 +1,40 @@
-"""What `doctor` can tell about the directory of a cluster node, which only the node may open."""
+"""The checks of `doctor` that need the engine: keys, and the directory of a cluster node."""
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 
 import pyesdb
+from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.directory import CLUSTER_FILES, CLUSTERED, read_marker
 from pyesdb.engine.sqlite.errors import NODE_FILE
 from pyesdb.model.error_text import to_message
-from pyesdb.operations.diagnosis import Finding
+from pyesdb.operations.diagnosis import Finding, name_list
+
+
+def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Finding]:
+    """Repeat the key warnings of `open` and `create_store`, for users who missed them."""
+    node = node_of(db)
+    for fault in node.keys.faults():
+        yield Finding(
+            "settings", "problem", fault,
+            "correct it: until then encrypted stores do not open, and no store can be created",
+        )  # fmt: skip
+    plain: list[str] = []
+    for store_id in store_ids:
+        try:
+            if node.keys.may_be_plain_by_mistake(store_id, node.layout.file(store_id)):
+                plain.append(store_id)
+        except pyesdb.PyesdbError as error:
+            yield Finding("settings", "problem", str(error), "correct the key")
+    if plain:
+        yield Finding(
+            "stores", "hint", f"not encrypted, although there are keys: {name_list(plain)}",
+            "create keys for them (`pyesdb key new`), then encrypt them with `pyesdb store rekey`; "
+            "encryption.required = false marks this as intended",
+        )  # fmt: skip
 
 
 def is_node_directory(base: Path) -> bool:
