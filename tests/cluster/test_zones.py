@@ -407,7 +407,7 @@ def test_the_status_shows_zones_and_their_warnings(
         return run_here("cluster", "status", "--url", url, "--store", "none", *more)
 
     zones, last = dict(zip(FIVE, "xxyyz", strict=True)), "e"
-    monkeypatch.setattr("pyesdb.cli.commands.cluster_drain._POLL_S", 0.05)
+    monkeypatch.setattr("pyesdb.cli.commands.cluster_members.POLL_S", 0.05)
     with ExitStack() as stack:
         url = Served(five.nodes, stack).url(0)
         assert "zone" not in status().out.lower()

@@ -4,7 +4,9 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, contextmanager
+from types import FrameType
 
 if sys.platform == "win32":
     TERMINATE = signal.SIGBREAK
@@ -17,6 +19,17 @@ else:
     """SIGHUP, where the system has it."""
 
 _SLICE_S = 0.2
+
+
+@contextmanager
+def handle_signals(
+    handler: Callable[[int, FrameType | None], object], *numbers: signal.Signals
+) -> Generator[None]:
+    """Install a handler for these signals, and restore the previous handlers after the block."""
+    with ExitStack() as stack:
+        for number in numbers:
+            stack.callback(signal.signal, number, signal.signal(number, handler))
+        yield
 
 
 def wait_interruptibly(wait: Callable[[float | None], object], timeout_s: float | None) -> bool:

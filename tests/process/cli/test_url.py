@@ -13,7 +13,6 @@ import pytest
 
 import pyesdb
 from pyesdb.cli import main
-from pyesdb.cli.commands import serve as serving
 from tests.support.cli.command_tree import ANSWERS
 from tests.support.cli.fixtures import Answer, run_here
 from tests.support.contract.remote import Serving
@@ -273,7 +272,6 @@ def test_a_missing_extra_is_named(
     monkeypatch.setattr(
         importlib.util, "find_spec", lambda name: (name != missing and find(name)) or None
     )
-    monkeypatch.setattr(serving, "find_spec", importlib.util.find_spec)
     monkeypatch.chdir(tmp_path)
     answer = run_here(*line.split())
     assert (answer.code, f'pip install "pyesdb[{extra}]"' in answer.err) == (2, True)

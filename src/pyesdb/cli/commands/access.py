@@ -3,7 +3,7 @@
 import click
 
 from pyesdb.cli.failures import warn
-from pyesdb.cli.options.settings import current, database, database_options
+from pyesdb.cli.options.settings import database, database_options
 from pyesdb.cli.options.values import EXPIRY
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Token, TokenRemoved, TokenSecret
@@ -83,15 +83,11 @@ def list_() -> None:
 
     with database(read_only=True) as db:
         tokens = operations.tokens(db)
-    if current().json:
-        for token in tokens:
-            show.line(Token.of(token))
-    else:
-        rows = [
-            (t.name, " ".join(t.stores), ",".join(t.may), t.created, t.expires or "never")
-            for t in tokens
-        ]
-        show.print_table(("name", "stores", "may", "created", "expires"), rows)
+    rows = (
+        (t.name, " ".join(t.stores), ",".join(t.may), t.created, t.expires or "never")
+        for t in tokens
+    )
+    show.print_list(map(Token.of, tokens), ("name", "stores", "may", "created", "expires"), rows)
     warn(*expiry_warnings(tokens))
 
 

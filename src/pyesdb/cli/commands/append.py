@@ -15,7 +15,7 @@ import pyesdb
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
 from pyesdb.cli.options.values import TIME, ParamType, json_text, parse_object, split_object
-from pyesdb.cli.output import show, text
+from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Appended
 from pyesdb.model.formats.encoding import is_json
 
@@ -77,10 +77,6 @@ def _read_stdin_events(event_of: Callable[[bytes, str], pyesdb.NewEvent]) -> lis
     return events
 
 
-def _is_json(content_type: str | None) -> bool:
-    return content_type is None or is_json(str(content_type))
-
-
 def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewEvent:
     """Decode an event in the format that `pyesdb read --json` prints."""
     from pyesdb.transfer.cells import parse_time
@@ -101,7 +97,9 @@ def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewE
     try:
         encoded = fields.get("data_base64")
         data = raw.get("data") if encoded is None else base64.b64decode(encoded, validate=True)
-        if isinstance(fields.get("data"), str) and not _is_json(fields.get("content_type")):
+        content_type = fields.get("content_type")
+        is_text = content_type is not None and not is_json(str(content_type))
+        if is_text and isinstance(fields.get("data"), str):
             data = fields["data"].encode()  # text in another format, not a JSON string
         id_ = UUID(fields["id"]) if fields.get("id") is not None else None
         raw_time = fields.get("time")
@@ -113,7 +111,7 @@ def _decode_event(line: bytes, what: str, shared: dict[str, Any]) -> pyesdb.NewE
         data,
         metadata={**shared["metadata"], **metadata},
         tags=[*shared["tags"], *(tag for tag in tags if tag not in shared["tags"])],
-        content_type=fields.get("content_type"),
+        content_type=content_type,
         id=id_,
         time=time,
     )
@@ -180,9 +178,7 @@ def append(
         click.echo("nothing to append")
     else:
         note = " (already stored by an earlier, identical call)" if result.duplicate else ""
-        click.echo(
-            text.printable(
-                f"{result.count:,} in {result.stream}: version {result.version}, "
-                f"position {result.position}{note}"
-            )
+        show.say(
+            f"{result.count:,} in {result.stream}: version {result.version}, "
+            f"position {result.position}{note}"
         )

@@ -38,16 +38,7 @@ def audit(after: int, limit: int | None) -> None:
                 details = json.dumps(event.json(), ensure_ascii=False)
                 if members := parse_member_list(event):
                     subject, details = members.cluster, members.summary()
-                reason = event.metadata.get("reason", "")
-                rows.append(
-                    (
-                        event.position,
-                        event.created,
-                        author,
-                        event.type,
-                        subject,
-                        reason or details,
-                    )
-                )
+                details = event.metadata.get("reason") or details
+                rows.append((event.position, event.created, author, event.type, subject, details))
     if not settings.json:
         show.print_table(("position", "when", "who", "what", "of", "with"), rows)

@@ -2,39 +2,30 @@
 
 import os
 import signal
-from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
 import click
 
 from pyesdb.cli.options.settings import bench_data_option, current, json_option, refuse_url
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.progress import progress
-from pyesdb.platform.signals import HANGUP, TERMINATE
+from pyesdb.platform.signals import HANGUP, TERMINATE, handle_signals
 
 
-@contextmanager
-def _interrupt_on_signals() -> Generator[None]:
+def _interrupt_on_signals() -> AbstractContextManager[None]:
     """Turn signals that would end the process into KeyboardInterrupt, so that files are removed.
 
     Only the first signal interrupts: a second one must not stop the removal. A signal that is
     ignored (nohup) stays ignored.
     """
-    previous = {signum: signal.getsignal(signum) for signum in (TERMINATE, *HANGUP)}
-    signals = [signum for signum, handler in previous.items() if handler is signal.SIG_DFL]
+    signals = [each for each in (TERMINATE, *HANGUP) if signal.getsignal(each) is signal.SIG_DFL]
 
     def interrupt(*_: object) -> None:
         for signum in signals:
             signal.signal(signum, signal.SIG_IGN)
         raise KeyboardInterrupt
 
-    try:
-        for signum in signals:
-            signal.signal(signum, interrupt)
-        yield
-    finally:
-        for signum in signals:
-            signal.signal(signum, previous[signum])
+    return handle_signals(interrupt, *signals)
 
 
 @click.command(cls=show.JsonCommand, prints="pyesdb.operations.bench:Bench")

@@ -1,35 +1,29 @@
-"""`pyesdb cluster`: inspects a cluster, or runs one on this machine, to see what failures do."""
+"""`pyesdb cluster`: the command group, `upgrade`, and `dev`, which runs a cluster locally."""
 
 import shlex
 import signal
 from contextlib import suppress
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from pyesdb.cli import exits
-from pyesdb.cli.commands import (
-    cluster_drain,
-    cluster_init,
-    cluster_members,
-    cluster_recovery,
-    cluster_status,
-    cluster_upgrade,
-)
-from pyesdb.cli.failures import warn
+from pyesdb.cli.commands import cluster_init, cluster_members, cluster_recovery, cluster_status
+from pyesdb.cli.failures import require_extra, warn
 from pyesdb.cli.options.cluster import refuse_nodes_on_windows
 from pyesdb.cli.options.settings import (
     NO_DATABASE,
     cluster_data_option,
     config_option,
     current,
+    database,
+    database_options,
     json_option,
     refuse_url,
 )
 from pyesdb.cli.output import show
-from pyesdb.cli.output.documents import LocalNode
+from pyesdb.cli.output.documents import LocalNode, UpgradedCluster
 from pyesdb.model.errors import Corrupt
 from pyesdb.platform.signals import HANGUP, TERMINATE
 
@@ -46,13 +40,34 @@ def cluster() -> None:
 
 
 cluster.add_command(cluster_members.add)
-cluster.add_command(cluster_drain.drain)
+cluster.add_command(cluster_members.drain)
 cluster.add_command(cluster_init.init)
 cluster.add_command(cluster_recovery.recover)
 cluster.add_command(cluster_members.remove)
 cluster.add_command(cluster_status.status)
-cluster.add_command(cluster_upgrade.upgrade)
 cluster.add_command(cluster_status.verify)
+
+
+@cluster.command(cls=show.JsonCommand, prints=UpgradedCluster)
+@database_options
+def upgrade() -> None:
+    """Switch to the newest rules that all nodes know.
+
+    The machine version numbers the rules by which nodes apply the logs. Upgraded nodes keep the
+    cluster's version until this command raises it; afterwards a node that lacks it does not start.
+    The command changes nothing while a node is down or too old.
+    """
+    from pyesdb.operations.cluster import upgrade as upgrade_cluster
+
+    with database() as db:
+        result = upgrade_cluster(db)
+    raised = result.machine > result.before
+    message = (
+        f"the machine version was raised from {result.before} to {result.machine}"
+        if raised
+        else f"there is nothing to raise: no node knows a machine version after {result.machine}"
+    )
+    show.print_result(message, UpgradedCluster.of(result, raised=raised))
 
 
 @cluster.command(cls=show.JsonCommand, prints=LocalNode)
@@ -69,8 +84,7 @@ def dev(nodes: int | None) -> int:
     run with the same directory continues the same cluster.
     """
     refuse_nodes_on_windows()
-    if find_spec("uvicorn") is None or find_spec("nats") is None:
-        raise click.UsageError('pyesdb cluster needs more packages: pip install "pyesdb[cluster]"')
+    require_extra("pyesdb cluster", "cluster", "uvicorn", "nats")
     from pyesdb.cluster.dev import LocalCluster
 
     folder = current().data

@@ -1,18 +1,17 @@
 """`pyesdb cluster init`: writes the certificates, the secret and the settings of each node."""
 
 from datetime import timedelta
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 import click
 
-from pyesdb.cli.failures import warn
+from pyesdb.cli.failures import require_extra, warn
 from pyesdb.cli.options.completion import complete_directories
 from pyesdb.cli.options.settings import NO_DATABASE, current, json_option, refuse_url
 from pyesdb.cli.options.values import LIFETIME
-from pyesdb.cli.output import show, text
+from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import InitializedCluster, InitializedNode
 from pyesdb.config.mistyped_addresses import check_not_an_address
 from pyesdb.config.paths import expand_home
@@ -91,16 +90,12 @@ def init(
         show.line(document)
         return
     print_folders(folder, document.nodes)
-    for line in ["", *_list_next_steps(result.nodes), *_connection_lines(document)]:
-        click.echo(text.printable(line))
+    show.say("", *_list_next_steps(result.nodes), *_connection_lines(document))
 
 
 def check_folder(folder: str) -> Path:
     """Return the absolute path of a cluster's folder. Raises UsageError, RequestError."""
-    if find_spec("cryptography") is None:
-        raise click.UsageError(
-            'The folder of a cluster needs more packages: pip install "pyesdb[cluster-init]"'
-        )
+    require_extra("The folder of a cluster", "cluster-init", "cryptography")
     if not folder:  # probably an unset shell variable
         raise click.UsageError("The name of the folder is empty. Specify it.")
     check_not_an_address(folder)

@@ -1,4 +1,4 @@
-"""`pyesdb cluster add` and `remove`: change the members of a running cluster.
+"""`pyesdb cluster add`, `drain` and `remove`: change the members of a running cluster.
 
 The cluster carries out a change by itself. These commands request it, keep the operator's folder in
 step, and show the progress.
@@ -21,8 +21,10 @@ from pyesdb.cli.failures import warn
 from pyesdb.cli.options.completion import complete_directories
 from pyesdb.cli.options.settings import current, database, database_options
 from pyesdb.cli.output import show, text
-from pyesdb.cli.output.documents import AddedNodes, RemovedNodes
-from pyesdb.model.members import MemberList
+from pyesdb.cli.output.documents import AddedNodes, DrainedNode, RemovedNodes
+from pyesdb.cli.output.progress import progress
+from pyesdb.model.errors import RequestError
+from pyesdb.model.members import MEMBERS_SINCE, MemberList
 from pyesdb.model.results import ClusterState
 from pyesdb.opening import resolve_target
 
@@ -88,18 +90,17 @@ def add(nodes: tuple[str, ...], folder: str | None, valid_for: float, wait: bool
     if wait:
         _wait_for(addition_blockers, members, names)
         document.joining = []
-        _print_lines([f"node {name} is a member, and has its stores" for name in names])
+        show.say(*(f"node {name} is a member, and has its stores" for name in names))
     if current().json:
         show.line(document)
 
 
 def _warn_of_single_node(name: str, nodes: str, folder: str | None) -> None:
     settings = f"its new {Path(folder, name, 'pyesdb.toml')}" if folder else f"--nodes {nodes}"
-    warning = (
+    warn(
         f"Give node {name} {settings}, too; it needs no restart. With its old list and an empty "
         "directory, it would begin a second database."
     )
-    warn(warning)
 
 
 def _print_addition(
@@ -130,7 +131,58 @@ def _print_addition(
         lines.append(_describe_other_nodes(added.updated))
     if added.joining and not will_wait:
         lines.append('`pyesdb cluster status` says "all is well" when the new nodes have joined.')
-    _print_lines(lines)
+    show.say(*lines)
+
+
+@click.command(cls=show.JsonCommand, prints=DrainedNode)
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE...")
+@click.option(
+    "--undo", is_flag=True, help="Let the nodes have stores again. This also cancels a removal."
+)
+@database_options
+def drain(nodes: tuple[str, ...], undo: bool) -> None:
+    """Move all stores off a node, which stays a member.
+
+    The stores stay in use. The command waits until the node is empty; after Ctrl-C the nodes
+    continue. `pyesdb cluster remove` drains a node, too, and then takes it out of the cluster.
+    """
+    from pyesdb.operations import cluster
+
+    with database() as db:
+        for node in nodes:
+            cluster.drain(db, node, drained=not undo)
+        state = None if undo else cluster.describe(db, "")
+        if state is not None:
+            warn(*state.warnings)
+            _wait_until_empty(db, nodes)
+    for node in nodes:
+        if state is None:
+            message = f"node {node} gets stores again"
+        elif state.machine >= MEMBERS_SINCE:
+            message = f"node {node} is empty: `pyesdb cluster remove {node}` removes it"
+        else:
+            message = f"node {node} is empty: stop it, and start the others without it in --nodes"
+        show.print_result(message, DrainedNode(node=node, drained=not undo))
+
+
+def _wait_until_empty(db: pyesdb.Database, nodes: Sequence[str]) -> None:
+    from pyesdb.operations import cluster
+
+    peak = 0
+    with progress(f"moving the stores of {' and '.join(nodes)}") as bar:
+        while True:
+            counts = {node.name: node.left for node in cluster.describe(db, "").nodes}
+            remaining = 0
+            for node in dict.fromkeys(nodes):
+                count = counts.get(node, 0)  # a node that was removed meanwhile is empty
+                if count is None:
+                    raise RequestError(f"Another command has undone the drain of node {node}.")
+                remaining += count
+            peak = max(peak, remaining)
+            bar.at(peak - remaining, peak)
+            if not remaining:
+                return
+            sleep(POLL_S)
 
 
 @click.command(cls=show.JsonCommand, prints=RemovedNodes)
@@ -177,13 +229,12 @@ def remove(nodes: tuple[str, ...], folder: str | None, yes: bool) -> None:
 def _print_removal(removal: RemovedNodes, folder: str | None) -> None:
     names = removal.removed
     paths = f": {' '.join(str(Path(folder, name)) for name in names)}" if folder else "."
-    lines = [
+    show.say(
         *[f"node {name} was removed" for name in names],
         "Disable each removed node's service, and delete its directory, which no erasure reaches.",
         f"Delete all copies of its settings folder, which has the cluster's secret{paths}",
         _describe_other_nodes(removal.updated),
-    ]
-    _print_lines(lines)
+    )
 
 
 def _describe_other_nodes(updated: Sequence[str]) -> str:
@@ -300,10 +351,3 @@ def _write_folder(change: "PlannedChange | None") -> None:
 
 def _name_nodes(names: Sequence[str]) -> str:
     return f"node{'s' * (len(names) > 1)} {' and '.join(names)}"
-
-
-def _print_lines(lines: Sequence[str]) -> None:
-    """Print lines for people; under --json, print nothing."""
-    if not current().json:
-        for line in lines:
-            click.echo(text.printable(line))

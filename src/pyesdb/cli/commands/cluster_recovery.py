@@ -1,7 +1,5 @@
 """`pyesdb cluster recover`: makes new logs for the stores of a cluster whose logs are lost."""
 
-import sys
-
 import click
 
 from pyesdb.cli import exits
@@ -26,13 +24,7 @@ def recover(yes: bool) -> int:
 
     with database() as db:
         recovery = recover_logs(db) if yes else plan_recovery(db)
-        if (
-            recovery.logs
-            and not yes
-            and not current().json
-            and sys.stdin.isatty()
-            and sys.stdout.isatty()
-        ):
+        if recovery.logs and show.will_prompt(yes=yes):
             _print_plan(recovery)
             show.confirm("Make these logs?", yes=False)
             recovery, yes = recover_logs(db), True

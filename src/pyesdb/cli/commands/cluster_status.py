@@ -121,8 +121,7 @@ def _print_status(report: ClusterStatus, limit: int) -> None:
             f"{f'{broken:,} of them' if broken else 'none'} with a problem: --store PATTERN"
         )
     click.echo()
-    for line in (*_upgrade_notes(report), *_replica_notes(report), *_problem_lines(report, limit)):
-        click.echo(text.printable(line))
+    show.say(*_upgrade_notes(report), *_replica_notes(report), *_problem_lines(report, limit))
     click.echo(_summarize_health(report))
 
 
@@ -249,13 +248,11 @@ def verify(pattern: str | None) -> int:
     listed = {copy.node for store in report.stores for copy in store.copies}
     members = [node for node in report.nodes if node.state != "joining"]  # the others hold no store
     missing = [node for node in members if report.stores and node.node not in listed]
-    if not current().json:
-        for node in missing:
-            click.echo(text.printable(f"node {node.node} was not verified: {node.problem}"))
-        if not report.stores:
-            click.echo(f"no store matches {store_pattern!r}")
-        elif all_ok and not failures.code and not missing:
-            click.echo("all copies are whole and equal")
+    show.say(*(f"node {node.node} was not verified: {node.problem}" for node in missing))
+    if not report.stores:
+        show.say(f"no store matches {store_pattern!r}")
+    elif all_ok and not failures.code and not missing:
+        show.say("all copies are whole and equal")
     return failures.code or (exits.OK if all_ok and not missing else exits.FAILED)
 
 
@@ -268,8 +265,7 @@ def _show(result: VerifiedCopy, remedy: str) -> None:
         f"{result.store} on node {result.node}: {verdict} ({result.events:,} events, "
         f"{result.streams:,} streams, {result.entries:,} entries)"
     )
-    for problem in result.problems:
-        click.echo(text.printable(f"  {problem.where}: {problem.what}"))
+    show.say(*(f"  {problem.where}: {problem.what}" for problem in result.problems))
     if result.equal is False:
         click.echo("  its history differs from that of the other copies")
     if result.problems and result.store != SYSTEM:

@@ -2,13 +2,13 @@
 
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from importlib.util import find_spec
 from pathlib import Path
 
 import click
 
 import pyesdb
 from pyesdb.cli import exits
+from pyesdb.cli.failures import require_extra
 from pyesdb.cli.options.completion import complete_directories
 from pyesdb.cli.options.settings import current, directory_options, local_directory
 from pyesdb.cli.output import show
@@ -38,8 +38,7 @@ def console(directory: str | None, port: int, *, write: bool) -> int:
     DIR defaults to --data, then to PYESDB_DATA_DIR. The command runs until Ctrl-C. A server needs
     no such command: its console is on the port of `pyesdb serve`.
     """
-    if not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
-        raise click.UsageError('pyesdb console needs more packages: pip install "pyesdb[server]"')
+    require_extra("pyesdb console", "server", "uvicorn", "starlette", "jinja2")
     if directory is not None and current().data is not None:
         raise click.UsageError("Use DIR or --data, not both.")
     target = local_directory(directory)

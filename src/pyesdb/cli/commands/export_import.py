@@ -15,6 +15,7 @@ import pyesdb
 from pyesdb.cli.failures import warn_of_near_misses
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.options.values import NUMBER
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import ConvertedPosition
@@ -31,7 +32,6 @@ OTHER_FORMATS = {
 }  # fmt: skip
 """File extensions that `export` refuses, mapped to the format that each one implies."""
 FORMATS = ("jsonl", "cloudevents")
-NUMBER = click.IntRange(min=0)
 
 
 @contextmanager
@@ -207,12 +207,10 @@ def _import_kurrentdb(
     hidden = f", {formats.plural(result.hidden, 'hidden event')} left out" if result.hidden else ""
     stored = f"{formats.plural(result.events, 'event')} stored{hidden}"
     _print_result(result, f"{stored}, up to position {result.position} (source {result.source})")
-    if not settings.json:
-        for group in result.groups:
-            state = "created." if group.created else f"not created. {group.reason}"
-            click.echo(formats.printable(f"Group {group.group} on {group.stream}: {state}"))
-        for warning in result.warnings:
-            click.echo(formats.printable(warning))
+    for group in result.groups:
+        state = "created." if group.created else f"not created. {group.reason}"
+        show.say(f"Group {group.group} on {group.stream}: {state}")
+    show.say(*result.warnings)
 
 
 @click.command("kurrent-position", cls=show.JsonCommand, prints=ConvertedPosition)

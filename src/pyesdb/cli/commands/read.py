@@ -5,7 +5,6 @@ from typing import Any
 
 import click
 
-import pyesdb
 from pyesdb.cli.failures import warn_of_near_misses
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.selection import (
@@ -14,12 +13,9 @@ from pyesdb.cli.options.selection import (
     selection_options,
 )
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import AsOf, warn_of_position
-from pyesdb.cli.output import show, text
+from pyesdb.cli.options.values import NUMBER, AsOf, warn_of_position
+from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Event, StreamName
-
-NUMBER = click.IntRange(min=0)
-
 
 Options = dict[str, Any]
 
@@ -85,20 +81,10 @@ def read(
             )
         else:
             events = store.read(name, from_version=first, to_version=last, **common)
-        _print_events(events, as_json=settings.json)
+        show.print_events(events)
         if limit is None:  # otherwise the search could take much longer than the read
             bounds: Options = {"after": after or 0, "before": before, "as_of": as_of}
             warn_of_near_misses(store, selector, hidden=not no_hidden, **bounds)
-
-
-def _print_events(events: pyesdb.Events, *, as_json: bool) -> None:
-    if as_json:
-        for event in events:
-            show.print_event(event)
-        return
-    console = show.rich_console()
-    for event in events:
-        show.print_event_line(event, console)
 
 
 @click.command(cls=show.JsonCommand, prints=StreamName)
@@ -113,7 +99,4 @@ def streams(prefix: str | None, after: str | None, limit: int | None, system: bo
     with database(read_only=True) as db:
         store = db.store(settings.store)
         for name in store.streams(prefix=prefix, after=after, limit=limit, system=system):
-            if settings.json:
-                show.line(StreamName(stream=name))
-            else:
-                click.echo(text.printable(name))
+            show.print_result(name, StreamName(stream=name))

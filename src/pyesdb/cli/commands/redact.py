@@ -11,7 +11,7 @@ import pyesdb
 from pyesdb.cli.failures import print_warnings
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.output import show, text
+from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Redacted
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.formats.encoding import json_problem
@@ -109,8 +109,6 @@ def _print_result(store_id: str, result: pyesdb.RedactionResult, *, dry_run: boo
     if current().json:
         show.line(Redacted.of(result, store=store_id, dry_run=dry_run))
         return
-    for line in (
-        *(preview_lines(result) if dry_run else ()),
-        describe_redaction(result, dry_run=dry_run),
-    ):
-        click.echo(text.printable(line))
+    if dry_run:
+        show.say(*preview_lines(result))
+    show.say(describe_redaction(result, dry_run=dry_run))

@@ -6,11 +6,9 @@ import click
 
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.settings import common_options, current, database
-from pyesdb.cli.options.values import json_text, split_object
+from pyesdb.cli.options.values import NUMBER, json_text, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Snapshot, SnapshotDeleted
-
-_VERSION = click.IntRange(min=0)
 
 
 @click.group()
@@ -21,7 +19,7 @@ def snapshot() -> None:
 @snapshot.command(cls=show.JsonCommand, prints=Snapshot)
 @click.argument("source")
 @click.argument("stream", shell_complete=complete_stream_names)
-@click.argument("version", type=_VERSION)
+@click.argument("version", type=NUMBER)
 @click.argument("payload", metavar="DATA")
 @click.option("--metadata", default="{}", metavar="JSON", help="Metadata, a JSON object.")
 @common_options
@@ -44,7 +42,7 @@ def record(source: str, stream: str, version: int, payload: str, metadata: str) 
 @click.argument("stream", shell_complete=complete_stream_names)
 @click.option(
     "--version",
-    type=_VERSION,
+    type=NUMBER,
     metavar="N",
     help="The version of the snapshot. Default: the newest.",
 )
@@ -54,10 +52,7 @@ def show_one(source: str, stream: str, version: int | None) -> None:
     with database(read_only=True) as db:
         stored = db.store(current().store).read_snapshot(source, stream, version)
     document = show.to_snapshot_document(stored)
-    if current().json:
-        show.line(document)
-    else:
-        show.print_table(("field", "value"), list(show.fields_of(document).items()))
+    show.print_list([document], ("field", "value"), show.fields_of(document).items())
 
 
 @snapshot.command("list", cls=show.JsonCommand, prints=Snapshot)
@@ -68,11 +63,8 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
     """List the snapshots of a store."""
     with database(read_only=True) as db:
         snapshots = db.store(current().store).list_snapshots(source, stream)
-    if current().json:
-        for stored in snapshots:
-            show.line(show.to_snapshot_document(stored))
-        return
-    show.print_table(
+    show.print_list(
+        map(show.to_snapshot_document, snapshots),
         ("source", "stream", "version", "created", "bytes"),
         ((s.source, s.stream, s.version, s.created, len(s.data)) for s in snapshots),
     )
@@ -83,7 +75,7 @@ def list_snapshots(source: str | None, stream: str | None) -> None:
 @click.argument("stream", shell_complete=complete_stream_names)
 @click.option(
     "--version",
-    type=_VERSION,
+    type=NUMBER,
     metavar="N",
     help="The version of the snapshot. Default: all versions.",
 )

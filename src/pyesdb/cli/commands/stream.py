@@ -27,13 +27,10 @@ def stream() -> None:
 def _print_info(info: pyesdb.StreamInfo) -> None:
     age = None if info.max_age is None else info.max_age.total_seconds()
     document = StreamInfo.of(info, max_age=age, custom=show.format_metadata(stored_metadata(info)))
-    if current().json:
-        show.line(document)
-    else:
-        rows = show.fields_of(document)
-        for name in ("max_age", "max_count"):
-            rows[name] = formats.setting(name, rows[name])
-        show.print_table(("field", "value"), list(rows.items()))
+    rows = show.fields_of(document)
+    for name in ("max_age", "max_count"):
+        rows[name] = formats.setting(name, rows[name])
+    show.print_list([document], ("field", "value"), rows.items())
 
 
 @stream.command(cls=show.JsonCommand, prints=StreamInfo)

@@ -4,7 +4,7 @@ import itertools
 import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import click
 
@@ -13,13 +13,12 @@ from pyesdb import select
 from pyesdb.cli.commands.sub_push import push
 from pyesdb.cli.options.completion import complete_subscription_names, one_of
 from pyesdb.cli.options.selection import build_selector, selection_options
-from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.options.settings import F, common_options, current, database
 from pyesdb.cli.options.values import DURATION, Start, split_object
 from pyesdb.cli.output import show
 from pyesdb.cli.output import text as formats
 from pyesdb.cli.output.documents import Parked, Subscription, SubscriptionRemoved, Unparked
 
-F = TypeVar("F", bound=Callable[..., object])
 _ORDERS, _POISON = ("stream", "none"), ("park_stream", "park_event")
 _WATCH_S = 1.0
 
@@ -171,12 +170,9 @@ def status(name: str) -> None:
     with database(read_only=True) as db:
         info = db.store(current().store).subscription_info(name)
     document = _to_document(info)
-    if current().json:
-        show.line(document)
-    else:
-        rows = show.fields_of(document)
-        settings = rows.pop("settings")
-        show.print_table(("field", "value"), [*rows.items(), *settings.items()])
+    rows = show.fields_of(document)
+    settings = rows.pop("settings")
+    show.print_list([document], ("field", "value"), [*rows.items(), *settings.items()])
 
 
 @sub.command(cls=show.JsonCommand, prints=Subscription)
@@ -265,33 +261,18 @@ def parked(name: str, after: int, limit: int | None) -> None:
     """Print the parked events of a subscription, with reasons."""
     with database(read_only=True) as db:
         entries = db.store(current().store).parked(name, after=after, limit=limit)
-        if current().json:
-            for entry in entries:
-                event = entry.event
-                show.line(
-                    Parked.of(
-                        entry,
-                        position=event.position,
-                        stream=event.stream,
-                        version=event.version,
-                        type=event.type,
-                    )
-                )
-            return
-        show.print_table(
-            ("position", "stream", "type", "attempts", "parked", "reason"),
-            (
-                (
-                    entry.event.position,
-                    f"{entry.event.stream}@{entry.event.version}",
-                    entry.event.type,
-                    entry.attempts,
-                    entry.parked,
-                    entry.reason,
-                )
-                for entry in entries
-            ),
+        documents = (
+            Parked.of(
+                entry.event, attempts=entry.attempts, reason=entry.reason, parked=entry.parked
+            )
+            for entry in entries
         )
+        rows = (
+            (d.position, f"{d.stream}@{d.version}", d.type, d.attempts, d.parked, d.reason)
+            for d in documents
+        )
+        headers = "position", "stream", "type", "attempts", "parked", "reason"
+        show.print_list(documents, headers, rows)
 
 
 @sub.command(cls=show.JsonCommand, prints=Unparked)

@@ -2,8 +2,7 @@
 
 import os
 import signal
-from collections.abc import Callable, Generator
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import click
 
@@ -14,7 +13,7 @@ from pyesdb.cli.options.values import DURATION
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Pushing
 from pyesdb.config.text import decode_file
-from pyesdb.platform.signals import TERMINATE
+from pyesdb.platform.signals import TERMINATE, handle_signals
 
 SECRET = "PYESDB_WEBHOOK_SECRET"
 _SECRET_FILE_BYTES = 64 << 10
@@ -71,7 +70,8 @@ def push(
     with closing(endpoint), database() as db:
         store = db.store(current().store)
         pusher = Pusher(store, name, endpoint, hidden=not no_hidden, stop_on_gone=stop_on_gone)
-        with _stop_on_signals(pusher.stop), failures.print_log_warnings():
+        on_signal = handle_signals(lambda _n, _f: pusher.stop(), signal.SIGINT, TERMINATE)
+        with on_signal, failures.print_log_warnings():
             started = Pushing(store=store.id, subscription=name, host=endpoint.name)
             show.print_result(
                 f"posting the events of {name} to {endpoint.name}; Ctrl-C ends it", started
@@ -90,15 +90,3 @@ def _read_secret(path: str | None) -> tuple[str, str]:
             return decode_file(file.read(_SECRET_FILE_BYTES), "replace"), "--secret-file"
     except OSError as error:  # omit the path, in case the user has passed the secret itself
         raise click.UsageError(f"--secret-file cannot be read: {error.strerror}") from None
-
-
-@contextmanager
-def _stop_on_signals(stop: Callable[[], None]) -> Generator[None]:
-    """On Ctrl-C or SIGTERM, stop the consumer once its requests in flight have finished."""
-    numbers = signal.SIGINT, TERMINATE
-    previous_handlers = [signal.signal(number, lambda _n, _f: stop()) for number in numbers]
-    try:
-        yield
-    finally:
-        for number, handler in zip(numbers, previous_handlers, strict=True):
-            signal.signal(number, handler)

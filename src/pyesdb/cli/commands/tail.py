@@ -1,13 +1,17 @@
 """`pyesdb tail`: the newest events of a store, then new ones, until Ctrl-C."""
 
+import sys
+from contextlib import suppress
+from itertools import chain, islice
+
 import click
 
 import pyesdb
 from pyesdb import select
-from pyesdb.cli.commands.read import NUMBER
 from pyesdb.cli.options.completion import complete_stream_names
 from pyesdb.cli.options.selection import build_selector, selection_options
 from pyesdb.cli.options.settings import common_options, current, database
+from pyesdb.cli.options.values import NUMBER
 from pyesdb.cli.output import show, text
 from pyesdb.cli.output.documents import Event
 
@@ -51,8 +55,9 @@ def tail(name: str | None, lines: int | None, after: int | None, limit: int | No
             start, stored = newest.head, newest.to_list()[::-1]
         if name is not None and not settings.json:
             _warn_if_no_stream(store, name)
-        with store.follow(selector, after=start) as follower:
-            _print_events(stored, follower, limit, as_json=settings.json)
+        # Ctrl-C is the normal way to stop.
+        with store.follow(selector, after=start) as follower, suppress(KeyboardInterrupt):
+            show.print_events(islice(chain(stored, follower), limit and min(limit, sys.maxsize)))
 
 
 def _warn_if_no_stream(store: pyesdb.Store, name: str) -> None:
@@ -61,26 +66,3 @@ def _warn_if_no_stream(store: pyesdb.Store, name: str) -> None:
         store.stream_info(name)
     except pyesdb.StreamNotFound:
         click.echo(text.printable(f"stream {name!r} has no events yet; waiting for one"), err=True)
-
-
-def _print_events(
-    stored: list[pyesdb.RecordedEvent],
-    follower: pyesdb.Follower,
-    limit: int | None,
-    *,
-    as_json: bool,
-) -> None:
-    console = None if as_json else show.rich_console()
-    count = 0
-    try:
-        for events in (stored, follower):
-            for event in events:
-                if as_json:
-                    show.print_event(event)
-                else:
-                    show.print_event_line(event, console)
-                count += 1
-                if count == limit:
-                    return
-    except KeyboardInterrupt:
-        return  # Ctrl-C is the normal way to stop

@@ -197,8 +197,8 @@ def _print_status(worker: "Worker | AsyncWorker", target: str | None) -> int:
         show.print_table(("name", "store", "lag", "version", "error"), rows)
         for name in dict.fromkeys(entry.name for entry in entries if entry.outdated):
             click.echo(
-                f"--rebuild {name} --outdated rebuilds {_count_stores(rebuilds[name])}, whose rows "
-                "are outdated or have an unknown version.",
+                f"--rebuild {name} --outdated rebuilds {text.plural(rebuilds[name], 'store')}, "
+                "whose rows are outdated or have an unknown version.",
                 err=True,
             )
     if frozen:
@@ -248,7 +248,7 @@ def _rebuild(
         )
         gone = run_in_loop(call)
     has_count = outdated or not count  # a wrong prefix or database must not look like a rebuild
-    click.echo(f"rebuilt {name} for {_count_stores(count)}" if has_count else f"rebuilt {name}")
+    click.echo(f"rebuilt {name}" + f" for {text.plural(count, 'store')}" * has_count)
     if gone:
         click.echo(
             f"These stores are gone, but still have a checkpoint: {', '.join(gone)}. "
@@ -281,7 +281,7 @@ def _remove_consumer(
             name, target, on_progress=bar.at, discard_pending=discard_pending
         )
         removed = run_in_loop(call)
-    click.echo(f"removed {name} from {_count_stores(len(removed))}")
+    click.echo(f"removed {name} from {text.plural(len(removed), 'store')}")
 
 
 @contextmanager
@@ -317,10 +317,6 @@ def _log_to_stderr(form: "Form | None", level: str | None, *, is_task: bool) -> 
         yield
 
 
-def _count_stores(count: int) -> str:
-    return "1 store" if count == 1 else f"{count:,} stores"
-
-
 @contextmanager
 def _report_failed_stores(advice: str) -> Generator[None]:
     """Print each failed store's error, and exit with the code of the first."""
@@ -338,8 +334,8 @@ def _report_failed_stores(advice: str) -> Generator[None]:
                 click.echo(text.printable(mask_secrets(line)), err=True)
                 codes.append(exits.FAILED)
         click.echo(
-            f"Failed for {_count_stores(len(codes))}: {', '.join(summary.errors)}. The other "
-            f"stores are done. {advice}",
+            f"Failed for {text.plural(len(codes), 'store')}: {', '.join(summary.errors)}. The "
+            f"other stores are done. {advice}",
             err=True,
         )
         click.get_current_context().exit(codes[0])

@@ -1,10 +1,10 @@
 """The options of `pyesdb demo`. The rest of the demo is imported only when it runs."""
 
-from importlib.util import find_spec
 from pathlib import Path
 
 import click
 
+from pyesdb.cli.failures import require_extra
 from pyesdb.cli.options.cluster import refuse_nodes_on_windows
 from pyesdb.cli.options.settings import demo_data_option, json_option, refuse_url
 
@@ -45,12 +45,12 @@ def demo(
         raise click.UsageError("Use --live or --cluster, not both.")
     if cluster:
         refuse_nodes_on_windows()
-    if live and not all(map(find_spec, ("uvicorn", "starlette", "jinja2"))):
-        raise click.UsageError('--live needs more packages: pip install "pyesdb[server]"')
+    if live:
+        require_extra("--live", "server", "uvicorn", "starlette", "jinja2")
     if port is not None and not live:
         raise click.UsageError("--port needs --live.")
-    if cluster and (find_spec("uvicorn") is None or find_spec("nats") is None):
-        raise click.UsageError('--cluster needs more packages: pip install "pyesdb[cluster]"')
+    if cluster:
+        require_extra("--cluster", "cluster", "uvicorn", "nats")
     from pyesdb.cli.demo.story import run_demo
 
     return run_demo(

@@ -1,5 +1,6 @@
 """`pyesdb demo --live`: replays the flights as they happen, and serves the console."""
 
+import sqlite3
 import threading
 from collections import Counter
 from collections.abc import Generator
@@ -16,12 +17,13 @@ from pyesdb.cli.commands.console import serve_console
 from pyesdb.cli.demo import flights, source
 from pyesdb.cli.demo.replay import Replay
 from pyesdb.cli.demo.report import Reporter
-from pyesdb.cli.demo.routes import run_route_projection
 from pyesdb.cli.demo.shared import claim_directory, demo_directory
 from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
+from pyesdb.projections import Projection
 from pyesdb.runtime.concurrency.background import run_in_background, run_periodic
+from pyesdb.worker import Worker
 
 TICK_S, TICK_MINUTES = 0.5, 3
 """An hour of flights takes ten seconds."""
@@ -104,6 +106,41 @@ class ReportConsumers:
                 self.parked += 1
             else:
                 consumer.ack(event)
+
+
+routes = Projection("routes")
+
+
+@routes.setup
+def create_table(tx: sqlite3.Connection) -> None:
+    """One table has the routes of all airlines."""
+    tx.execute(
+        "CREATE TABLE IF NOT EXISTS routes (airline TEXT, origin TEXT, destination TEXT, "
+        "departures INTEGER, PRIMARY KEY (airline, origin, destination))"
+    )
+
+
+@routes.on(flights.DEPARTED)
+def count_departure(tx: sqlite3.Connection, event: pyesdb.RecordedEvent) -> None:
+    """A departure without a route stops its airline's projection, which the console shows."""
+    data = event.json()
+    tx.execute(
+        "INSERT INTO routes VALUES (?, ?, ?, 1) "
+        "ON CONFLICT DO UPDATE SET departures = departures + 1",
+        (event.store, data["origin"], data["destination"]),
+    )
+
+
+@contextmanager
+def run_route_projection(db: pyesdb.Database, path: Path) -> Generator[None]:
+    """Run the projection into the SQLite file `path` for the duration of a block."""
+    worker = Worker(db, prefix=source.store_id(""), concurrency=1, name="flight-reports")
+    worker.projection(routes, into=path)
+    with run_in_background(worker.run, "demo-worker", threading.Event(), 30.0):
+        try:
+            yield
+        finally:
+            worker.stop()
 
 
 def scavenge_expired(db: pyesdb.Database, store_ids: list[str]) -> None:

@@ -40,13 +40,13 @@ def load_flights(run: DemoRun) -> Step:
     total, before = run.expected.events, run.stored_count()
     todo = total - before
     watch = Stopwatch()
-    with run.reporter.progress(todo) as bar:
+    with run.reporter.progress(todo) as show_progress:
         with run.open_to_loaders():
-            loaders = load.load_until_killed(run.data, run.source.path, todo // 2, bar.at)
+            loaders = load.load_until_killed(run.data, run.source.path, todo // 2, show_progress)
         killed = run.stored_count()
         with run.open_to_loaders() if IS_WINDOWS else airline_delays.project_in_background(run):
             resumed = load.to_the_end(
-                run.data, run.source.path, lambda n: bar.at(killed - before + n)
+                run.data, run.source.path, lambda n: show_progress(killed - before + n)
             )
     figure = watch.rate(todo, "events")
     after = run.stored_count()

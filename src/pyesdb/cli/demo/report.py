@@ -1,15 +1,13 @@
 """Output of the demo: each step with its result and its call, or as a line of JSON."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Generator, Iterable
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Self
+from pathlib import Path
 
 import click
 
 from pyesdb.cli.output import show
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 
 @dataclass
@@ -22,6 +20,16 @@ class Step:
     lines: list[str] = field(default_factory=list[str])
     data: dict[str, object] = field(default_factory=dict[str, object])
     wrong: str = ""
+
+
+def to_last_step(
+    figure: str, call: str, lines: list[str], seconds: float, mismatches: int, kept_dir: Path | None
+) -> Step:
+    """Return the step that sums up the demo, and suggests further commands."""
+    kept = kept_dir and str(kept_dir)
+    data: dict[str, object] = {"seconds": seconds, "wrong_steps": mismatches, "data": kept}
+    figure, wrong = f"{figure}, in {seconds:.1f} s", "see above" if mismatches else ""
+    return Step("What to try next", figure, call, lines, data, wrong)
 
 
 class Reporter:
@@ -62,32 +70,14 @@ class Reporter:
         if step.wrong:
             self.say(f"    MISMATCH: {step.wrong}", "bold red")
 
-    def progress(self, total: int) -> "Progress":
-        """A progress bar for the load; it prints nothing if this is not a terminal."""
-        return Progress(self._console, total)
+    @contextmanager
+    def progress(self, total: int) -> Generator[Callable[[int], None]]:
+        """Yield a function that shows how many events are stored. Only a terminal gets a bar."""
+        if self._console is None:
+            yield lambda _: None
+            return
+        from rich.progress import Progress
 
-
-class Progress:
-    """A progress bar on a rich terminal, else no output; a context manager."""
-
-    def __init__(self, console: "Console | None", total: int) -> None:
-        self._bar = None
-        if console is not None:
-            from rich.progress import Progress as Bar
-
-            self._bar = Bar(console=console, transient=True)
-            self._task = self._bar.add_task("loading", total=total)
-
-    def at(self, done: int) -> None:
-        """Show how many events are stored."""
-        if self._bar is not None:
-            self._bar.update(self._task, completed=done)
-
-    def __enter__(self) -> Self:
-        if self._bar is not None:
-            self._bar.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        if self._bar is not None:
-            self._bar.stop()
+        with Progress(console=self._console, transient=True) as bar:
+            task = bar.add_task("loading", total=total)
+            yield lambda done: bar.update(task, completed=done)

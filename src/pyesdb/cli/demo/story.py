@@ -16,7 +16,7 @@ from pyesdb.cli.demo import (
     source,
     undo_a_mistake,
 )
-from pyesdb.cli.demo.report import Reporter, Step
+from pyesdb.cli.demo.report import Reporter, Step, to_last_step
 from pyesdb.cli.demo.shared import DemoRun, Stopwatch, claim_directory, count_source, demo_directory
 from pyesdb.cli.options.settings import current
 from pyesdb.platform.files import temporary_directory
@@ -74,27 +74,17 @@ def _print_summary(
     reporter: Reporter, seconds: float, mismatches: int, kept_dir: Path | None
 ) -> None:
     where = kept_dir or "DIR"
-    figure = f"all results agree with the csv, in {seconds:.1f} s"
+    figure = "all results agree with the csv"
     if mismatches:
-        figure = f"{mismatches} of {len(STEPS)} steps found a MISMATCH, in {seconds:.1f} s"
-    step = Step(
-        "What to try next",
-        figure,
-        'with pyesdb.open("my-data") as db: ...',
-        [
-            *([] if kept_dir else ["pyesdb demo --data DIR      # keeps the stores; then:"]),
-            f"pyesdb store list --data {where}",
-            f"pyesdb streams --limit 5 --store airline-ua --data {where}",
-            f"pyesdb read --all --tag destination:LAX --limit 5 --store airline-ua --data {where}",
-        ],
-        {
-            "seconds": seconds,
-            "wrong_steps": mismatches,
-            "data": str(kept_dir) if kept_dir else None,
-        },
-        "see above" if mismatches else "",
-    )
-    reporter.step(len(STEPS) + 1, step)
+        figure = f"{mismatches} of {len(STEPS)} steps found a MISMATCH"
+    lines = [
+        *([] if kept_dir else ["pyesdb demo --data DIR      # keeps the stores; then:"]),
+        f"pyesdb store list --data {where}",
+        f"pyesdb streams --limit 5 --store airline-ua --data {where}",
+        f"pyesdb read --all --tag destination:LAX --limit 5 --store airline-ua --data {where}",
+    ]
+    call = 'with pyesdb.open("my-data") as db: ...'
+    reporter.step(len(STEPS) + 1, to_last_step(figure, call, lines, seconds, mismatches, kept_dir))
     reporter.say(f"\nTo watch the flights arrive in your browser: {_command()} demo --live", "bold")
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pyesdb
 from pyesdb.cli import exits
 from pyesdb.cli.demo import loaders, source
-from pyesdb.cli.demo.report import Reporter, Step
+from pyesdb.cli.demo.report import Reporter, Step, to_last_step
 from pyesdb.cli.demo.shared import DemoRun, Stopwatch, claim_directory, count_source, demo_directory
 from pyesdb.cli.demo.source import store_id
 from pyesdb.cli.options.settings import current
@@ -92,7 +92,12 @@ def run_demo(path: Path | None, *, year: bool, keep: bool) -> int:
         finally:
             cluster.stop()
     kept_dir = data if settings.data or keep else None
-    _print_summary(reporter, watch.seconds, mismatches, kept_dir)
+    figure = (
+        f"{mismatches} steps found a MISMATCH" if mismatches else "all steps agree with the csv"
+    )
+    call = f"pyesdb cluster dev --data {kept_dir or 'DIR'}"
+    lines = ["start the nodes, kill some of them, and check: pyesdb cluster status --url ADDRESS"]
+    reporter.step(5, to_last_step(figure, call, lines, watch.seconds, mismatches, kept_dir))
     return exits.FAILED if mismatches else exits.OK
 
 
@@ -124,10 +129,10 @@ def _load(run: DemoRun, cluster: LocalCluster) -> Step:
     outage = NodeOutage(cluster, todo // 2)
     name = outage.node.name
     watch = Stopwatch()
-    with run.reporter.progress(todo) as bar:
+    with run.reporter.progress(todo) as show_progress:
 
         def report(stored: int) -> None:
-            bar.at(stored)
+            show_progress(stored)
             outage.at(stored)
 
         loaders.to_the_end(cluster.url, run.source.path, report, "--days", str(DAYS))
@@ -205,9 +210,7 @@ def _count_on_killed_node(run: DemoRun, cluster: LocalCluster) -> Step:
         for carrier in run.airline_codes:
             events = db.store(store_id(carrier)).read_all()
             types[carrier] = Counter(event.type for event in events)
-    total: Counter[str] = Counter()
-    for tally in types.values():
-        total += tally
+    total = sum(types.values(), Counter[str]())
     differing = [
         carrier for carrier in run.airline_codes if types[carrier] != run.expected.types[carrier]
     ]
@@ -223,24 +226,3 @@ def _count_on_killed_node(run: DemoRun, cluster: LocalCluster) -> Step:
         {"events": total.total(), "airlines": {code: dict(tally) for code, tally in types.items()}},
         f"other events than in the csv: {', '.join(differing)}" if differing else "",
     )  # fmt: skip
-
-
-def _print_summary(
-    reporter: Reporter, seconds: float, mismatches: int, kept_dir: Path | None
-) -> None:
-    figure = f"all steps agree with the csv, in {seconds:.1f} s"
-    if mismatches:
-        figure = f"{mismatches} steps found a MISMATCH, in {seconds:.1f} s"
-    step = Step(
-        "What to try next",
-        figure,
-        f"pyesdb cluster dev --data {kept_dir or 'DIR'}",
-        [("start the nodes, kill some of them, and check: pyesdb cluster status --url ADDRESS")],
-        {
-            "seconds": seconds,
-            "wrong_steps": mismatches,
-            "data": str(kept_dir) if kept_dir else None,
-        },
-        "see above" if mismatches else "",
-    )
-    reporter.step(5, step)

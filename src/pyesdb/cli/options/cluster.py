@@ -1,13 +1,14 @@
 """The options of `pyesdb serve` for a node of a cluster."""
 
 from collections.abc import Callable
-from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyesdb.cli.failures import require_extra
 from pyesdb.cli.options.completion import complete_files
+from pyesdb.cli.options.settings import F
 from pyesdb.config.text import decode_file
 from pyesdb.model.errors import RequestError
 from pyesdb.platform import IS_WINDOWS
@@ -15,7 +16,6 @@ from pyesdb.platform import IS_WINDOWS
 if TYPE_CHECKING:
     from pyesdb.cluster.members import Cluster
 
-F = TypeVar("F", bound=Callable[..., object])
 _META_KEY = "pyesdb.cluster_options"
 
 
@@ -113,10 +113,7 @@ def read_cluster_options(tls_cert: str | None, tls_key: str | None) -> "Cluster 
     refuse_nodes_on_windows()
     if missing := [usage for name, usage in required.items() if name not in options]:
         raise click.UsageError(f"A node of a cluster needs {' and '.join(missing)}, too.")
-    if find_spec("nats") is None:
-        raise click.UsageError(
-            'pyesdb serve --cluster needs more packages: pip install "pyesdb[cluster]"'
-        )
+    require_extra("pyesdb serve --cluster", "cluster", "nats")
     from pyesdb.cluster.certificates import Tls
     from pyesdb.cluster.members import check_zone, cluster_of, parse_members
 

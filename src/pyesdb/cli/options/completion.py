@@ -4,7 +4,7 @@ The shell calls these functions on every TAB. Invariant: they never create or ch
 never print anything but the candidates.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import click
 from click.shell_completion import CompletionItem
@@ -17,45 +17,39 @@ STREAMS_MAX = 200
 
 def store_ids(context: click.Context, _: click.Parameter, word: str) -> list[CompletionItem]:
     """Complete a store id."""
-    return _read_candidates(context, lambda db, _: list(db.list_stores(prefix=word)))
+    return _read_candidates(context, word, lambda db, _: db.list_stores(prefix=word))
 
 
 def complete_removed_ids(
     context: click.Context, _: click.Parameter, word: str
 ) -> list[CompletionItem]:
     """Complete the id of a store in the trash."""
-    items = _read_candidates(context, lambda db, _: sorted({row.store_id for row in db.trash()}))
-    return [item for item in items if item.value.startswith(word)]
+    return _read_candidates(context, word, lambda db, _: sorted({t.store_id for t in db.trash()}))
 
 
 def complete_template_names(
     context: click.Context, _: click.Parameter, word: str
 ) -> list[CompletionItem]:
     """Complete a template name."""
-    items = _read_candidates(context, lambda db, _: list(db.templates()))
-    return [item for item in items if item.value.startswith(word)]
+    return _read_candidates(context, word, lambda db, _: db.templates())
 
 
 def complete_stream_names(
     context: click.Context, _: click.Parameter, word: str
 ) -> list[CompletionItem]:
     """Complete a stream name from the store selected by --store."""
-
-    def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
-        return list(db.store(store_id).streams(prefix=word, limit=STREAMS_MAX))
-
-    return _read_candidates(context, names)
+    return _read_candidates(
+        context, word, lambda db, store: db.store(store).streams(prefix=word, limit=STREAMS_MAX)
+    )
 
 
 def complete_subscription_names(
     context: click.Context, _: click.Parameter, word: str
 ) -> list[CompletionItem]:
     """Complete a subscription name from the store selected by --store."""
-
-    def names(db: pyesdb.Database, store_id: str | None) -> list[str]:
-        return [info.name for info in db.store(store_id).subscriptions()]
-
-    return [item for item in _read_candidates(context, names) if item.value.startswith(word)]
+    return _read_candidates(
+        context, word, lambda db, store: [info.name for info in db.store(store).subscriptions()]
+    )
 
 
 def one_of(words: Sequence[str]) -> Callable[[click.Context, click.Parameter, str], list[str]]:
@@ -78,7 +72,7 @@ def complete_files(_: click.Context, __: click.Parameter, word: str) -> list[Com
 
 
 def _read_candidates(
-    context: click.Context, names: Callable[[pyesdb.Database, str | None], list[str]]
+    context: click.Context, word: str, read: Callable[[pyesdb.Database, str | None], Iterable[str]]
 ) -> list[CompletionItem]:
     """Read candidates, or none after an error: a message would garble the line being typed."""
     settings = context.obj  # Settings, or None if the line has none of the common options
@@ -86,6 +80,7 @@ def _read_candidates(
     config = getattr(settings, "config", None)
     try:
         with pyesdb.open(target, create=False, read_only=True, config=config) as db:
-            return [CompletionItem(name) for name in names(db, getattr(settings, "store", None))]
+            names = read(db, getattr(settings, "store", None))
+            return [CompletionItem(name) for name in names if name.startswith(word)]
     except (pyesdb.PyesdbError, OSError):
         return []

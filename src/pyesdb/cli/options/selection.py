@@ -1,14 +1,13 @@
 """The options --stream, --prefix, --type, --tag and --payload, combined into one selector."""
 
-from collections.abc import Callable, Sequence
-from typing import TypeVar
+from collections.abc import Sequence
 
 import click
 
 import pyesdb
+from pyesdb.cli.options.settings import F
 from pyesdb.model.filters import filter_selector
 
-F = TypeVar("F", bound=Callable[..., object])
 _META_KEY = "pyesdb.selection"
 
 

@@ -30,7 +30,6 @@ class _Time(ParamType):
     def convert(
         self, value: object, param: Parameter | None, ctx: Context | None
     ) -> int | datetime:
-        """Parse the value into a timezone-aware datetime."""
         try:
             return text.parse_time(str(value))
         except pyesdb.RequestError as error:
@@ -77,7 +76,6 @@ class _Duration(ParamType):
     name = "DURATION"
 
     def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> float:
-        """Parse a positive duration into seconds."""
         try:
             seconds = text.parse_duration(str(value), "it")
         except pyesdb.InvalidConfig as error:
@@ -91,7 +89,6 @@ class _DurationWithUnit(_Duration):
     """A duration that controls deletion. The unit is required: a bare 30 might mean days."""
 
     def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> float:
-        """Parse a duration into seconds, rejecting a bare number."""
         seconds = super().convert(value, param, ctx)
         if str(value).strip().replace(".", "", 1).isdigit():
             self.fail(
@@ -104,7 +101,6 @@ class _Lifetime(_DurationWithUnit):
     """A duration that is often months long, so the unit "m" could be meant as months."""
 
     def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> float:
-        """Parse a duration into seconds, rejecting a bare number and the unit "m"."""
         if problem := text.explain_ambiguous_unit(str(value)):
             self.fail(problem, param, ctx)
         return super().convert(value, param, ctx)
@@ -116,7 +112,6 @@ class _Expiry(ParamType):
     name = "WHEN"
 
     def convert(self, value: object, param: Parameter | None, ctx: Context | None) -> Expiry:
-        """Parse the value into seconds, a timezone-aware datetime, or "never"."""
         try:
             return text.parse_expiry(str(value), UTC)
         except pyesdb.RequestError as error:
@@ -128,6 +123,7 @@ DURATION = _Duration()
 DURATION_WITH_UNIT = _DurationWithUnit()
 LIFETIME = _Lifetime()
 TIME = _Time()
+NUMBER = click.IntRange(min=0)
 
 
 def warn_of_position(as_of: object, end: int) -> None:

@@ -84,7 +84,14 @@ def print_result(words: str, document: Document) -> None:
     if current().json:
         line(document)
     else:
-        click.echo(text.printable(words))
+        say(words)
+
+
+def say(*lines: str) -> None:
+    """Print lines for people, with control characters escaped. Under --json, print nothing."""
+    if not current().json:
+        for words in lines:
+            click.echo(text.printable(words))
 
 
 def will_prompt(*, yes: bool) -> bool:
@@ -121,14 +128,21 @@ def print_table(headers: Sequence[str], rows: Iterable[Sequence[object]]) -> Non
         _draw_table(console, headers, texts, right_aligned)
 
 
+def print_list(
+    documents: Iterable[Document], headers: Sequence[str], rows: Iterable[Sequence[object]]
+) -> None:
+    """Print `documents` as JSON Lines under --json, otherwise `rows` as a table."""
+    if current().json:
+        for document in documents:
+            line(document)
+    else:
+        print_table(headers, rows)
+
+
 def print_documents(items: Iterable[Document], *columns: str) -> None:
     """Print a list: JSON Lines, or a table that has these fields as columns."""
-    if current().json:
-        for document in items:
-            line(document)
-        return
     headers = [_HEADERS.get(column, column.replace("_", " ")) for column in columns]
-    print_table(headers, ([getattr(document, column) for column in columns] for document in items))
+    print_list(items, headers, ([getattr(item, column) for column in columns] for item in items))
 
 
 def _draw_table(
@@ -187,6 +201,17 @@ def rich_console() -> "Console | None":
     return console if console.is_terminal else None
 
 
+def print_events(events: Iterable[pyesdb.RecordedEvent]) -> None:
+    """Print one line for each event: JSON under --json, otherwise text."""
+    if current().json:
+        for event in events:
+            print_event(event)
+        return
+    console = rich_console()
+    for event in events:
+        _print_event_line(event, console)
+
+
 def print_event(recorded: pyesdb.RecordedEvent) -> None:
     """Print an event as JSON: `data` when it is JSON, else `data_base64`."""
     document = Event(
@@ -230,7 +255,7 @@ def _is_valid_json(record: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
     return True
 
 
-def print_event_line(recorded: pyesdb.RecordedEvent, console: "Console | None") -> None:
+def _print_event_line(recorded: pyesdb.RecordedEvent, console: "Console | None") -> None:
     """Print an event as one human-readable line."""
     moment = text.when(recorded.time)
     stream = text.printable(recorded.stream)

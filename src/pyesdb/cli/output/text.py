@@ -25,16 +25,6 @@ _STYLES = {
 }  # fmt: skip
 """The colours of table cells that consist of one of these words."""
 
-STILL_IN_BUCKET = "The bucket has the data until the shipper erases it. See `pyesdb backup status`."
-
-
-def pending_erasure_note(store_id: str) -> str:
-    """Return the message suffix for a purge that some cluster nodes have not confirmed."""
-    return (
-        "a node may still have its data. When all members run, and no other node, check with "
-        f"`pyesdb store erase {store_id} --missing-ok`"
-    )
-
 
 def to_one_line(stored: bytes) -> str:
     """Return stored JSON as one line, reformatting it only if it has line breaks or tabs."""

@@ -33,7 +33,7 @@ from pyesdb.cli.output.documents import Backup, Copied, Restored
 from pyesdb.cli.output.progress import progress
 from pyesdb.model.continuous_backup import RestoredStore, is_bucket_url
 from pyesdb.model.error_text import named
-from pyesdb.model.names import SYSTEM
+from pyesdb.model.names import SYSTEM, check_store_id
 
 if TYPE_CHECKING:
     from pyesdb.engine.node.keyring import Keyring
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from pyesdb.operations.restore_plan import RestorePlan
 
 KEEP = 7
+_STALE = "The backup may lack the last events, because no majority of the nodes has confirmed it."
 _PATH = click.Path(dir_okay=False)
 _frozen_option = click.option(
     "--frozen",
@@ -98,13 +99,8 @@ def backup(
         Backup.of(info, store=info.store_id),
     )
     if info.stale:
-        _warn_of_stale_backup()
+        warn(_STALE)
     return exits.OK
-
-
-def _warn_of_stale_backup() -> None:
-    text = "The backup may lack the last events, because no majority of the nodes has confirmed it."
-    warn(text)
 
 
 @contextmanager
@@ -132,7 +128,7 @@ def _back_up_all(directory: str, keep: int, every: float | None) -> int:
         for row in rows:
             _print_row(row)
         if any(row.info and row.info.stale and not row.error for row in rows):
-            _warn_of_stale_backup()
+            warn(_STALE)
         if warning:
             warn(warning)
         if missing := [row.store_id for row in rows if row.info is None]:
@@ -223,7 +219,6 @@ def restore(
     --store without --from uses the database's own bucket.
     """
     from pyesdb.engine.sqlite.backup_format import read_manifest
-    from pyesdb.operations.backups import check_backup
 
     if frozen and path is None and store_id is None:
         raise click.UsageError("--frozen needs PATH or --store.")
@@ -245,12 +240,13 @@ def restore(
     if dry_run:
         return _plan_from_files(path, directory, as_)
     if directory is None:
-        check_backup(path or "", as_)
+        original_id = read_manifest(Path(path or "")).store_id
+        check_store_id(original_id if as_ is None else as_)  # before a database is created
         with database(create=True) as db:
             with progress("restoring") as bar:
                 store = db.restore_backup(path or "", as_=as_, frozen=frozen, on_progress=bar.at)
             _print_restored(store)
-            _warn_of_workers(store, read_manifest(Path(path or "")).store_id)
+            _warn_of_workers(store, original_id)
         return exits.OK
     return _restore_everything(Path(directory))
 
@@ -307,12 +303,11 @@ def _warn_of_workers(store: pyesdb.Store, original: str) -> None:
         and store.info().status is not pyesdb.StoreStatus.FROZEN
         and store.stats().subscriptions
     ):
-        warning = (
+        warn(
             f"Store {store.id} has the subscriptions of {original}, so workers that serve it "
             f"repeat their deadlines and effects. Run `pyesdb store freeze {store.id}` now, and "
             "use --frozen next time."
         )
-        warn(warning)
 
 
 def _check_has_backups(directory: Path) -> None:
@@ -415,10 +410,9 @@ def _print_plan(plan: "RestorePlan") -> int:
             + ("" if store.store_id == SYSTEM else f", from {store.bytes:,} bytes"),
             Restored(store=store.store_id, reached=store.reached, dry_run=True, bytes=store.bytes),
         )
-    if not current().json:
-        stores = formats.plural(sum(store.store_id != SYSTEM for store in plan.stores), "store")
-        size = sum(store.bytes for store in plan.stores)
-        click.echo(f"Dry run: restoring {stores} reads up to {size:,} bytes. Nothing was changed.")
+    stores = formats.plural(sum(store.store_id != SYSTEM for store in plan.stores), "store")
+    size = sum(store.bytes for store in plan.stores)
+    show.say(f"Dry run: restoring {stores} reads up to {size:,} bytes. Nothing was changed.")
     warnings = [*plan.warnings, *(text for store in plan.stores for text in store.warnings)]
     warn(*dict.fromkeys(warnings))
     return _report_errors(plan.errors)

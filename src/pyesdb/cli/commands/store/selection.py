@@ -53,8 +53,7 @@ class StoreSelection:
         """Call `act` with each store's id, and return the exit code of the first failure."""
         ids = self.ids or list(db.list_stores(prefix=self.prefix, tags=self.tags or None))
         if not ids:
-            message = "No store matches the filters. `pyesdb store list` shows the stores."
-            warn(message)
+            warn("No store matches the filters. `pyesdb store list` shows the stores.")
         failures = FailureReporter()
         for store_id in ids:
             try:

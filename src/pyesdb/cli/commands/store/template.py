@@ -5,7 +5,6 @@ import click
 import pyesdb
 from pyesdb.cli.options.completion import complete_template_names
 from pyesdb.cli.options.settings import (
-    current,
     database,
     database_options,
     read_setting_options,
@@ -43,13 +42,9 @@ def list_templates() -> None:
     """List the templates."""
     with database(read_only=True) as db:
         templates = db.templates()
-    if current().json:
-        for name, settings in templates.items():
-            show.line(Template(template=name, settings=settings))
-        return
-    show.print_table(
-        ("template", "settings"), ((name, _format_settings(s)) for name, s in templates.items())
-    )
+    documents = (Template(template=name, settings=settings) for name, settings in templates.items())
+    rows = ((name, _format_settings(settings)) for name, settings in templates.items())
+    show.print_list(documents, ("template", "settings"), rows)
 
 
 @template.command("show", cls=show.JsonCommand, prints=Template)
@@ -63,12 +58,8 @@ def show_one(name: str) -> None:
         raise click.UsageError(
             f"There is no template {name!r}: `pyesdb store template list` shows the templates."
         )
-    if current().json:
-        show.line(Template(template=name, settings=settings))
-    else:
-        show.print_table(
-            ("setting", "value"), ((k, text.setting(k, v)) for k, v in settings.items())
-        )
+    rows = ((key, text.setting(key, value)) for key, value in settings.items())
+    show.print_list([Template(template=name, settings=settings)], ("setting", "value"), rows)
 
 
 @template.command(cls=show.JsonCommand, prints=TemplateRemoved)

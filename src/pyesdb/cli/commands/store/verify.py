@@ -67,10 +67,9 @@ def _print_result(store_id: str, result: pyesdb.VerifyResult) -> None:
         f"{store_id}: {verdict} ({result.events:,} events, {result.streams:,} streams, "
         f"{result.entries:,} entries)"
     )
+    show.say(*(f"  {problem.where}: {problem.what}" for problem in result.problems))
     advice = ""
-    for problem in result.problems:
-        click.echo(text.printable(f"  {problem.where}: {problem.what}"))
     for problem in result.problems:
         if problem.advice != advice:
             advice = problem.advice
-            click.echo(text.printable(f"  what to do: {advice}"))
+            show.say(f"  what to do: {advice}")
