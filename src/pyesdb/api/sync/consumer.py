@@ -133,7 +133,7 @@ def _join(thread: threading.Thread, timeout_s: float | None) -> bool:
 
 
 def has_thread_ended(owner: Owner) -> bool:
-    """Always return False, because a thread may end without having handled its events.
+    """Always False, because a thread may end without having handled its events.
 
     Later events of the same streams therefore wait until the thread's events are redelivered.
     """
