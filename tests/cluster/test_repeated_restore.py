@@ -14,7 +14,6 @@ import pytest
 from pyesdb import Unavailable
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.node.replicas import waiting
 from pyesdb.engine.store.reading import answers
 from pyesdb.model.calls import administration as a
 from tests.support.cluster.nodes import Nodes
@@ -103,7 +102,7 @@ def test_a_repeated_restore_is_answered_only_after_the_hosts_have_the_store(
 def test_a_copy_that_exists_on_only_one_node_is_not_reported_as_done(
     nodes: Nodes, slow: SlowCopies, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(waiting, "_COPIES_S", 0.0)
+    monkeypatch.setattr(replica_files, "_COPIES_S", 0.0)
     shop(nodes, 3)
     with pytest.raises(Unavailable, match="too few nodes have a copy"):
         slow.send_twice(a.CopyStore("shop", "new", None, None)).result(60)

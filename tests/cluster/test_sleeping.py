@@ -19,7 +19,7 @@ from pyesdb.cluster.upkeep import sleeping, unused_streams
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.cluster.file_states import FileStates
-from pyesdb.engine.node.cluster.period_source import call_later
+from pyesdb.engine.node.cluster.periods import call_later
 from pyesdb.engine.node.lifecycle.listing import status_of
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.engine.sqlite.connection import Connection

@@ -11,8 +11,8 @@ from typing import Any
 import pyesdb
 from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.target import resolve_unopened
-from pyesdb.engine.node.rebuild import rebuild
-from pyesdb.engine.node.rebuild.rebuild import Rebuilt
+from pyesdb.engine.node import rebuild
+from pyesdb.engine.node.rebuild import Rebuilt
 from pyesdb.engine.shipping.report import Report, read_report_in
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.calls.administration import VerifyCatalog

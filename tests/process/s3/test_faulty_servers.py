@@ -24,7 +24,7 @@ from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.keyring import Keyring
 from pyesdb.engine.shipping import bucket as bucket_module
 from pyesdb.engine.shipping import bucket as buckets
-from pyesdb.engine.shipping import cloud_errors, folding, probe, replay, span_reader
+from pyesdb.engine.shipping import cloud_errors, folding, probe, replay
 from pyesdb.engine.shipping.bucket import open_bucket
 from pyesdb.engine.shipping.parallel import call_interruptibly
 from pyesdb.engine.shipping.shipper import Shipper
@@ -446,7 +446,7 @@ def test_a_restore_requests_objects_concurrently_and_each_only_once(
             shipper.ship()
             if text in "bcd":
                 shipper.fold()
-    monkeypatch.setattr(span_reader, "PRELOAD_BYTES", 10**9 if is_small else 0)
+    monkeypatch.setattr(replay, "PRELOAD_BYTES", 10**9 if is_small else 0)
     fake_s3.intercept, together = intercept, threading.Barrier(3)
     fake_s3.requests.clear()
     with pyesdb.open(":memory:") as target:

@@ -8,7 +8,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from pyesdb.engine.node.cluster.period_source import call_later
+from pyesdb.engine.node.cluster.periods import call_later
 from pyesdb.runtime.concurrency import relay as module
 from pyesdb.runtime.concurrency.relay import Relay, gather
 from tests.support.waiting import until

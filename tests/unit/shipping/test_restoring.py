@@ -14,7 +14,7 @@ import pyesdb
 from pyesdb import NewEvent, operations
 from pyesdb.config.load import load
 from pyesdb.engine.node import reconcile
-from pyesdb.engine.shipping import bases, span_reader
+from pyesdb.engine.shipping import bases, replay
 from pyesdb.engine.shipping.bucket import DirectoryBucket
 from pyesdb.operations.restore_plan import plan_store
 from tests.support.cli.fixtures import Shell
@@ -287,7 +287,7 @@ def test_a_large_store_is_not_downloaded_into_memory(
         site.write("acme", text)
         site.shipper.fold()
     original, names, counts = DirectoryBucket.read, list[str](), list[int]()
-    monkeypatch.setattr(span_reader, "PRELOAD_BYTES", 100)
+    monkeypatch.setattr(replay, "PRELOAD_BYTES", 100)
     monkeypatch.setattr(DirectoryBucket, "read", read)
     assert not operations.verify_restore(site.url, stores=["acme"], on_progress=on_progress).errors
     assert (counts[0], counts[-1]) == (0, 2)

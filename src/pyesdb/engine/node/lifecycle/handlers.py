@@ -1,17 +1,48 @@
-"""Defines `Handler`, which runs and resumes one type of request. Modules list their `HANDLERS`."""
+"""Defines `Handler`, which runs or resumes one type of request. Modules list their `HANDLERS`."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from msgspec import Struct
 
-from pyesdb.engine.node.lifecycle.repeated import RequestEvent
+from pyesdb.engine.node.catalog.catalog import CREATE_FAILED, CREATED, ERASED, REMOVED
 from pyesdb.engine.node.node import Node
+from pyesdb.engine.node.reconcile import reconcile
+from pyesdb.engine.node.replicas import files as replica_files
+from pyesdb.engine.node.replicas.files import wait_for_copies
 from pyesdb.model.calls.administration import Request
 
 R = TypeVar("R", bound=Request[object])
+FINISH_S = 15.0
+"""How long each step may wait."""
+
+
+class RequestEvent(NamedTuple):
+    """The last event of a request in the catalog. Its position is 0 if there is none."""
+
+    position: int = 0
+    type: str = ""
+    store_id: str = ""
+    refusal: str = ""
+    """The code of the error, if the event only records that the request was refused."""
+
+
+def finish_request(node: Node, event: RequestEvent) -> bool:
+    """Complete a request that another node or process has recorded. Return False if it failed."""
+    record = node.catalog.get(event.store_id) if node.replication else None
+    if record and record.in_trash and record.removal == event.position:
+        # Only a node with a replica can seal the store's log.
+        replica_files.check_here(node, record)
+    if event.type not in (CREATED, REMOVED, ERASED):
+        return event.type != CREATE_FAILED
+    reconcile(node, event.store_id, time.monotonic() + FINISH_S)
+    if event.type == CREATED:
+        wait_for_copies(node, event.store_id, event.position)
+    record = node.catalog.get(event.store_id)
+    return record is None or (record.incarnation, record.last) != (event.position, CREATE_FAILED)
 
 
 class RequestContext(NamedTuple):

@@ -15,9 +15,8 @@ from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.cluster.replication import Replication
 from pyesdb.engine.node.full_disk import append_event
-from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext, RequestEvent
 from pyesdb.engine.node.lifecycle.listing import get_record
-from pyesdb.engine.node.lifecycle.repeated import RequestEvent
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
 from pyesdb.model.calls import administration as a

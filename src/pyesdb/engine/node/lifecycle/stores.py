@@ -16,11 +16,9 @@ from pyesdb.engine.node import full_disk, reconcile, trash
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog.catalog import CREATED, RECOVERED, Catalog, Change, append_together
 from pyesdb.engine.node.context import Context
-from pyesdb.engine.node.encrypted import encryption_data
 from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.lifecycle.default_store import id_taken_error, is_used, on_removed, replace
-from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
-from pyesdb.engine.node.lifecycle.repeated import RequestEvent
+from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext, RequestEvent
 from pyesdb.engine.node.lifecycle.settings import (
     check_cluster_settings,
     check_template,
@@ -28,7 +26,8 @@ from pyesdb.engine.node.lifecycle.settings import (
 )
 from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas import files as replica_files
-from pyesdb.engine.node.replicas.waiting import catch_up, wait_for_copies
+from pyesdb.engine.node.replicas.files import catch_up, wait_for_copies
+from pyesdb.engine.node.staging import encryption_data
 from pyesdb.engine.sqlite import cipher, replace_directory
 from pyesdb.model.calls import administration as a
 from pyesdb.model.commands import Condition

@@ -1,1 +1,1 @@
-"""The steps that open a directory: the catalog's file, the upgrade, and crash recovery."""
+"""The steps that open a directory: the catalog's file, and the upgrade."""

@@ -5,14 +5,18 @@ machine uses. Other settings and templates are read from the old catalog, as far
 Stores are added as recovered ones with their old incarnation, so tokens and cursors stay valid. New
 positions start at a random distance after all old ones, so that none is assigned twice.
 
-Invariants: an intact catalog is not replaced; no store's file is changed; the damaged catalog is
-kept; the new catalog is complete before it is in place, and knows every store that exists.
+Invariants:
+- An intact catalog is not replaced, no store's file is changed, and the damaged catalog is kept.
+- The new catalog is complete before it is in place, and lists every store that exists.
+- No store is skipped because of a temporary error, such as a missing key. That ends the rebuild.
+- The old catalog never decides which stores exist, and is ignored if it is another database's.
 """
 
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import chain
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -21,6 +25,7 @@ from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import shipping, tokens
 from pyesdb.engine.node.catalog.actor import actor
+from pyesdb.engine.node.catalog.catalog import CatalogFold, Record, Template
 from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.directory import (
     MARKER,
@@ -31,30 +36,230 @@ from pyesdb.engine.node.directory import (
     prepare,
 )
 from pyesdb.engine.node.keyring import Keyring
-from pyesdb.engine.node.rebuild import salvage
-from pyesdb.engine.node.rebuild.salvage import OldCatalog
-from pyesdb.engine.node.rebuild.survey import StoreFile, Survey, survey_stores
 from pyesdb.engine.node.registry import keep_closed
-from pyesdb.engine.sqlite import files, replace_directory
-from pyesdb.engine.sqlite.errors import map_errors
+from pyesdb.engine.sqlite import cipher, files, replace_directory
+from pyesdb.engine.sqlite.cipher import Keys
+from pyesdb.engine.sqlite.errors import FAILURES, map_errors
+from pyesdb.engine.sqlite.statements import Meta
+from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import begin_after
+from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.store.reading.read import OneConnection, build
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.calls.outcomes import Outcome
 from pyesdb.model.commands import Command, append_events, stream_append
-from pyesdb.model.errors import Internal, RequestError
-from pyesdb.model.events import NewEvent, new_events
+from pyesdb.model.errors import (
+    AccessDenied,
+    Fault,
+    Internal,
+    NewerFormat,
+    PyesdbError,
+    RequestError,
+    Unavailable,
+)
+from pyesdb.model.events import NewEvent, Origin, RecordedEvent, new_events
 from pyesdb.model.ids import uuid7_bytes
-from pyesdb.model.names import SYSTEM
+from pyesdb.model.limits import POSITION_MAX
+from pyesdb.model.names import SYSTEM, check_store_id
 from pyesdb.platform.files import remove_tree, rename
 from pyesdb.runtime.telemetry.clock import now_us
+from pyesdb.runtime.telemetry.log import store_logger as logger
 
 Identity = dict[str, int | str]
 _BATCH_SIZE = 100
 _KEEP_US = 24 * 3600 * 1_000_000
 """How long a store stays in the trash if its expiry time is lost."""
+_PAGE = 50
+_DAMAGE_ERRORS = (PyesdbError, *FAILURES, KeyError, ValueError, TypeError, AttributeError)
+_TEMPORARY_ERRORS = (AccessDenied, NewerFormat, Unavailable)
+"""Errors that may be transient."""
+
+
+class StoreFile(msgspec.Struct, frozen=True):
+    """A store that exists: its id and the content of its file."""
+
+    store_id: str
+    incarnation: int
+    revision: int
+    removed: bool
+    frozen: bool
+    encrypted: bool
+    created: int
+    """The creation time, or the first event's time in older files that do not record it."""
+    settings: dict[str, Any]
+    """The settings that the machine uses, excluding settings at their default value."""
+
+
+class Survey:
+    """The stores of one database, and the skipped directories, each with the reason."""
+
+    def __init__(self, database: str) -> None:
+        self._database = database
+        self.stores: list[StoreFile] = []
+        self.skipped: list[tuple[str, str]] = []
+        self.foreign: set[str] = set()
+        """Ids of the other databases whose stores were found."""
+
+    def add(self, path: Path, store_id: str, keys: Keyring, *, trashed: bool) -> None:
+        """Examine one directory; raises AccessDenied, NewerFormat, Unavailable."""
+        try:
+            file = self._examine(path / "store.db", check_store_id(store_id), keys, trashed=trashed)
+            if any(file.incarnation == store.incarnation for store in self.stores):
+                raise RequestError("It is a copy of another store in this directory.")
+        except _TEMPORARY_ERRORS as error:
+            _add_advice(error, path)
+            raise
+        except (Fault, RequestError, msgspec.MsgspecError, KeyError) as error:
+            self.skipped.append((str(path), str(error)))
+        else:
+            self.stores.append(file)
+
+    def _examine(self, path: Path, store_id: str, keyring: Keyring, *, trashed: bool) -> StoreFile:
+        with map_errors(path):
+            if not path.exists():
+                raise RequestError(f"It has no {path.name}")
+            try_repair(path)
+            with closing(Reader(path, read_only=False, keys=keyring.of(store_id))) as reader:
+                meta: Meta = dict(reader.all("meta"))
+                first = reader.all("all_forwards", 0, POSITION_MAX, 1)
+        if meta.get("database") != self._database:
+            self.foreign.add(str(meta.get("database")))
+            raise RequestError("It belongs to another database.")
+        return StoreFile(
+            store_id,
+            meta["incarnation"],
+            meta.get("revision", 0),
+            trashed or bool(meta.get("sealed", 0)),
+            bool(meta.get("frozen", 0)),
+            cipher.read_check(path) is not None,
+            meta.get("created") or (first[0][5] if first else now_us()),
+            table.to_user_settings(msgspec.msgpack.decode(meta.get("settings", b"\x80"))),
+        )
+
+
+def _add_advice(error: PyesdbError, path: Path) -> None:
+    """Extend an error that ends the survey with its effect on the rebuild, and a remedy."""
+    what = f"{str(error).rstrip('.')}. The rebuild needs this store, so nothing was changed"
+    error.args = (f"{what}: correct the cause, or move {path} to another place, then try again.",)
+
+
+def survey_stores(layout: Layout, database: str, ring: Keyring) -> Survey:
+    """Find the stores whose files belong to this database. Duplicates are skipped."""
+    result = Survey(database)
+    folders = [(path, path.name, False) for path in _list_directory(layout.stores)]
+    folders += [(path, path.name.partition(".")[0], True) for path in _list_directory(layout.trash)]
+    for path, store_id, trashed in folders:
+        if not (path.name.startswith(".") or store_id == SYSTEM or ".unknown." in path.name):
+            result.add(path, store_id, ring, trashed=trashed)
+    return result
+
+
+def _list_directory(folder: Path) -> list[Path]:
+    with map_errors(folder):
+        return sorted(folder.iterdir())
+
+
+class OldCatalog(msgspec.Struct, frozen=True):
+    """Records by incarnation, templates by name, erased incarnations, and the highest position."""
+
+    records: dict[int, Record]
+    templates: dict[str, Template]
+    erased: set[int]
+    position: int
+    database: str | None
+    """The database id in the file, which may be foreign; None if it is unreadable."""
+    guarded: bool
+    """True if a readable event shows that the database has had an access token."""
+    backup_folder: str
+    """See `ShippingState.database`."""
+
+
+def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
+    """The readable content of a catalog; empty if there is no file.
+
+    Raises AccessDenied, NewerFormat, Unavailable, when it is unknown whether the file is damaged.
+    Of another database's catalog only the highest position is used, so that new positions come
+    after that position.
+    """
+    fold = CatalogFold()
+    meta, events = _read_catalog(path, keys) if path.exists() else ({}, [])
+    position = max((event.position for event in events), default=0)
+    database_id = meta.get("database")
+    if (database_id, meta.get("store"), meta.get("incarnation")) != (database, SYSTEM, 0):
+        events = []
+    for event in events:
+        try:
+            fold.add(event)
+        except _DAMAGE_ERRORS as error:
+            logger.warning("%s: event %d is unusable: %s", path, event.position, error)
+    records = [*fold.trash.values(), *fold.records.values()]
+    records.sort(key=_is_retained)  # a store recovered under another id has two records
+    return OldCatalog(
+        {record.incarnation: record for record in records},
+        {name: template for name, template in fold.templates.items() if not template.removed},
+        fold.erased | {record.incarnation for record in records if record.purge},
+        position,
+        None if database_id is None else str(database_id),
+        fold.guarded,
+        fold.shipping.database,
+    )
+
+
+def _is_retained(record: Record) -> bool:
+    return record.exists or record.in_trash
+
+
+def _read_catalog(path: Path, keys: Keys) -> tuple[Meta, list[RecordedEvent]]:
+    try:
+        try_repair(path)
+        reader = Reader(path, read_only=False, keys=keys)
+    except _TEMPORARY_ERRORS as error:  # the catalog may be undamaged
+        _add_advice(error, path.parent)
+        raise
+    except PyesdbError as error:
+        logger.warning("%s: the file is unreadable: %s", path, error)
+        return {}, []
+    try:
+        meta = _read_meta(path, reader)
+        source = OneConnection(reader, Origin(SYSTEM, 0))
+        front = _salvage(reader, source, "all_forwards", 0)
+        last = front[-1].position if front else 0
+        return meta, front + _salvage(reader, source, "all_backwards", last)[::-1]
+    finally:
+        reader.connection.close()
+
+
+def _read_meta(path: Path, reader: Reader) -> Meta:
+    try:
+        return dict(reader.all("meta"))
+    except _DAMAGE_ERRORS as error:
+        logger.warning("%s has no readable identity: %s", path, error)
+        return {}
+
+
+def _salvage(reader: Reader, source: OneConnection, name: str, after: int) -> list[RecordedEvent]:
+    """Events of a catalog, read from its start or its end up to the first unreadable event."""
+    events: list[RecordedEvent] = []
+    low, high, size = after, POSITION_MAX, _PAGE
+    while True:
+        try:
+            page = build(reader, source, reader.all(name, low, high, size))
+        except _DAMAGE_ERRORS as error:
+            if size > 1:
+                size = 1  # one by one, up to the damaged event
+                continue
+            logger.warning("The catalog cannot be read further (%s): %s", name, error)
+            return events
+        if not page:
+            return events
+        events += page
+        if name == "all_forwards":
+            low = page[-1].position
+        else:
+            high = page[-1].position
 
 
 class Rebuilt(msgspec.Struct, frozen=True):
@@ -132,7 +337,7 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFol
             replace_directory.finish(layout.folder(store_id))
     identity: Identity = {"database": marker.database, "store": SYSTEM, "incarnation": 0}
     scan = survey_stores(layout, marker.database, keyring)
-    old = salvage.salvage_catalog(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
+    old = salvage_catalog(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
     _refuse_intact_catalog(layout, identity, keyring, scan, old)
     _refuse_empty_rebuild(layout, marker, scan, old)
     stores = [_mark_if_erased(store, old) for store in scan.stores]

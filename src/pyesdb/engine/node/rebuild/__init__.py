@@ -1,1 +1,0 @@
-"""Rebuilding a lost or damaged catalog from the store files."""
