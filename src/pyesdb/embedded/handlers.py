@@ -2,14 +2,18 @@
 
 from typing import Any, NoReturn
 
+from msgspec.structs import replace
+
+from pyesdb.embedded.store import verify_store
 from pyesdb.engine.machine.state import MACHINE_VERSION
 from pyesdb.engine.node.backups import backup, catalog_summary, copy, restore
+from pyesdb.engine.node.directory import REBUILD
 from pyesdb.engine.node.lifecycle import listing, settings, stores, tokens
 from pyesdb.engine.node.lifecycle.handlers import Handler, RequestContext
+from pyesdb.engine.node.node import Node
 from pyesdb.engine.node.replicas.abandoned_streams import abandon_shared_stream, abandon_stream
 from pyesdb.engine.node.replicas.files import list_copies
 from pyesdb.engine.node.replicas.stuck import save_period
-from pyesdb.engine.node.startup.system_store import verify_system
 from pyesdb.engine.shipping import handlers as shipping
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
@@ -17,7 +21,7 @@ from pyesdb.model.calls.worker_reports import NodeWorkers
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
 from pyesdb.model.names import check_store_id
-from pyesdb.model.results import CopyState, ServerState
+from pyesdb.model.results import ServerState, VerifyResult
 from pyesdb.runtime.telemetry.clock import now_us
 
 
@@ -51,24 +55,17 @@ def _erase_traces(context: RequestContext, request: a.EraseTraces) -> str:
     return context.node.erasure.erase_traces(request)
 
 
-def _abandon_stream(context: RequestContext, request: a.AbandonStream) -> CopyState | None:
+def _require_cluster(context: RequestContext) -> Node:
     if context.node.periods is None:
         refuse_without_cluster()
-    return abandon_stream(context.node, request)
+    return context.node
 
 
-def _abandon_shared_stream(
-    context: RequestContext, request: a.AbandonSharedStream
-) -> dict[int, CopyState | None]:
-    if context.node.periods is None:
-        refuse_without_cluster()
-    return abandon_shared_stream(context.node, request)
-
-
-def _save_period(context: RequestContext, request: a.SavePeriod) -> None:
-    if context.node.periods is None:
-        refuse_without_cluster()
-    save_period(context.node, request)
+def _verify_catalog(context: RequestContext, _: object) -> VerifyResult:
+    """Verify the catalog's file. Its problems need different advice than a store's."""
+    result = verify_store(context.node, context.node.system, context.on_progress)
+    problems = [replace(problem, advice=REBUILD) for problem in result.problems]
+    return replace(result, problems=tuple(problems))
 
 
 _MODULES = stores, settings, listing, tokens, catalog_summary, backup, copy, restore, shipping
@@ -81,10 +78,13 @@ HANDLERS: tuple[Handler[Any], ...] = (
     Handler(a.ListClients, lambda _, __: []),
     Handler(m.ListNodeWorkers, _list_workers),
     Handler(a.DescribeServer, _describe_server),
-    Handler(a.VerifyCatalog, lambda context, _: verify_system(context.node, context.on_progress)),
+    Handler(a.VerifyCatalog, _verify_catalog),
     Handler(a.ListCopies, lambda context, request: list_copies(context.node, request)),
     Handler(a.EraseTraces, _erase_traces),
-    Handler(a.AbandonStream, _abandon_stream),
-    Handler(a.AbandonSharedStream, _abandon_shared_stream),
-    Handler(a.SavePeriod, _save_period),
+    Handler(a.AbandonStream, lambda ctx, request: abandon_stream(_require_cluster(ctx), request)),
+    Handler(
+        a.AbandonSharedStream,
+        lambda ctx, request: abandon_shared_stream(_require_cluster(ctx), request),
+    ),
+    Handler(a.SavePeriod, lambda ctx, request: save_period(_require_cluster(ctx), request)),
 )

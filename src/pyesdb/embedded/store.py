@@ -30,7 +30,8 @@ from pyesdb.model.commands import (
 from pyesdb.model.errors import Corrupt, PyesdbError
 from pyesdb.model.events import Origin
 from pyesdb.model.formats.traceparents import is_trace_context
-from pyesdb.model.results import RedactionResult, ScavengeResult, VerifyResult
+from pyesdb.model.names import SYSTEM
+from pyesdb.model.results import VerifyResult
 from pyesdb.model.sql import SqlResult
 from pyesdb.model.versions import Token
 from pyesdb.runtime.concurrency.changes import StoreSignals
@@ -185,71 +186,63 @@ class EmbeddedStore(LocalStore):
         check_cancelled: Callable[[], None] = lambda: None,
     ) -> T:
         """Run a long job. `check_cancelled` is called between steps, and raises to cancel."""
-        typed_job = cast(Verify | Scavenge | Redaction | RecoverStream, job)
-        if isinstance(typed_job, RecoverStream):
-            with importing():
-                from pyesdb.engine.node.stream_recovery import recover_stream
+        node, runtime = self.node, self.runtime
 
-            self.node.check_writable()
-            return cast(T, recover_stream(self.node, self.runtime, typed_job))
-        if isinstance(typed_job, Redaction):
-            return cast(T, self._redact(typed_job, on_progress, check_cancelled))
-        if isinstance(typed_job, Scavenge):
-            return cast(T, self._scavenge(typed_job, on_progress, check_cancelled))
-        return cast(T, self._verify(on_progress, check_cancelled))
-
-    def _redact(
-        self, job: Redaction, on_progress: OnProgress | None, check_cancelled: Callable[[], None]
-    ) -> RedactionResult:
         def on_step(done: int, total: int) -> None:
             check_cancelled()
             if on_progress is not None:
                 on_progress(done, total)
 
-        with importing():
-            from pyesdb.engine.node import redaction
+        match cast(Verify | Scavenge | Redaction | RecoverStream, job):
+            case RecoverStream() as recovery:
+                with importing():
+                    from pyesdb.engine.node.stream_recovery import recover_stream
 
-        self.node.check_writable()
-        return redaction.redact(self.node, self.runtime, job, on_step)
+                node.check_writable()
+                result = recover_stream(node, runtime, recovery)
+            case Redaction() as redaction:
+                with importing():
+                    from pyesdb.engine.node.redaction import redact
 
-    def _scavenge(
-        self, job: Scavenge, on_progress: OnProgress | None, check_cancelled: Callable[[], None]
-    ) -> ScavengeResult:
-        with importing():
-            from pyesdb.engine.node import scavenging
+                node.check_writable()
+                result = redact(node, runtime, redaction, on_step)
+            case Scavenge(rewrite=rewrite):
+                with importing():
+                    from pyesdb.engine.node.scavenging import scavenge
 
-        limit = self.runtime.config.timeout
-        return scavenging.scavenge(
-            self.node, self.runtime, limit, on_progress, check_cancelled, rewrite=job.rewrite
-        )
+                result = scavenge(
+                    node, runtime, self.timeout_s, on_progress, check_cancelled, rewrite=rewrite
+                )
+            case Verify():
+                result = verify_store(node, runtime, on_step)
+        return cast(T, result)
 
-    def _verify(
-        self, on_progress: OnProgress | None, check_cancelled: Callable[[], None]
-    ) -> VerifyResult:
-        """Verify the file. If the database or the store ends, verification stops between pages."""
-        with importing():
-            from pyesdb.engine.store.checking import verify as checking
 
-        runtime = self.runtime
-        # The id is not compared: after a recovery under a new id, the file still has the old id.
-        identity = {"database": self.node.database, "incarnation": runtime.incarnation}
+def verify_store(node: Node, runtime: StoreRuntime, on_progress: OnProgress | None) -> VerifyResult:
+    """Verify the file of a store or of the catalog. Stop between pages if the store ends."""
+    with importing():
+        from pyesdb.engine.store.checking.verify import unreadable_result, verify
 
-        def report_progress(done: int, total: int) -> None:
-            if runtime.end_error is not None:
-                raise runtime.end_error
-            check_cancelled()
-            if on_progress is not None:
-                on_progress(done, total)
+    identity = {"database": node.database, "incarnation": runtime.incarnation}
+    # A store's id is not compared: after a recovery under a new id, the file still has the old id.
+    if is_catalog := runtime is node.system:
+        identity["store"] = SYSTEM
 
-        try:
-            runtime.check_log()
-            result = runtime.ask(
-                lambda reader: checking.verify(reader, runtime.path, identity, report_progress)
-            )
-        except Corrupt as error:
-            return checking.unreadable_result(runtime.path, error, report_progress)
-        if result.ok:
-            runtime.health.clear_failure()
-        elif self.node.replication is not None:
-            runtime.health.mark_replica_damaged(result.problems[0].what)
+    def report_progress(done: int, total: int) -> None:
+        if runtime.end_error is not None:
+            raise runtime.end_error
+        if on_progress is not None:
+            on_progress(done, total)
+
+    try:
+        runtime.check_log()
+        result = runtime.ask(lambda reader: verify(reader, runtime.path, identity, report_progress))
+    except Corrupt as error:
+        return unreadable_result(runtime.path, error, report_progress)
+    if is_catalog:
         return result
+    if result.ok:
+        runtime.health.clear_failure()
+    elif node.replication is not None:
+        runtime.health.mark_replica_damaged(result.problems[0].what)
+    return result

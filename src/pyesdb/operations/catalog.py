@@ -13,7 +13,7 @@ from pyesdb.api.sync.database import backend_of
 from pyesdb.embedded.target import resolve_unopened
 from pyesdb.engine.node import rebuild
 from pyesdb.engine.node.rebuild import Rebuilt
-from pyesdb.engine.shipping.report import Report, read_report_in
+from pyesdb.engine.shipping.report import Report, read_report
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.calls.administration import VerifyCatalog
 
@@ -58,5 +58,5 @@ def rebuild_catalog(
         Unavailable: A store cannot be read now.
     """
     base, keys = resolve_unopened(directory, config)
-    report = read_report_in(base) or Report(0)
+    report = read_report(base) or Report(0)
     return rebuild.rebuild_catalog(base, keys, BackupFolder(report.url, report.folder))

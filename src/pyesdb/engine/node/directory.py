@@ -16,6 +16,7 @@ import stat
 import time
 import warnings
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -270,8 +271,7 @@ def _create_database(base: Path, marker: Marker) -> Marker:
     finally:
         remove_file(draft, missing_ok=True)
     files.sync(base)
-    stored_marker = read_marker(base)
-    return marker if stored_marker is None else stored_marker
+    return read_marker(base) or marker
 
 
 def make_folders(layout: Layout) -> None:
@@ -323,10 +323,7 @@ def wait_for_upgrade(lock: LockFile) -> bool:
         return False
     deadline = time.monotonic() + UPGRADE_WAIT_S
     while (pid := lock.exclusive_holder()) is not None:
-        try:
-            holder = msgspec.json.decode(lock.read(), type=Holder)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
-            holder = None
+        holder = _read_holder(lock)
         # a process that has just taken the lock has not written its name yet
         is_named = holder is not None and pid in (0, holder.pid)
         if (is_named and holder and not holder.upgrading) or time.monotonic() >= deadline:
@@ -335,16 +332,18 @@ def wait_for_upgrade(lock: LockFile) -> bool:
     return True
 
 
+def _read_holder(lock: LockFile) -> Holder | None:
+    with suppress(msgspec.MsgspecError, UnicodeDecodeError):
+        return msgspec.json.decode(lock.read(), type=Holder)
+    return None
+
+
 def locked_error(base: Path, lock: LockFile) -> DatabaseLocked:
     """Build an error that names the process holding the database lock."""
     pid = lock.holder() if lock.writable or IS_WINDOWS else None
     holder = Holder(pid or 0, host_name(), command_of(pid) if pid else "unknown")
-    try:
-        recorded_holder = msgspec.json.decode(lock.read(), type=Holder)
-        if pid in (None, recorded_holder.pid):
-            holder = recorded_holder
-    except (msgspec.MsgspecError, UnicodeDecodeError):
-        pass
+    if (recorded_holder := _read_holder(lock)) and pid in (None, recorded_holder.pid):
+        holder = recorded_holder
     reason = _ONE_PROCESS if IS_WINDOWS else _EXCLUSIVE
     return DatabaseLocked(
         f"{base} is in use by process {holder.pid} on {holder.host} ({holder.command}), and "

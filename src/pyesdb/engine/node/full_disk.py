@@ -10,7 +10,7 @@ Invariant: the reserve is used only for calls that free space.
 import os
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import TypeVar
 
 from pyesdb.engine.node.catalog.catalog import (
@@ -93,16 +93,13 @@ def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T
     The caller is inside `use_reserve`. DiskFull says that nothing was stored, so `action` is
     called again.
     """
-    try:
-        return action()
-    except DiskFull as error:
-        last_error = error
-    for _ in _make_room(node, runtime):
+    steps = _make_room(node, runtime)
+    while True:
         try:
             return action()
-        except DiskFull as error:
-            last_error = error
-    raise last_error
+        except DiskFull:
+            if not next(steps, False):
+                raise
 
 
 def append_event(node: Context, record: Record, kind: str, data: NewData) -> None:
@@ -114,19 +111,19 @@ def append_event(node: Context, record: Record, kind: str, data: NewData) -> Non
         append_to_catalog(node.system, *change)
 
 
-def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[None]:
-    """Free disk space in steps. The caller retries its action after each step."""
+def _make_room(node: Context, runtime: StoreRuntime) -> Iterator[bool]:
+    """Free disk space in steps. Yield True after each step, so that the caller retries."""
     remove_file(node.layout.base / RESERVE, missing_ok=True)
     _shorten_wal(node, node.system, Compactor.empty_wal)
     if runtime is not node.system:
         _shorten_wal(node, runtime, Compactor.empty_wal)
-    yield
+    yield True
     others = _stores_by_wal_size(node)
     for store in others:
         _shorten_wal(node, store, Compactor.truncate_wal_tail)
     for store in others:
         if _shorten_wal(node, store, Compactor.empty_wal):
-            yield
+            yield True
 
 
 def _stores_by_wal_size(node: Context) -> list[StoreRuntime]:
@@ -134,10 +131,8 @@ def _stores_by_wal_size(node: Context) -> list[StoreRuntime]:
     ready_ids.sort(key=lambda id_: size_of(f"{node.layout.file(id_)}-wal"), reverse=True)
     runtimes: list[StoreRuntime] = []
     for store_id in ready_ids[:_OTHER_LOGS_MAX]:
-        try:
+        with suppress(PyesdbError):  # the store is being moved, or has failed: skip its WAL
             runtimes.append(node.runtime(store_id))
-        except PyesdbError:  # the store is being moved, or failed: skip its WAL
-            continue
     return runtimes
 
 

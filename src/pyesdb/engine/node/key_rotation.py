@@ -8,6 +8,7 @@ the copy and the replacement.
 """
 
 import time
+from contextlib import suppress
 from functools import partial
 
 from pyesdb.engine.node import reconcile
@@ -61,8 +62,7 @@ def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
 
 def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key: Key) -> bool:
     """Replace the file while no process writes; returns False if another call changed the key."""
-    record = node.catalog.get(runtime.store_id)
-    if record is None or not record.ready or record.incarnation != runtime.incarnation:
+    if node.catalog.get_ready(runtime.store_id, runtime.incarnation) is None:
         raise StoreNotFound(f"Store {runtime.store_id!r} was removed during the call.")
     if cipher.read_check(runtime.path) != check:
         return False
@@ -91,11 +91,7 @@ def _close_files(node: Node, runtime: StoreRuntime) -> None:
 
 def _record_rekey(node: Node, store_id: str, incarnation: int) -> None:
     """Record the change for the audit. The key check beside the file stays authoritative."""
-    while True:
-        record = node.catalog.get(store_id)
-        if record is None or record.incarnation != incarnation or not record.ready:
-            return None
-        try:
-            return append_event(node, record, c.REKEYED, {"incarnation": incarnation})
-        except WrongExpectedVersion:
-            continue
+    while record := node.catalog.get_ready(store_id, incarnation):
+        with suppress(WrongExpectedVersion):
+            append_event(node, record, c.REKEYED, {"incarnation": incarnation})
+            return

@@ -24,8 +24,8 @@ class Keyring:
 
     def __init__(self, source: KeySource | None) -> None:
         self._sources: tuple[KeySource, ...] = ()
-        self._handle_counts: list[int] = []
-        """For each source, the number of handles that were opened with it."""
+        self._handle_sources: list[KeySource] = []
+        """The source of each open handle. Unlike `_sources`, this list has duplicates."""
         self._mutex = new_lock()
         self._matched_checks: set[tuple[str, str]] = set()
         """Store ids and key checks with a matching key, cached so that listings ask only once."""
@@ -37,24 +37,18 @@ class Keyring:
             return
         cipher.require()
         with self._mutex:
-            if source in self._sources:
-                self._handle_counts[self._sources.index(source)] += 1
-            else:
-                self._sources, self._handle_counts = (
-                    (*self._sources, source),
-                    [*self._handle_counts, 1],
-                )
+            self._handle_sources.append(source)
+            if source not in self._sources:
+                self._sources += (source,)
 
     def drop(self, source: KeySource | None) -> None:
         """Drop the source of a closed handle, unless another handle has the same source."""
         with self._mutex:
-            if source not in self._sources:
+            if source is None or source not in self._sources:
                 return
-            index = self._sources.index(source)
-            self._handle_counts[index] -= 1
-            if not self._handle_counts[index]:
-                self._sources = self._sources[:index] + self._sources[index + 1 :]
-                del self._handle_counts[index]
+            self._handle_sources.remove(source)
+            if source not in self._handle_sources:
+                self._sources = tuple(other for other in self._sources if other != source)
                 self._matched_checks.clear()
 
     def find_keys(self, *store_ids: str) -> tuple[Key, ...]:

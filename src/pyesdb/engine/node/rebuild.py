@@ -19,12 +19,12 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from pyesdb.config import settings as table
 from pyesdb.config.keys import KeySource
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.catalog import shipping, tokens
-from pyesdb.engine.node.catalog.actor import actor
 from pyesdb.engine.node.catalog.catalog import CatalogFold, Record, Template
 from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.directory import (
@@ -50,7 +50,6 @@ from pyesdb.engine.store.reading.read import OneConnection, build
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.backup_folders import BackupFolder
 from pyesdb.model.calls.outcomes import Outcome
-from pyesdb.model.commands import Command, append_events, stream_append
 from pyesdb.model.errors import (
     AccessDenied,
     Fault,
@@ -60,7 +59,7 @@ from pyesdb.model.errors import (
     RequestError,
     Unavailable,
 )
-from pyesdb.model.events import NewEvent, Origin, RecordedEvent, new_events
+from pyesdb.model.events import Origin, RecordedEvent
 from pyesdb.model.ids import uuid7_bytes
 from pyesdb.model.limits import POSITION_MAX
 from pyesdb.model.names import SYSTEM, check_store_id
@@ -196,7 +195,8 @@ def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
         except _DAMAGE_ERRORS as error:
             logger.warning("%s: event %d is unusable: %s", path, event.position, error)
     records = [*fold.trash.values(), *fold.records.values()]
-    records.sort(key=_is_retained)  # a store recovered under another id has two records
+    # A store that was recovered under another id has two records. The current one wins.
+    records.sort(key=lambda record: record.exists or record.in_trash)
     return OldCatalog(
         {record.incarnation: record for record in records},
         {name: template for name, template in fold.templates.items() if not template.removed},
@@ -206,10 +206,6 @@ def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
         fold.guarded,
         fold.shipping.database,
     )
-
-
-def _is_retained(record: Record) -> bool:
-    return record.exists or record.in_trash
 
 
 def _read_catalog(path: Path, keys: Keys) -> tuple[Meta, list[RecordedEvent]]:
@@ -340,7 +336,10 @@ def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFol
     old = salvage_catalog(layout.file(SYSTEM), keyring.of(SYSTEM), marker.database)
     _refuse_intact_catalog(layout, identity, keyring, scan, old)
     _refuse_empty_rebuild(layout, marker, scan, old)
-    stores = [_mark_if_erased(store, old) for store in scan.stores]
+    stores = [  # an erased store counts as removed, even if its files were not moved yet
+        replace(store, removed=store.removed or store.incarnation in old.erased)
+        for store in scan.stores
+    ]
     highest = max(
         [old.position, *(max(file.incarnation, file.revision) for file in stores)], default=0
     )
@@ -400,13 +399,6 @@ def _install_catalog(layout: Layout, draft: Path) -> str:
 
 
 # -- events of the new catalog
-
-
-def _mark_if_erased(store: StoreFile, old: OldCatalog) -> StoreFile:
-    """An erased store counts as removed, even if the erasure had not moved its files yet."""
-    return (
-        msgspec.structs.replace(store, removed=True) if store.incarnation in old.erased else store
-    )
 
 
 def _events_by_stream(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change]]:
@@ -501,15 +493,9 @@ def _write_catalog(
         connection = files.create_staging(path, identity, keyring.for_new(SYSTEM))
         begin_after(connection, position, now_us())
         applier.file.adopt(connection)
-        commands = [_to_append_command(stream) for stream in changes]
+        commands = [c.to_command(stream) for stream in changes]
         for start in range(0, len(commands), _BATCH_SIZE):
             outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
         files.finish_staging(connection)
     if refused := commit.find_refusals(outcomes):
         raise Internal(f"The catalog cannot be rebuilt ({refused[0]}): please report this.")
-
-
-def _to_append_command(changes: list[c.Change]) -> Command:
-    events = [NewEvent(kind, data, metadata=actor()) for _, _, kind, data in changes]
-    part = stream_append(changes[0][0], -1, new_events(events))
-    return append_events(uuid7_bytes(), [part])

@@ -40,7 +40,6 @@ from pyesdb.model.errors import AccessDenied, NewerFormat, PyesdbError, Unavaila
 from pyesdb.model.keys import Key
 from pyesdb.model.patterns import compile_lazily
 from pyesdb.platform.files import remove_tree
-from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _TRIES = 10
@@ -50,7 +49,7 @@ _EMPTY = compile_lazily(r"\.(.+)\.([0-9]+)\.new")
 
 _own_locks: set[Path] = set()
 """Lock files of this process's drafts: a record lock does not exclude its own process."""
-_mutex = new_lock()
+register_child_hook(lambda _: _own_locks.clear())  # the drafts belong to the parent
 
 
 class Draft:
@@ -109,8 +108,7 @@ def new_draft(node: Context) -> Generator[Draft]:
 def _create_draft(layout: Layout) -> Draft:
     for _ in range(_TRIES):
         path = layout.drafts / f"{uuid4().hex}{_LOCK}"
-        with _mutex:
-            _own_locks.add(path)
+        _own_locks.add(path)
         lock: LockFile | None = None
         try:
             with map_errors(path):
@@ -131,8 +129,7 @@ def _create_draft(layout: Layout) -> Draft:
 def _release(path: Path, lock: LockFile | None) -> None:
     if lock is not None:
         lock.close()
-    with _mutex:
-        _own_locks.discard(path)
+    _own_locks.discard(path)
 
 
 def _clean_up_draft(node: Context, draft: Draft) -> None:
@@ -147,16 +144,6 @@ def _clean_up_draft(node: Context, draft: Draft) -> None:
         _release(draft.lock.path, draft.lock)
 
 
-def _reset_after_fork(_: object) -> None:
-    """Reset the draft locks in a forked child, because the drafts belong to the parent."""
-    global _mutex
-    _mutex = new_lock()
-    _own_locks.clear()
-
-
-register_child_hook(_reset_after_fork)
-
-
 def _referenced_drafts(node: Context) -> set[str]:
     return {record.draft for record in node.catalog.records().values() if record.last == CREATED}
 
@@ -167,9 +154,7 @@ def delete_orphans(node: Context) -> None:
         names = {name.removesuffix(_LOCK) for name in os.listdir(node.layout.drafts)}
         for name in filter(_NAME.fullmatch, sorted(names)):
             path = node.layout.drafts / f"{name}{_LOCK}"
-            with _mutex:
-                own = path in _own_locks
-            if not own:
+            if path not in _own_locks:
                 _delete_if_orphaned(node, path, name)
 
 

@@ -41,6 +41,12 @@ _BATCH_SIZE = 100
 """A command redacts at most this many events, because each may have a few KiB of text."""
 
 
+def removal_data(record: c.Record, keep_s: float, *, purge: bool) -> c.NewData:
+    """Return the data of a StoreRemoved event."""
+    until = now_us() + round(keep_s * 1e6)
+    return {"incarnation": record.incarnation, "purge": purge, "trash_until": until}
+
+
 def find_trashed(node: Context, store_id: str, incarnation: int | None = None) -> c.Record | None:
     """Find a store in the trash by id: the given incarnation, or else the last one removed."""
     records = node.catalog.trash(store_id)
@@ -105,7 +111,9 @@ def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
     records = [record for record in node.catalog.trash(store_id) if record.removal <= up_to]
     for record in records:
         _erase(node, record, None, _TIMEOUT_S)
-    _delete_set_aside(node, store_id)
+    with map_errors(node.layout.trash):
+        for name in _list_set_aside(node, store_id):
+            reconcile.delete_folder(node.layout, node.layout.trash / name)
     staging.delete_orphans(node)
     erase_texts(node)
     return bool(records)
@@ -124,19 +132,10 @@ def erase_from_trash(
         for record in node.catalog.trash(store_id)
         if incarnation in (None, record.incarnation) and record.removal <= up_to
     ]
-    reconcile.sweep_trash(
-        node
-    )  # an interrupted attempt may have recorded an erasure, and left the files
+    reconcile.sweep_trash(node)  # an interrupted erasure may have left files
     staging.delete_orphans(node)
     erase_texts(node)
     return any(erased)
-
-
-def _delete_set_aside(node: Context, store_id: str) -> None:
-    """Delete directories of this id that were set aside because the catalog did not know them."""
-    with map_errors(node.layout.trash):
-        for name in _list_set_aside(node, store_id):
-            reconcile.delete_folder(node.layout, node.layout.trash / name)
 
 
 def _list_set_aside(node: Context, store_id: str) -> list[str]:

@@ -75,9 +75,8 @@ def is_range_refused(error: Exception) -> bool:
 
 def is_connection_lost(error: Exception) -> bool:
     """Whether the server has closed the connection without an answer."""
-    return (
-        re.search(r"kind: Interrupted|hyper::Error\(\s*IncompleteMessage", str(error)) is not None
-    )
+    pattern = r"kind: Interrupted|hyper::Error\(\s*IncompleteMessage"
+    return re.search(pattern, str(error)) is not None
 
 
 def is_timeout(error: Exception) -> bool:

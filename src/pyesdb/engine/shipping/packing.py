@@ -173,9 +173,8 @@ class PackWriter:
         # Never lower the number: an unmounted backup directory looks like an empty bucket.
         receipts[self.session] = max(number, receipts.get(self.session, 0))
         path = self._node.base / RECEIPTS
-        write_synced(
-            staged := path.with_suffix(".packs-new"), msgspec.json.encode(receipts), OVERWRITE
-        )
+        staged = path.with_suffix(".packs-new")
+        write_synced(staged, msgspec.json.encode(receipts), OVERWRITE)
         replace_file(staged, path)
         files.sync(path.parent)
         self._receipts = receipts

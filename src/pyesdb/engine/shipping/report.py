@@ -9,7 +9,7 @@ from statistics import median_high
 import msgspec
 
 from pyesdb.engine.node.node import Node
-from pyesdb.platform.files import remove_file, replace_file
+from pyesdb.platform.files import replace_file
 from pyesdb.platform.processes import boot_id
 
 FILE_NAME = ".pyesdb.backup"
@@ -82,19 +82,9 @@ def save_report(node: Node, report: Report) -> None:
         replace_file(staged, node.base / FILE_NAME)
 
 
-def read_report(node: Node) -> Report | None:
-    """The last report of a shipper. In a copy of a directory, it is the original's."""
-    return read_report_in(node.base)
-
-
-def read_report_in(base: Path) -> Report | None:
-    """Like `read_report`, for a directory that is not open."""
+def read_report(base: Path) -> Report | None:
+    """Read a shipper's last report. A copied directory has the report of the original."""
     try:
         return msgspec.json.decode((base / FILE_NAME).read_bytes(), type=Report)
     except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
         return None
-
-
-def remove_report(node: Node) -> None:
-    """Delete the report, if there is one."""
-    remove_file(node.base / FILE_NAME, missing_ok=True)

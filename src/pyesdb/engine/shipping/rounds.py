@@ -98,9 +98,8 @@ class RoundRunner:
             changed |= self._record_bases()
             waiting = set(self.stores.active)
             for store in changed:
-                if self._ship(
-                    store, is_urgent=urgent is None or store.record.incarnation in urgent
-                ):
+                is_urgent = urgent is None or store.record.incarnation in urgent
+                if self._ship(store, is_urgent=is_urgent):
                     waiting.discard(store)
             self.packer.changes += self._gaps_of_unreadable_stores()
             self.packer.write(self._complete_until(waiting, began))
@@ -159,7 +158,7 @@ class RoundRunner:
 
     def _has_other_changes(self) -> bool:
         erasures = self._node.catalog.shipping.erasures  # this node may have to fold for them
-        is_erasing = any(erasure > self._view.get_erasure(key) for key, erasure in erasures.items())
+        is_erasing = any(map(self._has_pending_erasure, erasures))
         has_results = bool(self._written or self._gaps_of_unreadable_stores())
         return is_erasing or has_results or self.position != self.stores.position
 
@@ -207,13 +206,12 @@ class RoundRunner:
         """The newest span, unless an erasure or a new key has ended the span."""
         incarnation = store.record.incarnation
         span = self._view.newest_span(incarnation)
-        requested = self._node.catalog.shipping.erasures.get(incarnation)
-        is_erased = requested is not None and requested > self._view.get_erasure(incarnation)
+        is_erased = self._has_pending_erasure(incarnation)
         return None if span is None or span.key != store.key or is_erased else span
 
-    def _newest_erasure(self, incarnation: int) -> int:
+    def _has_pending_erasure(self, incarnation: int) -> bool:
         requested = self._node.catalog.shipping.erasures.get(incarnation, 0)
-        return max(requested, self._view.get_erasure(incarnation))
+        return requested > self._view.get_erasure(incarnation)
 
     def _is_shipped(self, store: LocalStore) -> bool:
         span, state = self._usable_span(store), store.state
@@ -258,9 +256,7 @@ class RoundRunner:
         template = node.catalog.template(record.template) if record.template else None
         revision = template.revision if template else 0
         position = max(record.incarnation, record.revision, record.removal, revision)
-        is_erased = self._newest_erasure(record.incarnation) > self._view.get_erasure(
-            record.incarnation
-        )
+        is_erased = self._has_pending_erasure(record.incarnation)
         if position <= previous or (not record.ready and (is_erased or not previous)):
             return
         if history and 0 < previous < record.recovered < position:
@@ -268,12 +264,8 @@ class RoundRunner:
             recovered = {"position": record.recovered, "time": self._event_time(record.recovered)}
             renamed = replace(history.descriptions[-1], store_id=record.store_id, removed=0)
             self.packer.changes.append(Change(record.incarnation, replace(renamed, **recovered)))
-        fields = (
-            self._event_time(position),
-            record.store_id,
-            record.created,
-            settings_of(record, template),
-        )
+        time, settings = self._event_time(position), settings_of(record, template)
+        fields = time, record.store_id, record.created, settings
         description = Description(position, *fields, 0 if record.ready else record.removed)
         self.packer.changes.append(Change(record.incarnation, description))
         if not node.replication and store.was_removed_without_journal():
@@ -365,9 +357,7 @@ class RoundRunner:
         if state.seq >= span.end.seq:
             return False
         if replication.last_entry(store.record.incarnation) < span.end.seq:
-            with self._isolate_failure(
-                store
-            ):  # a recovery may have lost entries that the bucket has
+            with self._isolate_failure(store):  # a recovery may have lost shipped entries
                 return self.stores.catch_up(store).seq >= span.end.seq
         return True
 
@@ -412,5 +402,7 @@ class RoundRunner:
         if key not in self._orders and store.record.ready and monotonic() >= store.retry_at:
             newest = self._view.newest_span(key)
             after = newest.bases[-1].point.time if newest else 0
-            self._orders[key] = order = BaseOrder(store, span_id, self._newest_erasure(key), after)
+            requested = self._node.catalog.shipping.erasures.get(key, 0)
+            erasure = max(requested, self._view.get_erasure(key))
+            self._orders[key] = order = BaseOrder(store, span_id, erasure, after)
             self._on_order(order)

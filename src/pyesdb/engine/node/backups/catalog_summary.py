@@ -5,6 +5,7 @@ So a restore never undoes the removal or rotation of a token.
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 
 from pyesdb.config import settings as table
 from pyesdb.engine.node.catalog import catalog as c
@@ -40,11 +41,9 @@ def summarize(node: Node, *, knows_expiry: bool = True) -> CatalogSummary:
 def restore_missing(node: Node, request: RestoreCatalog) -> None:
     """Add the missing templates and tokens, all or none. Raises RequestError, InvalidConfig."""
     while changes := list(_missing_events(node, request)):
-        try:
+        with suppress(WrongExpectedVersion):  # another call has used one of the names meanwhile
             c.append_together(node.system, changes)
-        except WrongExpectedVersion:  # another call has used one of the names meanwhile
-            continue
-        return
+            return
 
 
 def _missing_events(node: Node, request: RestoreCatalog) -> Iterator[c.Change]:

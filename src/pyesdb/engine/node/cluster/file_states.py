@@ -86,9 +86,7 @@ class FileStates:
     def load(self) -> None:
         """Read the states that were saved."""
         with suppress(OSError, msgspec.DecodeError):
-            content = self._path.read_bytes()
-            encoded = content[_CHECKSUM_BYTES:]
-            if content[:_CHECKSUM_BYTES] == _checksum(encoded):
+            if (encoded := strip_checksum(self._path.read_bytes())) is not None:
                 self._states = msgspec.msgpack.decode(encoded, type=dict[int, FileState])
 
     def save(self) -> None:
@@ -102,7 +100,7 @@ class FileStates:
             encoded = msgspec.msgpack.encode(synced)
             try:
                 self._path.touch(0o600)
-                self._path.write_bytes(_checksum(encoded) + encoded)
+                self._path.write_bytes(add_checksum(encoded))
             except OSError as error:
                 self._has_changed = True
                 with suppress(OSError):  # on a full disk, it would take the space that was freed
@@ -110,5 +108,12 @@ class FileStates:
                 logger.debug("%s cannot be written: %s", self._path, error)
 
 
-def _checksum(encoded: bytes) -> bytes:
-    return zlib.crc32(encoded).to_bytes(_CHECKSUM_BYTES)
+def add_checksum(payload: bytes) -> bytes:
+    """Prefix a file's payload with its CRC-32."""
+    return zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES) + payload
+
+
+def strip_checksum(content: bytes) -> bytes | None:
+    """Return the payload of a result of `add_checksum`; None if it is damaged."""
+    payload = content[_CHECKSUM_BYTES:]
+    return payload if add_checksum(payload) == content else None

@@ -51,14 +51,14 @@ class Periods:
         self._catalog = catalog
         self._runtimes: dict[int, list[weakref.ref[StoreRuntime]]] = {}
         """Runtimes by incarnation. A store recovered under another id may briefly have two."""
-        self._replication = replication
-        self._configure = configure
+        self.replication = replication
+        self.configure = configure
         self.awake_max: int = SETTINGS["max_awake_stores"].default
         self.raft_group: str = "auto"
         """The default for stores without a `raft_group` setting."""
         self.records = LogRecords(system, catalog.streamless, catalog.id_of)
         self.records.listeners.append(self._advance_logs)
-        self._shared_waking = SharedStreamWaker(self.records, replication)
+        self.shared_waker = SharedStreamWaker(self.records, replication)
         self._mutex = new_lock()
         self._has_caught_up = False
         self._position = 0
@@ -75,14 +75,7 @@ class Periods:
         """Return the source for the log of a new runtime."""
         catalog = self._system.queue
         assert isinstance(catalog, Proposer)
-        return StorePeriodSource(
-            self.records,
-            self._replication,
-            catalog.follower.log,
-            self._configure,
-            self.shares,
-            self._shared_waking,
-        )
+        return StorePeriodSource(self, catalog.follower.log)
 
     def shares(self, incarnation: int) -> bool:
         """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
@@ -103,11 +96,11 @@ class Periods:
         return (
             period.stream in self.records.listed.streams
             and self._raft_group(incarnation) != "own"
-            and sharing.replicas_of(period.stream) == self._replication.log_replicas(incarnation)
+            and sharing.replicas_of(period.stream) == self.replication.log_replicas(incarnation)
         )
 
     def _raft_group(self, incarnation: int) -> str:
-        return self._replication.raft_group(incarnation) or self.raft_group
+        return self.replication.raft_group(incarnation) or self.raft_group
 
     def catch_up_once(self, timeout_s: float) -> None:
         """Apply the catalog's entries from before this process started. Raises Unavailable."""
@@ -231,29 +224,18 @@ def take_census(periods: Periods | None, catalog: Catalog) -> RaftGroupCensus | 
 
 
 class StorePeriodSource:
-    """See `log.periods.PeriodSource`. `configure` applies the catalog's settings to a store."""
+    """Connects one store's log to the catalog and the streams; see `log.periods.PeriodSource`."""
 
     runtime: StoreRuntime
     """Set before the log is started."""
     key: ReplicaKey | None = None
     """The key of an encrypted store."""
 
-    def __init__(
-        self,
-        records: LogRecords,
-        replication: Replication,
-        catalog_log: Log,
-        configure: Callable[[StoreRuntime], None],
-        shares: Callable[[int], bool],
-        shared_waking: SharedStreamWaker,
-    ) -> None:
-        self._records = records
-        self._replication = replication
+    def __init__(self, periods: Periods, catalog_log: Log) -> None:
+        self._periods = periods
+        self._records = periods.records
         self._catalog_log = catalog_log
-        self._configure = configure
-        self._own_waking = OwnStreamWaker(records, replication)
-        self._shares = shares
-        self._shared_waking = shared_waking
+        self._own_waker = OwnStreamWaker(periods.records, periods.replication)
 
     def record(self) -> LogRecord:
         """See `log.periods.PeriodSource`."""
@@ -288,20 +270,20 @@ class StorePeriodSource:
 
         A catalog that has the period also has all settings that changed while the store slept.
         """
-        self._configure(self.runtime)
+        self._periods.configure(self.runtime)
         runtime, codec = self.runtime, PLAIN if self.key is None else self.key.codec
-        return self._replication.log(runtime.store_id, runtime.incarnation, period, codec)
+        return self._periods.replication.log(runtime.store_id, runtime.incarnation, period, codec)
 
     def open(self, record: LogRecord, after: int, on_done: OnDone) -> None:
         """See `log.periods.PeriodSource`."""
         incarnation = self.runtime.incarnation
         try:
-            shares = self._shares(incarnation)
+            shares = self._periods.shares(incarnation)
         except PyesdbError as error:
             on_done(error)
             return
-        waking = self._shared_waking if shares else self._own_waking
-        waking.wake(incarnation, record, after, self.chain(after), on_done)
+        waker = self._periods.shared_waker if shares else self._own_waker
+        waker.wake(incarnation, record, after, self.chain(after), on_done)
 
     def catch_up(self, on_done: OnDone) -> None:
         """See `log.periods.PeriodSource`."""

@@ -14,7 +14,6 @@ was erased, or this node neither has nor needs a replica.
 from __future__ import annotations
 
 import os
-import zlib
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
@@ -23,6 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from pyesdb.engine.log.encoding import BatchCodec
+from pyesdb.engine.node.cluster.file_states import add_checksum, strip_checksum
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite
@@ -38,7 +38,6 @@ from pyesdb.runtime.telemetry.log import cluster_logger as logger
 FOLDER = "saved"
 _NAME = compile_lazily(r"([0-9]+)\.([0-9]+)\.([0-9]+)")
 _STAGING = "new"
-_CHECKSUM_BYTES = 4
 
 TimedBatch = tuple[int, bytes]
 """The time of an entry (us), and its encoded batch."""
@@ -96,7 +95,7 @@ class SavedPeriods:
                 return
             self._folder.mkdir(mode=0o700, exist_ok=True)
             try:
-                write_synced(staging, _checksum(encoded) + encoded, OVERWRITE)
+                write_synced(staging, add_checksum(encoded), OVERWRITE)
                 replace_file(staging, self._path(period))
             finally:
                 remove_file(staging, missing_ok=True)
@@ -159,12 +158,7 @@ class SavedPeriods:
     def _read(self, period: SavedPeriod) -> list[TimedBatch]:
         path = self._path(period)
         with map_errors(path):
-            content = path.read_bytes()
-        encoded = content[_CHECKSUM_BYTES:]
-        if content[:_CHECKSUM_BYTES] != _checksum(encoded):
+            encoded = strip_checksum(path.read_bytes())
+        if encoded is None:
             raise Corrupt(f"{path} is damaged, so this node needs another node's replica.")
         return _decode(encoded)
-
-
-def _checksum(encoded: bytes) -> bytes:
-    return zlib.crc32(encoded).to_bytes(_CHECKSUM_BYTES)

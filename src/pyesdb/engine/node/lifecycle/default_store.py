@@ -16,7 +16,7 @@ from functools import partial
 import msgspec
 
 from pyesdb.engine.log.sharing import is_shared
-from pyesdb.engine.node import reconcile
+from pyesdb.engine.node import reconcile, trash
 from pyesdb.engine.node.catalog import catalog as c
 from pyesdb.engine.node.locking import run_locked, run_without_writers
 from pyesdb.engine.node.node import Node
@@ -34,7 +34,6 @@ from pyesdb.model.errors import (
     Unavailable,
 )
 from pyesdb.model.results import StoreStats
-from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _UNUSED = StoreStats(events=0, streams=0, bytes=0, position=0, snapshots=0, subscriptions=0)
@@ -138,11 +137,8 @@ def _replace_unused(
         replace_directory.finish(folder)
     if is_used(node, record):  # checked again under the lock: all commits are visible now
         return None
-    data: dict[str, object] = {
-        "incarnation": record.incarnation,
-        "purge": False,  # after a crash here another process may still write to the store
-        "trash_until": now_us() + round(keep_s * 1e6),
-    }
+    # Never purge, because after a crash here another process may still write to the store.
+    data = trash.removal_data(record, keep_s, purge=False)
     removal = c.store_stream(record.store_id), record.version, c.REMOVED, data
     position = c.append_together(node.system, [removal, *changes])
     reconcile.hook("noted its replacement")

@@ -1,6 +1,7 @@
 """Records a cluster's members, and each node's drain state and zone, in the catalog."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 import msgspec
 
@@ -52,8 +53,6 @@ def set_zone(node: Context, name: str, zone: str) -> None:
     """Record the zone of the node `name`; "" for none."""
     while (record := node.catalog.zone(name)).zone != zone:
         stream, data = n.ZONE_PREFIX + name, {"zone": zone}
-        try:
+        with suppress(WrongExpectedVersion):
             append_to_catalog(node.system, stream, record.version, n.ZONE_CHANGED, data)
-        except WrongExpectedVersion:
-            continue
-        return
+            return

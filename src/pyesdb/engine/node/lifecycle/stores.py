@@ -14,7 +14,6 @@ from pyesdb.config import settings as table
 from pyesdb.engine.machine.state import FIRST_VERSION_RECORDED_SINCE
 from pyesdb.engine.node import full_disk, reconcile, trash
 from pyesdb.engine.node.catalog import catalog as c
-from pyesdb.engine.node.catalog.catalog import CREATED, RECOVERED, Catalog, Change, append_together
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.full_disk import append_event
 from pyesdb.engine.node.lifecycle.default_store import id_taken_error, is_used, on_removed, replace
@@ -56,7 +55,7 @@ _ERASED = "Erased the files of store %s from %s"
 _TIMEOUT_S = 15.0
 _RECENT_US = 100_000
 """If the catalog's last entry is younger than this, assume that its log still has a majority."""
-_STORE_ADDED = (Clause(types=(CREATED, RECOVERED)),)
+_STORE_ADDED = (Clause(types=(c.CREATED, c.RECOVERED)),)
 """The events that add a store."""
 
 
@@ -153,8 +152,7 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
     if moving or not reconcile.matches(node, record):  # another process may be creating the store
         reconcile.reconcile(node, default, time.monotonic() + _TIMEOUT_S)
     if node.replication is not None:
-        latest = node.catalog.get(default)
-        if latest is None or latest.incarnation != record.incarnation or not latest.ready:
+        if (latest := node.catalog.get_ready(default, record.incarnation)) is None:
             return True  # the store was replaced meanwhile, so changes for this record are refused
         catch_up(node, latest)
     if not is_used(node, record):
@@ -308,13 +306,8 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
         if folder.exists() and not os.access(folder, os.W_OK):  # fail before recording anything
             raise AccessDenied(f"{folder} cannot be moved or erased: check its owner and mode.")
         keep_s = node.config_of(record).trash_keep
-        data: dict[str, object] = {
-            "incarnation": record.incarnation,
-            "purge": purge,
-            "trash_until": now_us() + round(keep_s * 1e6),
-        }
         try:
-            append_event(node, record, c.REMOVED, data)
+            append_event(node, record, c.REMOVED, trash.removal_data(record, keep_s, purge=purge))
         except WrongExpectedVersion:
             continue
         reconcile.hook("noted StoreRemoved")
@@ -423,28 +416,24 @@ def _recovery_events(
     """The events that move a store out of the trash, under its own id or another one."""
     data: dict[str, object] = {"incarnation": trashed.incarnation}
     source_change = c.store_stream(trashed.store_id), trashed.version, c.RECOVERED
-    changes: list[c.Change] = [(*source_change, data)]
-    if target != trashed.store_id:
-        fields: dict[str, object] = {
-            "created": trashed.created,
-            "settings": trashed.settings,
-            "server": trashed.server,
-            "template": trashed.template,
-            "frozen": trashed.frozen,
-            "encrypted": trashed.encrypted,
-        }
-        if trashed.key is not None:
-            fields["key"] = msgspec.to_builtins(trashed.key)
-        target_change = (
-            c.store_stream(target),
-            -1 if target_record is None else target_record.version,
-            c.RECOVERED,
-        )
-        changes = [
-            (*source_change, data | {"as": target}),
-            (*target_change, data | {"from": trashed.store_id, "record": fields}),
-        ]
-    return changes
+    if target == trashed.store_id:
+        return [(*source_change, data)]
+    fields: dict[str, object] = {
+        "created": trashed.created,
+        "settings": trashed.settings,
+        "server": trashed.server,
+        "template": trashed.template,
+        "frozen": trashed.frozen,
+        "encrypted": trashed.encrypted,
+    }
+    if trashed.key is not None:
+        fields["key"] = msgspec.to_builtins(trashed.key)
+    version = -1 if target_record is None else target_record.version
+    target_data = data | {"from": trashed.store_id, "record": fields}
+    return [
+        (*source_change, data | {"as": target}),
+        (c.store_stream(target), version, c.RECOVERED, target_data),
+    ]
 
 
 HANDLERS = (
@@ -462,7 +451,7 @@ HANDLERS = (
 
 
 def append_new_store(
-    node: Context, store_id: str, changes: Sequence[Change], max_stores: int | None
+    node: Context, store_id: str, changes: Sequence[c.Change], max_stores: int | None
 ) -> int:
     """Append the events that add a store; returns the last position in the first event's stream.
 
@@ -472,16 +461,14 @@ def append_new_store(
     the condition that no store was added after that position (an ordinary DCB append condition).
     """
     while True:
-        condition = (
-            None if max_stores is None else _limit_condition(node.catalog, store_id, max_stores)
-        )
-        try:
-            return append_together(node.system, changes, condition)
-        except ConditionFailed:
-            continue  # another store was added since the count
+        condition = _limit_condition(node.catalog, store_id, max_stores)
+        with suppress(ConditionFailed):  # another store was added since the count
+            return c.append_together(node.system, changes, condition)
 
 
-def _limit_condition(catalog: Catalog, store_id: str, max_stores: int) -> Condition:
+def _limit_condition(catalog: c.Catalog, store_id: str, max_stores: int | None) -> Condition | None:
+    if max_stores is None:
+        return None
     count, position = catalog.count()
     if count >= max_stores:
         raise LimitExceeded(

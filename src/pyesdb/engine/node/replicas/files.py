@@ -185,9 +185,7 @@ def _vacate_if_missing(node: Context, record: c.Record) -> bool:
 
 
 def _is_live_incarnation(node: Context, record: c.Record) -> bool:
-    """Whether this incarnation is still ready, and has not been removed or replaced."""
-    latest = node.catalog.get(record.store_id)
-    return latest is not None and latest.ready and latest.incarnation == record.incarnation
+    return node.catalog.get_ready(record.store_id, record.incarnation) is not None
 
 
 def release_replica(node: Context, record: c.Record, deadline: float) -> bool:
@@ -448,10 +446,8 @@ def _read_file_state(
             with suppress(FileNotFoundError):
                 files.sync(Path(f"{path}-wal"))
     last = max(marks)
-    names, is_clean = (
-        (record.store_id, record.incarnation),
-        meta.get(CLEAN, 0) == local_cleaned_count(path),
-    )
+    names = record.store_id, record.incarnation
+    is_clean = meta.get(CLEAN, 0) == local_cleaned_count(path)
     return CopyState(*names, last, marks[last].hex(), marks=marks, is_clean=is_clean)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import OrderedDict
+from functools import partial
 from queue import SimpleQueue
 
 from pyesdb.engine.log.sharing import is_shared
@@ -264,7 +265,7 @@ class Reconciler:
             self._close(record)
             if stuck.apply_saved(node, record):
                 return
-        replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
+        replica_files.renew_replica(node, record, _step_deadline())
 
     def _release_unassigned(self) -> None:
         """Delete the replicas that this node should not host, if the other nodes have them."""
@@ -273,9 +274,7 @@ class Reconciler:
             if record is None or self._stopped or self._hosts(record):
                 continue
             try:
-                if replica_files.release_replica(
-                    self._node, record, time.monotonic() + replica_files.STEP_S
-                ):
+                if replica_files.release_replica(self._node, record, _step_deadline()):
                     del self._unsettled[store_id]
             except DatabaseClosed:
                 raise
@@ -311,11 +310,8 @@ class Reconciler:
         if runtime.incarnation != record.incarnation or health.is_halted or health.problem:
             return None
         entry, cleaned = runtime.applier.newest, runtime.applier.known.cleaned_count
-        return (
-            entry
-            if cleaned == 0 or cleaned == leftovers.local_cleaned_count(runtime.path)
-            else None
-        )
+        is_clean = cleaned == 0 or cleaned == leftovers.local_cleaned_count(runtime.path)
+        return entry if is_clean else None
 
     def _drop_runtime(self, store_id: str) -> None:
         """Drop a settled replica. Its runtime ends with its open files and its last handle.
@@ -342,24 +338,15 @@ class Reconciler:
             is_in_place = reconcile.matches(node, record)  # else the store is in the trash here
             if is_in_place and not self._hosts(record) and not replica_files.is_here(node, record):
                 if node.layout.folder(record.store_id).exists():  # of a previous store
-                    deadline = time.monotonic() + replica_files.STEP_S
-                    run_locked(
-                        node,
-                        record.store_id,
-                        deadline,
-                        lambda: replica_files.move_predecessor(node, record),
-                    )
+                    move = partial(replica_files.move_predecessor, node, record)
+                    run_locked(node, record.store_id, _step_deadline(), move)
                 return
             if is_in_place and self._has_lost_file(record):
-                replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
+                replica_files.renew_replica(node, record, _step_deadline())
             if is_in_place and not record.recovered:  # a recovered store may still be sealed
-                is_new = replica_files.has_empty_log(node, record) and not replica_files.is_here(
-                    node, record
-                )
-                if is_new:
-                    replica_files.create_replica(
-                        node, record, time.monotonic() + replica_files.STEP_S
-                    )
+                is_empty = replica_files.has_empty_log(node, record)
+                if is_new := is_empty and not replica_files.is_here(node, record):
+                    replica_files.create_replica(node, record, _step_deadline())
                 if (is_new and replica_files.has_empty_log(node, record)) or self._settle(record):
                     self._drop_runtime(record.store_id)
                     return
@@ -369,7 +356,7 @@ class Reconciler:
                 running = node.running(record.store_id)
                 if not isinstance(error, Corrupt) and not (running and running.health.needs_copy):
                     raise
-                replica_files.renew_replica(node, record, time.monotonic() + replica_files.STEP_S)
+                replica_files.renew_replica(node, record, _step_deadline())
                 runtime = node.runtime(record.store_id, replica_files.STEP_S)
             self._unsettled[record.store_id] = runtime
             # Block here, or thousands of files would queue in the pool ahead of client calls.
@@ -378,7 +365,11 @@ class Reconciler:
         self._unsettled.pop(record.store_id, None)
         self._settled.pop(record.incarnation, None)
         node.file_states.forget(record.incarnation)
-        reconcile.reconcile(node, record.store_id, time.monotonic() + replica_files.STEP_S)
+        reconcile.reconcile(node, record.store_id, _step_deadline())
+
+
+def _step_deadline() -> float:
+    return time.monotonic() + replica_files.STEP_S
 
 
 def _is_being_created(record: c.Record) -> bool:

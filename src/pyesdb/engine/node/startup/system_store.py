@@ -1,25 +1,20 @@
-"""The file of `$system`: created by the first open of a directory, and verified on request.
+"""The file of `$system`, which the first open of a directory creates.
 
 Invariant: no new catalog is created beside stores of an older one.
 """
 
 import os
 import time
-from collections.abc import Callable
 from pathlib import Path
-
-import msgspec
 
 from pyesdb.engine.node import reconcile
 from pyesdb.engine.node.catalog.incarnations import random_start_position
 from pyesdb.engine.node.context import Context
 from pyesdb.engine.node.directory import MARKER, REBUILD
 from pyesdb.engine.node.locking import run_locked
-from pyesdb.engine.sqlite.late_imports import importing
 from pyesdb.model.error_text import advice
-from pyesdb.model.errors import Corrupt, StoreFailed
+from pyesdb.model.errors import StoreFailed
 from pyesdb.model.names import SYSTEM
-from pyesdb.model.results import VerifyResult
 
 _TIMEOUT_S = 15.0
 
@@ -50,26 +45,3 @@ def catalog_lost_error(path: Path) -> StoreFailed:
         f"The catalog, {path}, is missing or was replaced, or {MARKER} belongs to another "
         "database" + advice(f": put the original file back, or {REBUILD}")
     )
-
-
-def verify_system(node: Context, on_progress: Callable[[int, int], None] | None) -> VerifyResult:
-    """Verify the catalog's file. Its problems get different advice than a store's."""
-    with importing():
-        from pyesdb.engine.store.checking.verify import unreadable_result, verify
-
-    system = node.system
-    identity = {"database": node.database, "store": SYSTEM, "incarnation": 0}
-
-    def progress(done: int, total: int) -> None:
-        if system.end_error is not None:
-            raise system.end_error
-        if on_progress is not None:
-            on_progress(done, total)
-
-    try:
-        system.check_log()
-        result = system.ask(lambda reader: verify(reader, system.path, identity, progress))
-    except Corrupt as error:
-        result = unreadable_result(system.path, error, progress)
-    problems = [msgspec.structs.replace(problem, advice=REBUILD) for problem in result.problems]
-    return msgspec.structs.replace(result, problems=tuple(problems))
