@@ -1,7 +1,7 @@
 """The asyncio backend for a database directory that this process has opened.
 
-Commands are queued from the event loop and awaited. Everything else runs in the node's small pool
-of threads, so that it never blocks the loop. Long work runs on threads of the loop's own pool.
+Commands are queued from the event loop and awaited. Other calls run in the node's thread pool, so
+that they never block the loop. Long jobs run in the loop's default executor.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ class PooledRead:
 
     @property
     def head(self) -> int:
-        """The position up to which the read has examined the store."""
+        """The position up to which the read has scanned the store."""
         return self._read.head
 
     def begin(self) -> Awaitable[list[RecordedEvent]]:

@@ -73,7 +73,7 @@ class LocalStore:
 
     @property
     def end_error(self) -> PyesdbError | None:
-        """The error that ended the store; None while it runs."""
+        """The error that ended the store; None while the store is running."""
         return self.runtime.end_error
 
     @property
@@ -87,7 +87,7 @@ class LocalStore:
         return self.node.replication is not None
 
     def token(self, applied: int = 0) -> Token:
-        """A token for the last entry that this process has seen, or `applied` if that is later."""
+        """Return a token for the last entry that this process has seen, or a later `applied`."""
         return Token(self.incarnation, max(applied, self.runtime.applier.newest))
 
     def on_submitted(self, command: Command) -> None:
@@ -96,7 +96,7 @@ class LocalStore:
             self.runtime.expiry.has_max_age = True
 
     def attach_trace(self, command: Command, trace: str) -> Command:
-        """Add the caller's span to an append, if the store records spans and all nodes can."""
+        """Add the caller's span to an append, if tracing is enabled and all nodes support it."""
         if (
             self.runtime.config.record_traceparent
             and isinstance(command, AppendEvents)
@@ -130,7 +130,7 @@ class EmbeddedStore(LocalStore):
     def submit(self, command: Command, timeout_s: float | None = None) -> Outcome:
         """Submit a command and return its outcome. Raises an error if the command is refused."""
         node = self.node
-        detect_fork()  # first: a thread of the parent may have held a lock that the call needs
+        detect_fork()  # first, because a parent's thread may have held a required lock
         if node.ended is not None or node.read_only:
             node.check_writable()
         limit = self.runtime.config.timeout if timeout_s is None else timeout_s

@@ -1,4 +1,4 @@
-"""Targets of `open`: a directory, ":memory:", or None for the target that the environment names."""
+"""Resolves the target of `open`: a directory, ":memory:", or None to use the environment."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def open_target(
 ) -> OpenNode:
     """Open a target's node, and return it with this handle's defaults for new stores.
 
-    `taking_over`: the settings belong to a cluster that is about to take over the directory.
+    Pass `taking_over` if the settings belong to a cluster that is about to take over the directory.
     """
     location = parse(target)
     check_bool(create, "create")
@@ -97,7 +97,7 @@ def open_target(
     loaded = load(config, os.environ)
     keys = _key_source(loaded)
     server = {**loaded.server(), **_settings_from_arguments(durability, timeout)}
-    if taking_over or read_only:  # no store is made with the setting
+    if taking_over or read_only:  # no store will be created with this setting
         server.pop("replicas", None)
     else:
         for name in sorted(CLUSTER_SINCE.keys() & loaded.given.keys()):
@@ -153,8 +153,8 @@ def directory(place: str, depth: int = 1) -> Path:
 
     `depth` is the number of stack frames to skip, so that a warning points at the user's code.
 
-    Early releases took `~` for an ordinary name, so a database in a directory of that name is still
-    opened. Raises InvalidTarget if both places have a database.
+    Early releases treated `~` as an ordinary name, so an existing database in such a directory is
+    still opened. Raises InvalidTarget if both paths have a database.
     """
     literal = Path(os.path.realpath(place))
     expanded = os.path.expanduser(place)

@@ -58,10 +58,11 @@ CLUSTERED = 102
 refuse this format: their writes would bypass the replicated logs.
 
 The value does not change with `FORMAT`, so that a node can return to the previous release. After
-`pyesdb cluster upgrade`, the catalog's machine version keeps that release out."""
+`pyesdb cluster upgrade`, that release refuses the catalog's machine version.
+"""
 MEMBERS_FILE = "members.json"
 CLUSTER_FILES = NODE_FILE, "log", MEMBERS_FILE
-"""What a cluster keeps in the directory of its node, besides the stores."""
+"""The files and folders that a cluster node has in its directory, besides the stores."""
 REBUILD = (
     "close the database in all processes, then rebuild the catalog from the stores in the "
     "directory (`pyesdb doctor --rebuild-catalog`)"
@@ -97,7 +98,7 @@ class Holder(msgspec.Struct):
     host: str
     command: str
     upgrading: bool = False
-    """True if the process needs the exclusive lock only for an upgrade, then a shared lock."""
+    """True if the process will downgrade to a shared lock after upgrading the directory."""
 
 
 def describe_process(*, upgrading: bool = False) -> Holder:
@@ -146,7 +147,7 @@ def _child_path(folder: Path, name: str) -> Path:
 def prepare(base: Path, *, create: bool, clustered: bool = False) -> Marker:
     """Read the marker of a database; create the database if it is missing and `create` is set.
 
-    `clustered`: for the node of a cluster, which is the only process that may use its directory.
+    Only a cluster node passes `clustered`. No other process may use its directory.
     """
     try:
         marker = read_marker(base)
@@ -304,10 +305,10 @@ def lock_database(layout: Layout, *, exclusive: bool, writable: bool) -> LockFil
 
 
 def _wait_for_release(try_lock: Callable[[], bool]) -> bool:
-    """Try to lock. On Windows, repeat that briefly: a lock can outlive the wait for its process.
+    """Try to lock. On Windows, retry briefly, because a lock may outlive a killed process.
 
-    There, `python.exe` of a virtual environment and `pyesdb.exe` are launchers. If a launcher is
-    killed, the process that holds the lock ends after it.
+    On Windows, `pyesdb.exe` and the `python.exe` of a virtual environment are launchers. If a
+    launcher is killed, its child process, which holds the lock, exits a little later.
     """
     deadline = time.monotonic() + RELEASE_WAIT_S
     while not try_lock():
@@ -324,7 +325,7 @@ def wait_for_upgrade(lock: LockFile) -> bool:
     deadline = time.monotonic() + UPGRADE_WAIT_S
     while (pid := lock.exclusive_holder()) is not None:
         holder = _read_holder(lock)
-        # a process that has just taken the lock has not written its name yet
+        # a process that has just taken the lock has not written its description yet
         is_named = holder is not None and pid in (0, holder.pid)
         if (is_named and holder and not holder.upgrading) or time.monotonic() >= deadline:
             return False
@@ -363,7 +364,7 @@ _MISSING = (errno.ENOENT, errno.ENOTDIR, errno.EBADF, errno.ELOOP)
 
 
 class StrictPath(_SystemPath):
-    """Raises OSError where `Path` did before Python 3.14. Paths derived from it are strict, too.
+    """A path whose checks raise OSError, as before Python 3.14. Derived paths are strict, too.
 
     Since Python 3.14, `Path.exists()` returns False after any error. But a store without permission
     or on a failing disk is not missing: it must not be created again, or count as erased.
@@ -397,7 +398,8 @@ class StrictPath(_SystemPath):
 def check_local(base: Path, *, exists: bool, allowed: bool) -> None:
     """Refuse a directory on a shared file system, or warn about it; raises UnsafeFileSystem.
 
-    `exists`: the directory already has a database. `allowed`: the user accepts the risk.
+    Pass `exists` if the directory already has a database, and `allowed` if the user accepts the
+    risk.
 
     Kinds in `ALWAYS_REFUSED` are refused for existing databases too, as in the first release. Kinds
     that were added later are refused for new databases only: an existing database opens with a

@@ -1,4 +1,4 @@
-"""Lets calls that free space succeed on a full disk.
+"""Allows calls that free disk space to succeed on a full disk.
 
 A removal or a truncation needs disk space itself, because it writes to the catalog or the store's
 log. So a database keeps a reserve file, and deletes it for such a call. If that is not enough, it
@@ -49,7 +49,7 @@ FREEING_EVENTS = (REMOVED, ERASED)
 
 
 def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
-    """Create the reserve if the disk has room for two; `refill`: use whatever room there is."""
+    """Create the reserve if twice its size is free. With `refill`, use any free space."""
     path = layout.base / RESERVE
     current_size = 0
     try:
@@ -75,7 +75,7 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
 def use_reserve(layout: Layout) -> Generator[None]:
     """Release the reserve on a full disk for a call that frees space, then refill the reserve.
 
-    Refilling at once keeps the room for the next call, even if another program fills the disk.
+    Refilling immediately keeps the space for the next call, even if another program fills the disk.
     """
     path = layout.base / RESERVE
     had_reserve = path.exists()
@@ -90,8 +90,8 @@ def use_reserve(layout: Layout) -> Generator[None]:
 def retry_with_room(node: Context, runtime: StoreRuntime, action: Callable[[], T]) -> T:
     """Run an action that frees space, making room on a full disk. Raises DiskFull if that fails.
 
-    The caller is inside `use_reserve`. DiskFull says that nothing was stored, so `action` is
-    called again.
+    The caller must be inside `use_reserve`. Retrying is safe, because DiskFull guarantees that
+    nothing was stored.
     """
     steps = _make_room(node, runtime)
     while True:
@@ -147,7 +147,7 @@ def _shorten_wal(node: Context, store: StoreRuntime, shorten: Callable[[Compacto
                 wal_tail.check(file.connection, store.path)
             deadline = time.monotonic() + _QUIET_S
             return run_without_writers(node, store, deadline, lambda: shorten(file))
-    except PyesdbError as error:  # its file has no room to grow, or the store is busy
+    except PyesdbError as error:  # the store's file cannot grow, or the store is busy
         logger.info(
             "The write-ahead log of store %s could not be truncated: %s", store.store_id, error
         )

@@ -1,10 +1,10 @@
-"""Changes the key of a store that is in use, or encrypts a plain one.
+"""Changes the key of a store that is in use, or encrypts an unencrypted store.
 
-Under the store's lock the file is rewritten into a new directory, which then replaces the old one.
-Writers wait meanwhile, readers continue; connections notice the replacement and open the new file.
+The file is rewritten into a new directory under the store's lock, and that directory then replaces
+the old one. Writers wait, and readers continue. Connections detect the swap, and reopen the file.
 
-Invariants: after a crash at any moment an offered key opens the file; no entry is committed between
-the copy and the replacement.
+Invariants: after any crash, one of the configured keys opens the file; no entry is committed
+between the copy and the swap.
 """
 
 import time
@@ -34,7 +34,7 @@ from pyesdb.model.names import SYSTEM, check_store_id
 
 
 def rekey_store(node: Node, store_id: str, timeout_s: float) -> bool:
-    """Rewrite a store's file under the first key that its source offers.
+    """Re-encrypt a store's file with the first key from its key source.
 
     Returns False if the store has that key already. Raises StoreNotFound, InvalidConfig (no key is
     offered), AccessDenied (no offered key opens the file), Unavailable (the store is busy).
@@ -66,7 +66,7 @@ def _replace_file(node: Node, runtime: StoreRuntime, check: KeyCheck | None, key
         raise StoreNotFound(f"Store {runtime.store_id!r} was removed during the call.")
     if cipher.read_check(runtime.path) != check:
         return False
-    runtime.ask(last_applied)  # checks the WAL too, or commits after damage would be left out
+    runtime.ask(last_applied)  # also checks the WAL, whose damage would drop later commits
     folder = runtime.path.parent
     with map_errors(folder):
         new_path = replace_directory.begin(folder) / runtime.path.name

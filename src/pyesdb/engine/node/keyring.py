@@ -1,8 +1,8 @@
-"""The encryption keys of a node's stores. Key sources are asked each time a file is opened.
+"""The encryption keys of a node's stores. The key sources are queried whenever a file is opened.
 
-All handles of a directory in one process share the node and its key sources. A source that was
-given to one handle opens the stores for all handles, until that handle is closed. Equal sources are
-stored once. Invariants: no key is kept here; the source of a closed handle is dropped.
+All handles of a directory in one process share the node and its key sources. So the source of one
+handle serves all handles, until that handle is closed. Equal sources are queried once. Invariants:
+no key is cached; the source of a closed handle is dropped.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Keyring:
         return lambda: self.find_keys(*store_ids)
 
     def for_new(self, store_id: str) -> Key | None:
-        """The key that a store is created with; raises AccessDenied if a key is required."""
+        """Return the key for a new store. Raises AccessDenied if a required key is missing."""
         for source in self._sources:
             key = source.for_new(store_id)
             if key is not None:
@@ -92,7 +92,7 @@ class Keyring:
         return key
 
     def key_problem(self, store_id: str, path: Path) -> str:
-        """Why the present keys cannot read a store's file; "" if they can."""
+        """Explain why the configured keys cannot open a store's file; "" if they can."""
         try:
             check = cipher.read_check(path)
             if check is None or (store_id, check.check) in self._matched_checks:

@@ -52,7 +52,7 @@ def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[
         result = action()
         turn.end()
     except BaseException:
-        # a single C call, so no signal handler can interrupt it; signals do not reach that thread
+        # One C call, which no signal handler can interrupt. The new thread receives no signals.
         try:
             _thread.start_new_thread(turn.end, ())
         except RuntimeError:  # no thread can be started, as after the end of the main thread
@@ -64,8 +64,9 @@ def run_locked(node: Context, store_id: str, deadline: float, action: Callable[[
 class _LockRequest:
     """One acquisition of a lock file. This object is the lock's owner.
 
-    If a caller only tried the lock, it would never find a busy store free. So a thread waits in the
-    queue for the caller: signals do not interrupt that thread, and the caller may give up earlier.
+    A caller that only polled the lock would starve on a busy store. So a separate thread blocks on
+    the lock for the caller. Signals do not interrupt that thread, and the caller can still time
+    out.
     """
 
     def __init__(self, lock: LockFile) -> None:
@@ -82,7 +83,7 @@ class _LockRequest:
         return self._acquired if self._queued else self.lock.try_acquire(self)
 
     def queue(self) -> None:
-        """Start a thread that waits for the lock. If none can start, the caller keeps trying."""
+        """Start a thread that waits for the lock. If no thread starts, the caller keeps polling."""
         if not self._queued:
             self._queued = True  # set first: a signal may interrupt after the thread has started
             self._queued = start_thread(self._wait)
@@ -96,7 +97,7 @@ class _LockRequest:
         self._acquired = True  # last: from now on only the caller releases the lock
 
     def end(self) -> None:
-        """Release the lock. If the thread still waits, the thread releases the lock instead."""
+        """Release the lock. If the thread is still waiting, it releases the lock later."""
         if not self._queued or not self._end_guard.acquire(blocking=False):
             self.lock.release_and_close(self)
 

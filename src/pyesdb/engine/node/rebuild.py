@@ -1,6 +1,6 @@
 """Rebuilds the catalog from the stores in the directory, when `$system` is lost or damaged.
 
-Each store's file records its identity: database, incarnation, freeze and the settings that the
+Each store's file records its database, incarnation and freeze state, and the settings that the
 machine uses. Other settings and templates are read from the old catalog, as far as it is readable.
 Stores are added as recovered ones with their old incarnation, so tokens and cursors stay valid. New
 positions start at a random distance after all old ones, so that none is assigned twice.
@@ -74,11 +74,10 @@ _KEEP_US = 24 * 3600 * 1_000_000
 _PAGE = 50
 _DAMAGE_ERRORS = (PyesdbError, *FAILURES, KeyError, ValueError, TypeError, AttributeError)
 _TEMPORARY_ERRORS = (AccessDenied, NewerFormat, Unavailable)
-"""Errors that may be transient."""
 
 
 class StoreFile(msgspec.Struct, frozen=True):
-    """A store that exists: its id and the content of its file."""
+    """The id of a store on disk, and the metadata from its file."""
 
     store_id: str
     incarnation: int
@@ -177,11 +176,11 @@ class OldCatalog(msgspec.Struct, frozen=True):
 
 
 def salvage_catalog(path: Path, keys: Keys, database: str) -> OldCatalog:
-    """The readable content of a catalog; empty if there is no file.
+    """Read the undamaged part of a catalog. The result is empty if there is no file.
 
-    Raises AccessDenied, NewerFormat, Unavailable, when it is unknown whether the file is damaged.
-    Of another database's catalog only the highest position is used, so that new positions come
-    after that position.
+    Raises AccessDenied, NewerFormat or Unavailable if it is unknown whether the file is damaged. If
+    the catalog belongs to another database, only its highest position is used, so that new
+    positions are higher.
     """
     fold = CatalogFold()
     meta, events = _read_catalog(path, keys) if path.exists() else ({}, [])
@@ -237,7 +236,7 @@ def _read_meta(path: Path, reader: Reader) -> Meta:
 
 
 def _salvage(reader: Reader, source: OneConnection, name: str, after: int) -> list[RecordedEvent]:
-    """Events of a catalog, read from its start or its end up to the first unreadable event."""
+    """Read a catalog forwards or backwards, up to the first unreadable event."""
     events: list[RecordedEvent] = []
     low, high, size = after, POSITION_MAX, _PAGE
     while True:
@@ -245,7 +244,7 @@ def _salvage(reader: Reader, source: OneConnection, name: str, after: int) -> li
             page = build(reader, source, reader.all(name, low, high, size))
         except _DAMAGE_ERRORS as error:
             if size > 1:
-                size = 1  # one by one, up to the damaged event
+                size = 1  # continue with single events, up to the damaged one
                 continue
             logger.warning("The catalog cannot be read further (%s): %s", name, error)
             return events
@@ -261,11 +260,11 @@ def _salvage(reader: Reader, source: OneConnection, name: str, after: int) -> li
 class Rebuilt(msgspec.Struct, frozen=True):
     """Result of a rebuild: ids of stores, stores in the trash, templates, and what was skipped.
 
-    `left`: directories that hold no readable store, each with the reason. `kept`: where the damaged
-    catalog is now, "" when it was lost. `lost`: stores whose newest settings could not be read:
-    their template, tags, description, timeout and other settings that are not in their own file may
-    be missing or older. `guarded`: the old catalog showed that there were access tokens, so no
-    server lets clients in without one.
+    `left` lists the directories without a readable store, each with the reason. `kept` is the new
+    path of the damaged catalog, or "" if it was lost. `lost` lists the stores whose newest settings
+    were unreadable. Their template, tags, description, timeout and other settings that are not in
+    their own file may be missing or outdated. `guarded` is True if the old catalog had access
+    tokens, so that servers still require one.
     """
 
     stores: tuple[str, ...]
@@ -280,7 +279,7 @@ class Rebuilt(msgspec.Struct, frozen=True):
 def rebuild_catalog(base: Path, keys: KeySource | None, backup: BackupFolder) -> Rebuilt:
     """Replace a lost or damaged catalog. No process may have the database open.
 
-    `backup` is where the last shipper wrote to. Its fields are "" as far as they are unknown.
+    `backup` is the folder of the last shipper. Its unknown fields are "".
 
     Raises RequestError when the catalog is intact or the marker is another database's;
     DatabaseLocked, DatabaseNotFound; AccessDenied, NewerFormat, Unavailable for a store that cannot
@@ -301,7 +300,7 @@ def rebuild_catalog(base: Path, keys: KeySource | None, backup: BackupFolder) ->
 def _refuse_intact_catalog(
     layout: Layout, identity: Identity, keyring: Keyring, scan: Survey, old: OldCatalog
 ) -> None:
-    """Refuse to replace a catalog that is undamaged and knows every store that exists."""
+    """Refuse to replace an undamaged catalog that lists every store on disk."""
     path = layout.file(SYSTEM)
     incarnations = old.records.keys() | old.erased
     unknown = [store for store in scan.stores if store.incarnation not in incarnations]
@@ -328,7 +327,7 @@ def _refuse_empty_rebuild(layout: Layout, marker: Marker, scan: Survey, old: Old
 
 def _rebuild(layout: Layout, marker: Marker, keyring: Keyring, backup: BackupFolder) -> Rebuilt:
     with map_errors(layout.swap):
-        # else the survey misses a store
+        # finish interrupted swaps, or the survey would miss these stores
         for store_id in replace_directory.unfinished_ids(layout.base):
             replace_directory.finish(layout.folder(store_id))
     identity: Identity = {"database": marker.database, "store": SYSTEM, "incarnation": 0}
@@ -402,7 +401,7 @@ def _install_catalog(layout: Layout, draft: Path) -> str:
 
 
 def _events_by_stream(stores: list[StoreFile], old: OldCatalog) -> Iterator[list[c.Change]]:
-    """The events of each stream. Under one id, removed stores come first."""
+    """Yield the events of each stream. Of the stores with one id, removed stores come first."""
     if old.guarded:  # tokens are not copied, because the event of a removal may be unreadable
         yield [(tokens.ACCESS_STREAM, -1, tokens.REQUIRED, {})]
     for name, template in sorted(old.templates.items()):

@@ -1,7 +1,7 @@
-"""Reconcile: bring the disk in line with the catalog, for one store id at a time.
+"""Makes the disk match the catalog, for one store id at a time.
 
-Level-triggered and idempotent: it reads the catalog and the disk, and does not depend on the call
-that started it. Only this code creates and removes stores, both normally and after a crash.
+Reconciliation is level-triggered and idempotent: it depends only on the catalog and the disk, not
+on its caller. No other code creates or removes stores, neither normally nor after a crash.
 
     StoreCreated            create the file (a copy of the template, renamed into place), StoreReady
     StoreCreated, draft     write the identity into the draft, move it into place, StoreReady;
@@ -89,7 +89,7 @@ def reconcile(node: Context, store_id: str, deadline: float) -> None:
                     append_event(node, event[0], event[1], _event_data(node, *event))
                 hook(f"noted {event[1]}")
             except WrongExpectedVersion:
-                continue  # another process was faster: read the catalog again
+                continue  # another process appended first: read the catalog again
 
 
 def _event_data(node: Context, record: c.Record, kind: str) -> dict[str, object]:
@@ -128,7 +128,7 @@ def trash_folder(node: Context, record: c.Record) -> Path:
 
 
 def _reconcile_step(node: Context, store_id: str) -> tuple[c.Record, str] | None:
-    """Under the lock: do what the catalog requires; returns the catalog event to append."""
+    """Under the lock: make the disk match the catalog. Return the event to append, if any."""
     record = node.catalog.get(store_id)
     if record is None:
         return None
@@ -156,7 +156,7 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
     """Create the store's file atomically, by a rename. Return False if its draft is lost."""
     layout, store_id = node.layout, record.store_id
     folder = layout.folder(store_id)
-    needs_key = record.encrypted and not node.replication  # a node looks it up for its replica
+    needs_key = record.encrypted and not node.replication  # replicas look up their key later
     key = node.keys.require_key(store_id) if needs_key else None
     if folder.exists():
         incarnation = commit.incarnation_of(layout.file(store_id), node.keys.of(store_id))
@@ -173,14 +173,14 @@ def _create_store_file(node: Context, record: c.Record) -> bool:
             if node.catalog.get(store_id) != record:  # its stream may have been deleted long ago
                 return True
             node.replication.create(store_id, record.incarnation)
-        if not node.replication.keeps(record.incarnation):  # other nodes build it from its log
+        if not node.replication.keeps(record.incarnation):  # its hosts build it from the log
             return True
     create_empty_file(node, record, key)
     return True
 
 
 def create_empty_file(node: Context, record: c.Record, key: Key | None = None) -> None:
-    """Create the file of a store as it was before its first entry. Under the store's lock."""
+    """Create a store's file without any entries. The caller holds the store's lock."""
     rows = initial_meta_rows(*record.begins) if record.begins else {}
     if record.machine is not None:
         rows["machine"] = record.machine
@@ -193,7 +193,7 @@ def create_empty_file(node: Context, record: c.Record, key: Key | None = None) -
 
 
 def _read_identity(node: Context, record: c.Record) -> dict[str, int | str]:
-    """The identity in a store's file. It suffices to rebuild the catalog (node.rebuild)."""
+    """Return the identity rows for a store's file. They suffice to rebuild the catalog."""
     return {
         "database": node.database,
         "store": record.store_id,
@@ -236,7 +236,7 @@ def install_replica(node: Context, store_id: str, draft: Path) -> None:
     folder = node.layout.folder(store_id)
     if folder.exists():
         file, keys = node.layout.file(store_id), node.keys.of(store_id)
-        # no other node has these events
+        # Keep a replica with a different history, because no other node has its events.
         if commit.has_other_history(file, draft / file.name, keys):
             set_aside(node.layout, store_id)
         else:
@@ -260,11 +260,11 @@ def make_file(
     begins: int = 0,
     replica_check: cipher.KeyCheck | None = None,
 ) -> None:
-    """Create a store's directory with its file, complete and durable. Under the store's lock.
+    """Durably create a store's directory and file. The caller holds the store's lock.
 
-    The file has no entry yet, unless its positions must begin after `begins`. Everything in the
-    file follows from the arguments, so it is the same on all nodes. `replica_check` is the
-    catalog's key check of an encrypted replica.
+    The file has no entries, unless `begins` sets its start position. Its content depends only on
+    the arguments, so it is the same on all nodes. `replica_check` is the catalog's key check of an
+    encrypted replica.
     """
     folder = layout.folder(str(identity["store"]))
     draft = layout.stores / f".{folder.name}.{identity['incarnation']}.new"
@@ -302,7 +302,7 @@ def _discard_on_error(draft: Path, folder: Path) -> Generator[None]:
     try:
         yield
     except BaseException as error:
-        remove_tree(draft, ignore_errors=True)  # repeated tries must not fill the disk
+        remove_tree(draft, ignore_errors=True)  # retries must not fill the disk
         reported = error
         if isinstance(error, CommitInDoubtError):  # the file is deleted, so nothing was stored
             reported = error.error
@@ -330,12 +330,12 @@ def move_to_trash(node: Context, record: c.Record) -> None:
         set_aside(layout, store_id)
         return
     try:
-        if not node.replication:  # else an entry of the shared log has sealed the file
+        if not node.replication:  # a replica is sealed through its log
             _seal(node, record, layout.file(store_id), keys, record.removal)
     except (PyesdbError, MovedError) as error:
         logger.warning("Store %s is moved to the trash without a seal: %r", store_id, error)
     hook("sealed")
-    if target.exists():  # only what the catalog records as erased is deleted
+    if target.exists():  # keep it, because the catalog has not recorded its erasure
         rename(target, layout.trash / f"{target.name}.{uuid7_bytes().hex()}")
     rename(folder, target, lambda: node.close_to_move(record))
     hook("in the trash")
@@ -368,7 +368,7 @@ def _move_from_trash(node: Context, record: c.Record) -> None:
         _vacate_folder(node, record.store_id, incarnation)
     if source.exists():
         try:
-            if not node.replication:  # else it is unsealed through its log once it is in place
+            if not node.replication:  # a replica is unsealed through its log, after the move
                 _seal(node, record, source / "store.db", keys)
         except (Corrupt, MovedError) as error:  # the recovered store reports its failure itself
             logger.warning(
@@ -382,7 +382,7 @@ def _move_from_trash(node: Context, record: c.Record) -> None:
 
 
 def erase(node: Context, record: c.Record, deadline: float) -> None:
-    """Erase a store in the trash: first note the erasure in the catalog, then delete the files."""
+    """Erase a trashed store: record the erasure in the catalog, then delete the files."""
     append_event(node, record, c.ERASED, _event_data(node, record, c.ERASED))
     hook("noted StoreErased")
     run_locked(node, record.store_id, deadline, lambda: _delete_erased(node, record))
@@ -394,7 +394,7 @@ def _delete_erased(node: Context, erased: c.Record) -> None:
     with map_errors(node.layout.trash):
         if latest is not None and latest.incarnation == erased.incarnation:
             move_to_trash(node, erased)
-        # The log goes first, because the erasure is retried only while the directory exists.
+        # Delete the log first, because the erasure is retried only while the directory exists.
         if node.replication:
             try:
                 node.replication.delete(erased.incarnation)
@@ -415,7 +415,7 @@ def sweep_trash(node: Context) -> None:
             if incarnation is None or not node.catalog.is_erased(incarnation):
                 continue
             try:
-                if node.replication:  # first, as in _wipe
+                if node.replication:  # first, as in `_delete_erased`
                     node.replication.delete(incarnation)
             except PyesdbError as error:
                 logger.warning("The log of an erased store cannot be deleted yet: %s", error)
@@ -441,7 +441,7 @@ def delete_folder(layout: Layout, place: Path) -> None:
 
 
 def move_other_store(node: Context, store_id: str) -> None:
-    """Under the lock: move away an id's directory that belongs to another store."""
+    """Under the lock: move the directory of another incarnation out of a store's place."""
     _vacate_folder(
         node, store_id, commit.incarnation_of(node.layout.file(store_id), node.keys.of(store_id))
     )
@@ -464,9 +464,9 @@ def _vacate_folder(node: Context, store_id: str, incarnation: int | None) -> Non
 
 
 def _check_unknown(node: Context, store_id: str, incarnation: int | None) -> None:
-    """Raise StoreStarting if the catalog may still learn whose files these are.
+    """Raise StoreStarting if the files belong to an incarnation that the catalog may yet receive.
 
-    In a cluster the catalog may lack its last entries after a power cut, until its log answers.
+    After a power cut, a node's catalog may lack its last entries until it reaches its log again.
     """
     if node.replication and incarnation and incarnation > node.system.peek(answers.head):
         path, keys = node.layout.file(store_id), node.keys.of(store_id)
@@ -477,7 +477,7 @@ def _check_unknown(node: Context, store_id: str, incarnation: int | None) -> Non
 
 
 def set_aside(layout: Layout, store_id: str) -> None:
-    """Move a directory of another history to the trash. It is never opened or overwritten."""
+    """Move a directory with a different history to the trash, where it is never changed."""
     aside = layout.trash / f"{store_id}.unknown.{uuid7_bytes().hex()}"
     logger.warning("%s belongs to another history: moved to %s", layout.folder(store_id), aside)
     rename(layout.folder(store_id), aside)

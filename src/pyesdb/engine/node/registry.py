@@ -83,7 +83,7 @@ def open_node(
 def keep_closed(base: Path) -> Generator[None]:
     """Ensure that this process does not have a directory open, and does not open it meanwhile.
 
-    Raises DatabaseLocked: opening and closing the lock file again would drop the node's lock.
+    Raises DatabaseLocked if it is open, because reopening the lock file would release its lock.
     """
     detect_fork()
     with _registry_lock:
@@ -106,7 +106,7 @@ def open_memory(keys: KeySource | None = None) -> Node:
 
 
 def release(node: Node, keys: KeySource | None = None) -> None:
-    """Release one handle and the `keys` that came with it; the last handle closes the node."""
+    """Release a handle and its key source. Releasing the last handle closes the node."""
     detect_fork()
     if isinstance(node.ended, Forked):
         return  # the node belongs to the parent
@@ -114,7 +114,7 @@ def release(node: Node, keys: KeySource | None = None) -> None:
         node.closing_handles += 1
         is_last = node.closing_handles >= node.handles
     try:
-        if is_last:  # without the lock: this may take seconds, and other handles open and close
+        if is_last:  # outside the registry lock, because this may take seconds
             close_members([runtime.changes.groups for runtime in node.runtimes()])
     finally:
         _release(node, keys)
@@ -181,7 +181,7 @@ register_child_hook(_after_fork)
 
 
 def flush_acks_at_exit() -> None:
-    """At exit: send the pending acknowledgements of all consumers.
+    """Send the pending acknowledgements of all consumers. Runs at exit.
 
     Databases stay open, because other exit handlers may use them. The directories of ":memory:"
     databases are deleted.
@@ -191,7 +191,7 @@ def flush_acks_at_exit() -> None:
     close_members([runtime.changes.groups for runtime in runtimes], of_all=True)
     for node in list(_registry.values()):
         if node.temporary and not isinstance(node.ended, Forked):
-            if IS_WINDOWS:  # it deletes no open file
+            if IS_WINDOWS:  # Windows cannot delete open files
                 node.close(DatabaseClosed(), unlock=True)
             remove_tree(node.base, ignore_errors=True)
 

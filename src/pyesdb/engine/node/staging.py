@@ -1,15 +1,15 @@
-"""Staging: a store with initial content is completed as a draft before the catalog records it.
+"""Builds a store with initial content as a draft, before the catalog records the store.
 
     drafts/<name>/store.db   being filled; later moved to stores/<id> (reconcile)
     drafts/<name>.lock       held by the process that fills it, until that process ends
 
     stores/.<id>.<incarnation>.new/   an empty store, created under its store's lock (reconcile)
 
-A draft is deleted when its owner has ended and no StoreCreated refers to it. The sweep takes the
-draft's lock first and then reads the catalog, because an owner that lost its lock cannot record the
-draft any more.
+A draft is deleted once its process has exited and no StoreCreated refers to it. The sweep takes the
+draft's lock before it reads the catalog, because a process without the lock can no longer record
+the draft.
 
-Invariant: no draft is deleted whose owner is alive or that the catalog refers to.
+Invariant: a draft is kept while its process is alive, or while the catalog refers to it.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Draft:
 def encrypt(node: Context, draft: Draft, store_id: str, key: Key | None) -> dict[str, object]:
     """Encrypt a draft with the key of its future id; returns data for StoreCreated.
 
-    `key` is the draft's present key. Raises AccessDenied rather than decrypt encrypted content.
+    `key` is the draft's current key. Raises AccessDenied instead of decrypting an encrypted draft.
     """
     new_key = node.keys.for_new(store_id)
     if new_key is None and key is None:
@@ -96,7 +96,7 @@ def missing_key_error(store_id: str) -> AccessDenied:
 
 @contextmanager
 def new_draft(node: Context) -> Generator[Draft]:
-    """A draft for the duration of a block; at its end the draft is deleted unless it is in use."""
+    """Yield a new draft. On exit, delete it unless the catalog refers to it."""
     delete_orphans(node)
     draft = _create_draft(node.layout)
     try:
@@ -133,7 +133,7 @@ def _release(path: Path, lock: LockFile | None) -> None:
 
 
 def _clean_up_draft(node: Context, draft: Draft) -> None:
-    """Delete what is left of a draft. In a forked child the catalog raises Forked, so it stays."""
+    """Delete the remains of a draft. In a forked child, the catalog raises Forked first."""
     try:
         if draft.name not in _referenced_drafts(node):
             remove_tree(draft.folder, ignore_errors=True)

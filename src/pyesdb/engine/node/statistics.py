@@ -47,7 +47,7 @@ class _CachedSample(NamedTuple):
     stamp: Stamp = ()
     """The stamp before the store was last read."""
     applied: int = 0
-    """The last entry applied before the last read. The stamp changes before a commit ends."""
+    """The last entry at the time of that read. A stamp alone misses a commit in progress."""
     read: float = 0.0
 
 
@@ -75,8 +75,8 @@ class StoreSampler:
     ) -> list[StoreSample]:
         """Sample all visible stores on this node, in order of their ids.
 
-        A caller that samples periodically passes `first_reads_s`. It limits the time for stores
-        that were never read, and lets an unchanged store keep its status without a new check.
+        A caller that samples periodically passes `first_reads_s`, which limits the time spent on
+        stores that were never read. Unchanged stores then keep their status without a new check.
         """
         node.check()
         with self._mutex:
@@ -131,7 +131,7 @@ class StoreSampler:
                 cached = cached._replace(stamp=stamp, applied=applied, read=time.monotonic())
                 if status is StoreStatus.FAILED:  # reading has fetched a missing replica
                     status, reason = status_of(node, record)
-            except PyesdbError:  # the status says why
+            except PyesdbError:  # the status reports the cause
                 status, reason = status_of(node, record)
         size = sum(stamp[::2])
         figures = replace(sample.figures, store_id=record.store_id, status=status, file_bytes=size)
@@ -154,7 +154,6 @@ def _read_priority(cached: _CachedSample) -> tuple[bool, float, int]:
 
 
 def _can_reuse_sample(node: Node, cached: _CachedSample, *, may_read: bool) -> bool:
-    """Whether the cached sample can be reused."""
     if cached.sample.reason or content_stamp(cached.path) != cached.seen:
         return False
     runtime = node.running(cached.record.store_id)
@@ -169,7 +168,7 @@ def _last_applied(node: Node, record: Record) -> int:
 
 
 def _peek_sample(node: Node, record: Record, status: StoreStatus) -> StoreSample:
-    """Read a store, and close it again if only this read has opened it."""
+    """Read a store. If this read has opened the store, close it again."""
     path = node.layout.file(record.store_id)
     if node.replication and node.running(record.store_id) is None and path.exists():
         # Read the file directly: a runtime would follow the log. Only faulty replicas need one.

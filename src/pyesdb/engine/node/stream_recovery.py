@@ -1,4 +1,4 @@
-"""The recovery of a stream: proposes the command, and records it in the audit.
+"""Recovers a deleted or truncated stream, and records the recovery in the audit.
 
 The audit outlives an erasure, so its entry refers to the stream by the position of its last event.
 """

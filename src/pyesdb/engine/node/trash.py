@@ -1,4 +1,4 @@
-"""Erasing stores in the trash, on request or when they expire.
+"""Erases stores in the trash, on request or when they expire.
 
 Stores are identified by incarnation, because the trash may hold several with the same id.
 
@@ -36,7 +36,7 @@ from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _TIMEOUT_S = 15.0
 _PERIODIC_TIMEOUT_S = 1.0
-"""How long a periodic task waits for a store's lock; the next open deletes what is left."""
+"""How long a periodic task waits for a store's lock. The next open deletes remaining files."""
 _BATCH_SIZE = 100
 """A command redacts at most this many events, because each may have a few KiB of text."""
 
@@ -77,9 +77,9 @@ def explain_copies(node: Context, store_id: str, visible: Callable[[str], bool])
 
 
 def _find_copies(node: Context, store_id: str) -> list[c.Record]:
-    """The removed stores that share an id with a store, or are linked to it by restores.
+    """Find the trashed stores that share an id with a store, or are related to it by a restore.
 
-    An id is enough, because earlier releases did not record the source of every restore.
+    A shared id counts, because earlier releases did not record the source of every restore.
     """
     catalog = node.catalog
     if not (trashed := catalog.trash()):
@@ -103,10 +103,10 @@ def _find_copies(node: Context, store_id: str) -> list[c.Record]:
 
 
 def purge(node: Context, store_id: str, up_to: int = POSITION_MAX) -> bool:
-    """Erase all trashed incarnations of a store id, and return whether anything was there.
+    """Erase all trashed incarnations of a store id. Return whether there were any.
 
-    Stores that were removed after the position `up_to` of the catalog stay. Drafts of ended
-    processes are deleted too, because they may be copies of this store.
+    Stores that were removed after the catalog position `up_to` are kept. Drafts of exited processes
+    are deleted too, because they may be copies of this store.
     """
     records = [record for record in node.catalog.trash(store_id) if record.removal <= up_to]
     for record in records:
@@ -159,7 +159,7 @@ def erase_expired(node: Context) -> None:
 
 
 def _erase(node: Context, record: c.Record, now: int | None, timeout_s: float) -> bool:
-    """Erase an incarnation, if expired at `now` (us) when given; return whether this call did."""
+    """Erase an incarnation, or with `now` (us) only an expired one. Return True if erased."""
     current: c.Record | None = record
     while current is not None and (now is None or current.trash_until <= now):
         try:
@@ -175,8 +175,8 @@ def erase_texts(node: Context) -> None:
     """Remove the texts of erased stores from the catalog; a failure is logged and retried later.
 
     Descriptions and tags are the tenant's data, so they are erased with the store. The audit trail
-    stays. Each open for writing erases what a crash or an older version has left. Events of stores
-    that exist or can be recovered are never changed.
+    is kept. Each open for writing erases the texts that a crash or an older version has left.
+    Events of existing or recoverable stores are never changed.
     """
     events = node.catalog.find_erased_texts()
     if not events:
@@ -195,9 +195,9 @@ def erase_texts(node: Context) -> None:
 def clean_catalog_replica(node: Context) -> bool:
     """Erase the texts from this node's replica of the catalog. Returns True if none is left.
 
-    Another node may have redacted the events before this node read them, so `redact` has nothing to
-    do here although the write-ahead log has the texts. A file records up to which erasure the
-    replica was rewritten.
+    If another node has redacted the events before this node read them, `erase_texts` finds nothing,
+    although the write-ahead log still has the texts. So a marker file records the last erasure
+    after which the replica was rewritten.
     """
     position, mark = node.catalog.last_text_erasure(), node.system.path.with_name("redacted")
     with map_errors(mark):

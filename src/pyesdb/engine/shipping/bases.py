@@ -23,7 +23,7 @@ from pyesdb.runtime.concurrency.backoff import Backoff
 from pyesdb.runtime.telemetry.clock import is_future, now_us
 
 EVERY_US = 7 * 86_400_000_000
-"""A changed store gets a new base after this time, or after the backup window if shorter."""
+"""A changed store gets a new base after this time, or after the backup window if that is less."""
 ENTRIES_MIN_BYTES = 16 << 20
 """Entries below this total size replay in seconds, so their size never triggers a new base."""
 _DAY_US = 86_400_000_000
@@ -43,7 +43,7 @@ class BaseOrder(NamedTuple):
 
 
 class WrittenBase(NamedTuple):
-    """An uploaded base, with the store's position in it and the time that it took."""
+    """An uploaded base, with the store's position and the duration of the work."""
 
     base: Base
     change: Change
@@ -95,7 +95,7 @@ def write_base(
 def _back_up(
     node: Node, order: BaseOrder, path: Path, check_running: Callable[[], None]
 ) -> tuple[int, int]:
-    """Write a backup. Returns the machine's and the store's time just after its snapshot."""
+    """Write a backup. Return the system time and the store's clock just after the snapshot."""
     store_id, times = order.store.record.store_id, list[tuple[int, int]]()
 
     def on_progress(_: int, __: int) -> None:
@@ -108,7 +108,7 @@ def _back_up(
         needed = 2 * files.size_with_wal(runtime.path)
         if shutil.disk_usage(path.parent).free < needed:  # a full disk would fail the appends
             raise DiskFull(f"A base needs {needed:,} free bytes in the database's directory.")
-        if not order.span:  # a stale replica must not begin the newest span
+        if not order.span:  # a stale replica must not start the newest span
             runtime.catch_up(CATCH_UP_S)
         write_backup(node, store_id, path, on_progress, sync=False)
     return times[0]

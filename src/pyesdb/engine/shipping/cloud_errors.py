@@ -1,7 +1,7 @@
-"""Explains a failed request to a cloud: its cause, and the remedy.
+"""Explains the cause of a failed request to a cloud bucket, and the remedy.
 
-The cloud library reports the cause only as text. A message takes nothing but status and code from
-that text, because a response may quote credentials.
+The cloud library reports the cause only as text. Our messages copy only the status and the error
+code from that text, because a response may quote credentials.
 """
 
 import re
@@ -58,7 +58,7 @@ _CAUSES = {
     ),
     _TIMEOUT: "does not answer in time. Check the network, and the server's load.",
 }
-"""What to say about the bucket, by a pattern in the library's text. The first match counts."""
+"""Maps patterns in the library's error text to messages. The first match wins."""
 
 
 def status_of(error: Exception) -> int:

@@ -1,7 +1,7 @@
-"""The databases that share a URL, and the line of restores among them.
+"""Lists the databases that share a URL, and follows the chain of restores among them.
 
-A database *continues* another one if it was restored from that one's last state. If the other one
-has written a pack since, both have data of their own, and only an operator can choose.
+A database *continues* its source if it was restored from the source's last state. If the source has
+written a pack since, the two have diverged, and an operator must choose one.
 """
 
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ _STORES_SHOWN = 3
 
 
 class Folder(NamedTuple):
-    """What the choice of a database needs to know about its folder."""
+    """The facts about a database's folder that decide which database to restore."""
 
     summary: BackedUpDatabase
     written: int
@@ -32,7 +32,7 @@ class Folder(NamedTuple):
     has_changes: bool
     """Whether the database has shipped anything besides the first bases of its restored stores."""
     damage: str
-    """What its log has lost; "" if nothing."""
+    """Describes the lost objects of the folder's log; "" if it is intact."""
 
 
 def list_ids(url: str) -> list[str]:
@@ -114,11 +114,11 @@ def _successors(folder: Folder, folders: list[Folder]) -> tuple[str, ...]:
 
 
 def choose_latest(url: str, folders: list[Folder], wanted: str | None) -> Folder | None:
-    """The end of the line of restores; None if no database has a base. Raises RequestError.
+    """Choose the end of the restore chain; None if no database has a base. Raises RequestError.
 
-    `wanted` limits the line to that database, and to those that a server has restored with the
-    same value. So the option can stay in a configuration, and a second disaster loses nothing.
-    If all those folders were deleted, the line consists of that database's other successors.
+    `wanted` limits the chain to that database, and to databases that a server has restored with the
+    same value. So the option can stay in a configuration, and a second disaster loses nothing. If
+    all these folders were deleted, the chain consists of that database's other successors.
     """
     names = {folder.summary.database for folder in folders}
     line = [
@@ -163,7 +163,7 @@ def choose_successor(url: str) -> Folder | None:
 
 
 def neighbour_notice(own: BackupFolder, *, is_node: bool) -> str:
-    """The warning for an empty server whose URL has a database with data; "" if it has none."""
+    """Return a warning if an empty server's URL holds another database with data; otherwise ""."""
     with suppress(PyesdbError):  # the credentials may reach only the database's own folder
         others = iter_folders(own.url, skip=own.database)
         if other := next((folder for folder in others if not folder.summary.empty), None):
@@ -194,14 +194,14 @@ def describe(folder: Folder) -> str:
 
 
 def list_stores(summary: BackedUpDatabase) -> str:
-    """The number of a database's stores, and the first ids."""
+    """Format the number of a database's stores, and their first ids."""
     count = len(summary.stores)
     shown = " ".join(summary.stores[:_STORES_SHOWN]) + " ..." * (count > _STORES_SHOWN)
     return f"{count:,} store{'s' * (count != 1)}: {shown}" if count else "no stores"
 
 
 def state_of(summary: BackedUpDatabase) -> str:
-    """Why a database is probably not the one to restore; "" if nothing speaks against it."""
+    """Explain why a database is probably the wrong one to restore; "" if there is no reason."""
     if summary.continued_by:
         return f"continued by {summary.continued_by[0]}"
     return "empty" if summary.empty else "" if summary.finished else "unfinished"

@@ -1,4 +1,4 @@
-"""Erases a store's past from the bucket, and explains why a bucket may still have it.
+"""Erases a store's backups from the bucket, and explains why a bucket may still have them.
 
 Invariant: an erasure is confirmed only if no former folder and no relative's folder at the URL
 can restore the erased data.
@@ -35,7 +35,7 @@ ERASURE_WAIT_S = 45.0
 _POLL_S = 0.5
 _ERASED = "Erased the past of store %s from %s"
 _ERASER = "_eraser"
-"""The name under which `erase_in_folder` writes its packs, and erasures their probes."""
+"""The node name for the packs of `erase_in_folder`, and for the probes of erasures."""
 
 
 def request_erasure(node: Node, store_id: str) -> None:
@@ -107,7 +107,7 @@ def _wait_for_erasures(context: RequestContext, erasures: dict[int, int]) -> boo
 
 
 def list_obstacles(node: Node, store_id: str) -> list[str]:
-    """Why buckets keep the erased data of an id until an operator acts, and what to do."""
+    """Explain why buckets still hold the erased data of an id, and what an operator must do."""
     url, erasures = control.bucket_url(node), requested_erasures(node, store_id)
     if node.catalog.list_incarnations(store_id) and not erasures:
         return []
@@ -161,7 +161,7 @@ def _erasure_remedy(folder: BackupFolder, store_id: str) -> str:
 
 
 def _probe(folder: BackupFolder) -> list[str]:
-    """Why a deletion in a folder does not erase. The bucket's settings may change at any time."""
+    """Explain why deleting in a folder would not erase data. Bucket settings may have changed."""
     if parse_bucket_url(folder.url).scheme == "file":  # a probe could write to a mount point
         return []
     try:
@@ -208,10 +208,10 @@ def _needs_fold(view: BucketView) -> bool:
 
 
 def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
-    """Erase all stores of an id in a folder, without its database. Returns whether that is done.
+    """Erase all stores of an id in a folder, without its database. Returns True on success.
 
-    It raises the erasure number by one instead of purging, so that a database that still backs up
-    there can upload a new base.
+    The erasure number is incremented instead of set to `PURGED`, so that a database that still
+    ships to the folder can upload a new base.
     """
     began, bucket = time.monotonic(), open_bucket(folder.url, folder.database)
     view = BucketView(bucket).refresh()
@@ -220,7 +220,7 @@ def erase_in_folder(folder: BackupFolder, store_id: str, scratch: Path) -> bool:
     if erasures:
         index, session = view.index, os.urandom(6).hex()
         changes = [Change(key, erasure=erasure) for key, erasure in erasures.items()]
-        # The pack repeats the last time, because the line of restores compares it.
+        # Reuse the time of the last pack, because the chain of restores compares that time.
         origin = session, index.time, dict(index.packs), index.number
         pack = objects.Pack(objects.VERSION, *origin, None, changes, [])
         name = objects.pack_name(_ERASER, index.packs.get(_ERASER, 0) + 1)

@@ -1,7 +1,7 @@
-"""A fold: sorts the packs' entries by store, writes the next index, and deletes replaced objects.
+"""Folds the packs: groups their entries by store, writes a new index, and deletes old objects.
 
-Invariant: nothing is deleted before an index that does not need it is stored. Of concurrent folds,
-only one creates that index.
+Invariant: an object is deleted only after an index that does not need it is stored. If several
+folds run at once, only one creates that index.
 """
 
 from collections import deque
@@ -30,7 +30,7 @@ _UPLOADS = 4
 
 
 def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[[], None]) -> None:
-    """Fold all packs, and expire what is older than the window."""
+    """Fold all packs, and expire the backups that are older than the window."""
     began = now_us()
     _finish_previous_fold(bucket)
     with TemporaryFile(dir=scratch) as file:
@@ -57,7 +57,7 @@ def fold(bucket: Bucket, scratch: Path, window_us: int, check_running: Callable[
 
 
 def _finish_previous_fold(bucket: Bucket) -> None:
-    """Repeat the last fold's deletions. While they are refused, no fold adds further objects."""
+    """Retry the last fold's deletions. While they are denied, no fold adds further objects."""
     view = BucketView(bucket).read_index()
     if is_interrupted(view):
         # No object counts as an orphan, because packs after this index may refer to it.
@@ -86,7 +86,7 @@ def _upload_and_close(bucket: Bucket, entries: tuple[str, IO[bytes]]) -> None:
 
 
 def _delete_replaced(view: BucketView, index: Index) -> None:
-    """Delete the packs and earlier indexes. This is a fold's last step: they mark it unfinished."""
+    """Delete the packs and earlier indexes last, because they mark a fold as unfinished."""
     view.bucket.delete(
         sorted(name for name in view.names if _is_replaced(name, index.number, index.packs))
     )
@@ -98,7 +98,7 @@ def is_interrupted(view: BucketView) -> bool:
 
 
 def is_erasing(view: BucketView) -> bool:
-    """Whether erased data waits for a fold, or for its deletions."""
+    """Whether erased data remains until a fold has run, or has finished its deletions."""
     stores, unswept = view.index.stores, view.index.to_sweep if is_interrupted(view) else ()
     return bool(view.erased) or any(stores[key].erasure for key in unswept)
 

@@ -50,12 +50,12 @@ class LocalStore:
     connection: ref[Connection] | None = None
     """The connection through which `state` was read, if the store was open."""
     key_connection: ref[Connection] | None = None
-    """`connection` when `key` was read."""
+    """The value of `connection` when `key` was last read."""
     behind: tuple[int, int] | None = None
-    """An entry that the bucket lacks, and the time up to which the bucket has all changes."""
+    """An unshipped entry, and the time up to which the bucket has all changes of the store."""
     error: str = ""
     retry_at: float = 0.0
-    """After a failed base: when to order the next base (monotonic seconds)."""
+    """The earliest time to retry a failed base (monotonic seconds)."""
     unlinked_rounds: int = 0
     """The number of rounds in which the journal lacked the bucket's next entry."""
     stamp: tuple[int, ...] = ()
@@ -65,7 +65,7 @@ class LocalStore:
     cursor: tuple[int, int] = (-1, 0)
     """The last entry that was read, and the file offset after its record."""
     trimmed_to: int = -1
-    """An entry up to which the journal has no closed file, so that rounds need not list files."""
+    """The journal has no closed files up to this entry, so rounds need not list its files."""
     missing_link: bytes = b""
     """A chain hash with no successor in the journal, cached so that later rounds skip the read."""
 
@@ -98,7 +98,7 @@ class LocalStore:
     def read_after(self, end: Point, state: Point, size: int) -> list[journal.Record]:
         """The committed records after `end`, up to `state` or about `size` bytes.
 
-        The list is empty if the journal lacks the next link.
+        The list is empty if the journal lacks the entry after `end`.
         """
         if end.chain == self.missing_link or state.seq <= end.seq:
             return []
@@ -119,7 +119,7 @@ class LocalStore:
     def _committed_records(
         self, end: Point, state: Point, size: int, source: _Records
     ) -> list[journal.Record]:
-        """Return the committed records: those whose chain `state` or a later record continues."""
+        """Return the records whose commit is confirmed by `state` or by a later record."""
         committed: list[journal.Record] = []
         chain, candidates = end.chain, dict[bytes, tuple[journal.Record, int]]()
         for record, offset in source:
@@ -144,7 +144,7 @@ class LocalStore:
             start = 0
 
     def trim_journal(self, seq: int) -> None:
-        """Delete the closed files of the journal up to an entry that the bucket has."""
+        """Delete the journal's closed files up to the shipped entry `seq`."""
         with suppress(FileNotFoundError):
             for file in journal.closed_files(self.folder):
                 if file.seq <= seq:
@@ -297,7 +297,7 @@ class LocalStores:
         if self.read_state(store) != state:
             return
         if state is None and node.replication and not node.replication.keeps(record.incarnation):
-            self._forget(store)  # the catalog reports a new placement
+            self._forget(store)  # `scan` finds it again if its placement changes
         else:
             self._watch(store)
 

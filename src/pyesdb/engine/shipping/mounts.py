@@ -1,7 +1,7 @@
 """Detects that the disk of a file:// URL is not mounted.
 
-Its mount point looks like an emptied bucket. Shipping there would fill the wrong disk, and report
-a backup that is lost together with the database.
+An unmounted mount point looks like an emptied bucket. Shipping to it would fill the wrong disk, and
+would report a backup that is lost together with the database.
 """
 
 import os
@@ -15,11 +15,11 @@ from pyesdb.model.errors import Unavailable
 
 
 def _locate(folder: Path) -> tuple[bool, int]:
-    """Whether a folder is missing, and the device that has it or would get it."""
+    """Return whether a folder is missing, and the device of its nearest existing ancestor."""
     for path in (folder, *folder.parents):
         with suppress(OSError):
             device = os.stat(path).st_dev
-            return path != folder and path.is_dir(), device  # a file in the way fails the write
+            return path != folder and path.is_dir(), device  # a regular file fails the write later
     return True, -1
 
 
@@ -31,7 +31,7 @@ def _missing_disk_error(folder: Path) -> Unavailable:
 
 
 class MountCheck:
-    """Runs before each round. The folder may vanish only while its device stays the same."""
+    """Checks the folder before each round. It may be recreated only on the same device."""
 
     def __init__(self, folder: BackupFolder) -> None:
         self._folder, address = folder, parse_bucket_url(folder.url)
@@ -53,7 +53,7 @@ class MountCheck:
 
 
 class DiskWatch:
-    """Runs with each request, because a disk may leave during a round, a base or a fold."""
+    """Checks the folder at each request, because a disk may be unmounted during a round."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

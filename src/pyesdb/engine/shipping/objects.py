@@ -32,7 +32,7 @@ _compressors = threading.local()
 
 
 class CatalogState(msgspec.Struct, frozen=True):
-    """The templates, the tokens and the backup's own records at a position of the catalog."""
+    """The templates, tokens, window and lineage at a position of the catalog."""
 
     position: int
     summary: CatalogSummary
@@ -48,7 +48,7 @@ class Pack(msgspec.Struct, frozen=True):
     session: str
     time: int
     seen: dict[str, int]
-    """By node: the last pack that this pack's writer had applied."""
+    """The last pack of each node that this pack's writer had applied."""
     index: int
     """The number of the index that this pack's writer had read."""
     catalog: CatalogState | None
@@ -56,9 +56,9 @@ class Pack(msgspec.Struct, frozen=True):
     changes: list[Change]
     parts: list[Part]
     complete_until: int = 0
-    """With this pack, the bucket has all earlier changes of the writer's stores, except for gaps.
+    """The time up to which the bucket has all changes of the writer's stores, except for gaps.
 
-    It is 0 if the round has further packs.
+    The value is 0 unless this is the last pack of its round.
     """
     idle_until: int = 0
     """Like `complete_until`, for the writer's previous pack. Idle rounds write no pack."""
@@ -73,13 +73,13 @@ class Index(msgspec.Struct):
     """When the newest pack was written."""
     packs: dict[str, int] = {}
     sessions: dict[str, str] = {}
-    """By node: the session that wrote the node's last pack."""
+    """The session that wrote each node's last pack."""
     catalog: CatalogState | None = None
     stores: dict[int, History] = {}
     to_sweep: set[int] = set()
     """The incarnations whose obsolete objects are deleted after this index has been written."""
     complete_until: dict[str, int] = {}
-    """By node: the latest `Pack.complete_until`."""
+    """The latest `Pack.complete_until` of each node."""
 
 
 class _Versioned(msgspec.Struct):
@@ -97,7 +97,7 @@ class StoreObject(NamedTuple):
     first: int
     last: int
     time: int
-    """When the base, or the span of the entries, was created."""
+    """The creation time of the base, or of the span to which the entries belong."""
     is_complete: bool
 
 
@@ -112,7 +112,7 @@ def pack_name(node: str, number: int) -> str:
 
 
 def probe_name(node: str) -> str:
-    """The name of the object with which a node tries the bucket."""
+    """The name of the object with which a node probes the bucket."""
     return f"{LOG}/probe.{node}"
 
 
@@ -156,7 +156,7 @@ def load_zstd() -> Any:
 def to_frame(content: bytes) -> bytes:
     """Compress bytes, and add their length and checksum."""
     zstd = load_zstd()
-    if not hasattr(_compressors, "own"):  # creating one takes longer than a small frame
+    if not hasattr(_compressors, "own"):  # creating one costs more than compressing a small frame
         _compressors.own = zstd.ZstdCompressor(1)
     body: bytes = _compressors.own.compress(content, zstd.ZstdCompressor.FLUSH_FRAME)
     return FRAME.pack(len(body), crc32(body)) + body

@@ -26,7 +26,7 @@ from pyesdb.runtime.telemetry.log import backup_logger as logger
 PACK_BYTES = 16 << 20
 """A pack is written once its compressed entries reach this size, to bound memory use."""
 RECEIPTS = ".pyesdb.packs"
-"""The file with the last pack number that each recent session of this directory has tried."""
+"""The file that records the last pack number that each recent local session tried to upload."""
 _SESSIONS_MAX = 100
 REPEATED_TOKENS_MAX = 100
 """With at most this many tokens, every pack repeats the catalog, in case a pack is lost."""
@@ -44,7 +44,7 @@ class PackWriter:
             self._receipts = msgspec.json.decode(content, type=dict[str, int])
         self._catalog: CatalogState | None = None
         self.position = 0
-        """The position of the catalog up to which the current round knows the stores."""
+        """The catalog position up to which the current round has scanned the stores."""
         self.confirmation = Confirmation()
         self.discard()
 
@@ -83,10 +83,10 @@ class PackWriter:
             self._catalog = CatalogState(position, replace(summary, guarded=guarded, erased={}))
         state = self._node.catalog.shipping
         lineage = replace(state.lineage, formers=tuple(f.folder for f in state.formers.values()))
-        if lineage.finished > self.position:  # the bucket does not know the last stores yet
+        if lineage.finished > self.position:  # the last restored stores are not shipped yet
             lineage = replace(lineage, finished=0)
         stored = self._view.index.catalog
-        # Not a shorter window that is still pending: the reader would apply it without the delay.
+        # Use the window in effect, because a reader would apply a pending shorter one immediately.
         window = state.window.at(now_us()) if state.window else stored.window if stored else 0
         return replace(self._catalog, window=window, lineage=lineage)
 
@@ -124,7 +124,7 @@ class PackWriter:
             )
 
     def confirm(self, time: int) -> None:
-        """Note a round that has left nothing to ship. The next pack reports its time."""
+        """Record that a round has left nothing to ship. The next pack reports the round's time."""
         self.confirmation = Confirmation(time, *self._last_pack())
 
     def _last_pack(self) -> tuple[int, str]:
@@ -132,7 +132,7 @@ class PackWriter:
         return index.packs.get(self._name, 0), index.sessions.get(self._name, "")
 
     def write(self, complete_until: int = 0) -> None:
-        """Store the pack, unless it has nothing new, and apply it to the view."""
+        """Upload the pack if it has any changes, and apply it to the view."""
         if not (self.changes or self._parts or self._is_newer(self._read_catalog())):
             return
         index, began = self._view.index, monotonic()
@@ -141,7 +141,7 @@ class PackWriter:
         catalog = self._read_catalog()
         if len(catalog.summary.tokens or ()) > REPEATED_TOKENS_MAX and not self._is_newer(catalog):
             catalog = None
-        confirmed = self.confirmation  # void if its pack has disappeared, or is in another bucket
+        confirmed = self.confirmation  # invalid if its pack is gone, or is in another bucket
         idle_until = (
             confirmed.time if (confirmed.number, confirmed.session) == self._last_pack() else 0
         )

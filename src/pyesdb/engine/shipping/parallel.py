@@ -1,7 +1,7 @@
-"""Runs requests on other threads, so that they overlap, and so that Ctrl-C ends the wait for them.
+"""Runs requests on other threads, so that they overlap and Ctrl-C can interrupt the wait.
 
-The cloud library blocks its caller, and ignores signals meanwhile. The threads are not from a pool,
-because the end of the process would wait for a pool.
+The cloud library ignores signals while it blocks. No thread pool is used, because the process would
+wait for the pool at exit.
 """
 
 import threading
@@ -54,7 +54,7 @@ def call_interruptibly(function: Callable[[], R]) -> R:
 
 
 def map_ahead(function: Callable[[T], R], items: Iterable[T], width: int) -> Iterator[R]:
-    """Like `map`, while the calls for the next `width` items run at the same time.
+    """Like `map`, but run the calls for the next `width` items concurrently.
 
     An error is raised only when all calls have ended, so that no upload follows a failure.
     """

@@ -1,7 +1,7 @@
-"""Tries each kind of request that a backup needs, before the backup relies on it.
+"""Tests each kind of request that a backup needs, before shipping starts.
 
-A server may accept every write, and yet ignore its condition, or refuse to read it back. Without
-the probe, that would show only on the day of the restore.
+A server may accept every write, but ignore its precondition or refuse to read it back. Without the
+probe, the operator would find out only during a restore.
 """
 
 from contextlib import suppress
@@ -25,7 +25,7 @@ _ATTEMPTS = 3
 
 
 class Findings(NamedTuple):
-    """What limits a bucket that can hold a backup."""
+    """The limitations of a bucket that is usable for backups."""
 
     can_delete: bool
     keeps_deleted: bool
@@ -39,7 +39,7 @@ class Findings(NamedTuple):
 
 
 def probe(bucket: Bucket, node: str) -> Findings:
-    """Write, write again, read, list and delete one object. Raises an error that names the lack.
+    """Write, overwrite, read, list and delete one object. Raises InvalidConfig for a defect.
 
     The object's name depends only on `node`, so a bucket that denies deletions does not fill up.
     """
@@ -56,7 +56,7 @@ def probe(bucket: Bucket, node: str) -> Findings:
 
 
 def _write(bucket: Bucket, name: str, content: bytes) -> str:
-    """Returns the version. To replace an earlier probe, some servers need the right to delete."""
+    """Upload the probe, and return its version. Some servers deny replacing an earlier probe."""
     try:
         return bucket.upload(name, BytesIO(content))
     except AccessDenied:
@@ -67,7 +67,7 @@ def _write(bucket: Bucket, name: str, content: bytes) -> str:
 
 def _find_lack(bucket: Bucket, name: str, content: bytes) -> str:
     is_replaced = False
-    with suppress(AccessDenied):  # such a server checks that right before the condition
+    with suppress(AccessDenied):  # the server may check the right to overwrite first
         is_replaced = bucket.create(name, content)
     if is_replaced:
         return "ignores conditional writes (If-None-Match), so two shippers could lose changes"
@@ -85,6 +85,6 @@ def _find_lack(bucket: Bucket, name: str, content: bytes) -> str:
 def _try_delete(bucket: Bucket, name: str) -> bool:
     try:
         bucket.delete([name])
-    except PyesdbError:  # whatever the reason is, shipping needs no deletion
+    except PyesdbError:  # shipping works without deletions
         return False
     return True

@@ -1,8 +1,8 @@
 """Finds the folders at a database's URL that share its data, even if its catalog lacks them.
 
 Two databases are *relatives* if one was restored from the other, or both from a third one. A
-restore changes incarnations, so only the recorded lineage tells a relative from an unrelated
-database that uses the same store ids.
+restore changes incarnations, so only the recorded lineage distinguishes a relative from an
+unrelated database that uses the same store ids.
 """
 
 from collections.abc import Iterator
@@ -32,7 +32,7 @@ def _other_folders(own: BackupFolder) -> list[BackupFolder]:
 
 
 def _read_relative(folder: BackupFolder, own: BackupFolder, lineage: Lineage) -> Relative | None:
-    """None if the folder is unrelated, or if the credentials do not reach it."""
+    """Read a relative's folder; None if the folder is unrelated or access is denied."""
     with suppress(AccessDenied):
         written, other = _read_last_state(open_bucket(folder.url, folder.database))
         sources = {folder.database, *other.ancestors, *(each.database for each in other.formers)}
@@ -42,7 +42,7 @@ def _read_relative(folder: BackupFolder, own: BackupFolder, lineage: Lineage) ->
 
 
 def _read_last_state(bucket: Bucket) -> tuple[int, Lineage]:
-    """A folder's last time and its lineage. Each node's last pack usually has both."""
+    """Return a folder's last write time and its lineage, from the last packs if possible."""
     matches = filter(None, map(objects.PACK_NAME.fullmatch, sorted(bucket.names(objects.LOG))))
     with suppress(DamagedObjectError):
         packs = [
@@ -60,7 +60,7 @@ def find_copies(
 ) -> Iterator[tuple[BackupFolder, str | PyesdbError]]:
     """Yield each relative that may have a store with one of `ids`, with the store's id there.
 
-    A folder that cannot be read comes with its error instead.
+    For an unreadable folder, the error is yielded instead of an id.
     """
     for folder in _other_folders(own):
         try:
@@ -81,7 +81,7 @@ def find_ids(view: BucketView, ids: set[str]) -> set[str]:
 
 
 def split_notices(own: BackupFolder, lineage: Lineage, since: int) -> tuple[str, ...]:
-    """A warning for each relative with a history of its own. Raises if the URL cannot be listed.
+    """Return a warning for each relative that has diverged. Raises if the listing fails.
 
     A database with the same source counts only if it has written after the time `since`.
     """

@@ -17,7 +17,7 @@ _INTERVALS_MAX = 9
 
 
 class Confirmation(msgspec.Struct, frozen=True):
-    """A node's pack, after which a round at `time` has found no changes that the bucket lacked."""
+    """Records that a round at `time` found nothing to ship after a node's pack `number`."""
 
     time: int = 0
     number: int = 0
@@ -35,17 +35,17 @@ class Report(msgspec.Struct, frozen=True):
     error: str = ""
     url: str = ""
     place: str = ""
-    """The directory that was given `url`: see `identify_directory`."""
+    """Identifies the directory whose shipper used `url`; see `identify_directory`."""
     position: int = 0
     """The bucket has the catalog up to this position."""
     recent: dict[int, int] = {}
-    """The last shipped entry of each store that has one from `complete_until` or later."""
+    """The last shipped entry of each store whose entry is not older than `complete_until`."""
     intervals: tuple[int, ...] = ()
     """The interval of a running shipper, or the times between the last single runs."""
     notices: tuple[str, ...] = ()
     confirmation: Confirmation = Confirmation()
     folder: str = ""
-    """The folder's name after a take-back. With `url`, it outlives a lost catalog."""
+    """The folder's name after a take-back. A rebuilt catalog recovers this name and `url`."""
 
     @property
     def usual_interval(self) -> int:
@@ -53,13 +53,13 @@ class Report(msgspec.Struct, frozen=True):
         return median_high(self.intervals or (0,))
 
     def list_intervals(self, next_run: int) -> tuple[int, ...]:
-        """The recent intervals, with the one that ends at `next_run` if that time is later."""
+        """Return the recent intervals, plus the interval up to `next_run` if it is positive."""
         interval = next_run - self.complete_until
         return (*self.intervals, interval)[-_INTERVALS_MAX:] if interval > 0 else self.intervals
 
 
 def identify_directory(node: Node) -> str:
-    """Identify a directory in a way that none of its copies shares.
+    """Return an identifier that differs between a directory and each of its copies.
 
     A copy of the files has another inode, a mounted snapshot another device, and a cloned machine
     another boot id. After a reboot, the original counts as a copy until its next round.
@@ -69,7 +69,7 @@ def identify_directory(node: Node) -> str:
 
 
 def is_other_directory(node: Node, report: Report) -> bool:
-    """Whether a report has come with a copy of the files. Reboots and mounts keep the inode."""
+    """Whether a report was copied from another directory. Reboots and mounts keep the inode."""
     return report.place.rpartition(":")[2] not in ("", str(os.stat(node.base).st_ino))
 
 

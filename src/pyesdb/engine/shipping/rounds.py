@@ -1,4 +1,4 @@
-"""A round: compares the changed stores with the bucket, and ships the difference.
+"""Runs shipping rounds, which compare the changed stores with the bucket and ship the difference.
 
 Invariants: a journal is trimmed only up to an entry that the bucket has. A round without a change
 sends no request.
@@ -43,11 +43,11 @@ class Options(NamedTuple):
     name: str
     """The name of this node's sequence of packs."""
     is_home: Callable[[int], bool]
-    """Whether this node ships an incarnation first. The catalog's home (incarnation 0) folds."""
+    """Whether this node is an incarnation's primary shipper. The one for the catalog (0) folds."""
 
 
 class RoundRunner:
-    """Runs one node's shipping rounds. Other threads may only end orders for bases."""
+    """Runs one node's shipping rounds. Other threads may only finish or drop orders for bases."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class RoundRunner:
         self.checked = previous.complete_until
         """When the last successful round began."""
         self._inherited = previous.complete_until
-        """`checked` before the first round. It may be a guess, or concern another bucket."""
+        """The initial value of `checked`. It may be a guess, or refer to another bucket."""
         self._window_us = 0
         """The backup window of the current or last round."""
         self.position = 0
@@ -79,7 +79,7 @@ class RoundRunner:
         self._new_bases = Summary(logger, "Backed up %s to the bucket as a new base")
 
     def run(self, window_us: int, urgent: Collection[int] | None = ()) -> None:
-        """Run a round. Ship `urgent` incarnations (None: all) even if this is not their home."""
+        """Run a round. Ship the `urgent` incarnations (None: all) even on a secondary node."""
         began, replication, self._window_us = now_us(), self._node.replication, window_us
         if replication and replication.stale_since(0) is not None:
             raise Unavailable("This node has no majority, so its replicas may be behind.")
@@ -122,13 +122,13 @@ class RoundRunner:
         self._must_refresh = True
 
     def retry_now(self) -> None:
-        """End the pauses after failed bases."""
+        """Allow failed bases to be retried immediately."""
         for store in self.stores.active:
             store.retry_at = 0.0
 
     @property
     def has_orders(self) -> bool:
-        """Whether a base is ordered that no pack has recorded yet."""
+        """Whether any ordered base has not been recorded in a pack yet."""
         return bool(self._orders)
 
     @property
@@ -146,12 +146,12 @@ class RoundRunner:
         self._written[order.store.record.incarnation] = result
 
     def drop_order(self, order: BaseOrder) -> None:
-        """Forget an order that has no base. A later round may repeat it."""
+        """Drop an order that has produced no base. A later round may repeat the order."""
         del self._orders[order.store.record.incarnation]
 
     def _complete_until(self, waiting: set[LocalStore], began: int) -> int:
         """See `Pack.complete_until`. The pack has no entries of the `waiting` stores."""
-        # A store with a gap holds back no other store, because its restore reports the gap.
+        # A store with a gap does not lower the time, because its restore reports the gap.
         behind = [(store.record.incarnation, store.behind[1]) for store in waiting if store.behind]
         times = [time for key, time in behind if self._gap(key)]
         return 0 if self._inherited in times else min([began, *times])
@@ -260,7 +260,7 @@ class RoundRunner:
         if position <= previous or (not record.ready and (is_erased or not previous)):
             return
         if history and 0 < previous < record.recovered < position:
-            # Rights belong to ids, so a new id counts from its own time, not from a later change.
+            # Rights belong to ids, so record a new id with the time of the recovery itself.
             recovered = {"position": record.recovered, "time": self._event_time(record.recovered)}
             renamed = replace(history.descriptions[-1], store_id=record.store_id, removed=0)
             self.packer.changes.append(Change(record.incarnation, replace(renamed, **recovered)))
@@ -278,7 +278,7 @@ class RoundRunner:
         return to_us(events[0].created) if events else now_us()
 
     def _record_vanished_stores(self, erasures: dict[int, int]) -> None:
-        """Record the removal of stores that have left the trash before a round saw them there."""
+        """Record the removal of stores that were erased before any round saw them in the trash."""
         stores, now = self._view.index.stores, now_us()
         for key in self._node.catalog.erased_among(stores.keys() - self.stores.all.keys()):
             history = stores[key]
@@ -323,7 +323,7 @@ class RoundRunner:
         return is_overdue or self._options.is_home(store.record.incarnation)
 
     def _ship(self, store: LocalStore, *, is_urgent: bool) -> bool:
-        """Add a store's entries to the pack, or order a base. Returns whether none is left."""
+        """Add a store's entries to the pack, or order a base. Return True if nothing is left."""
         key, state, span = store.record.incarnation, store.state, self._usable_span(store)
         if state is None or self._is_shipped(store):
             return state is not None
@@ -390,7 +390,7 @@ class RoundRunner:
             self.request_base_if_due(store, began)
 
     def request_base_if_due(self, store: LocalStore, now: int) -> None:
-        """Order a further base of a store's newest span, if one is due."""
+        """Order a new base for a store's newest span, if one is due."""
         span = self._usable_span(store)
         is_due = span is not None and bases.is_due(span, now, self._window_us)
         if span and is_due and store.state and self._options.is_home(store.record.incarnation):

@@ -1,6 +1,6 @@
 """The state of a database's backups: the newest index, with all later packs applied.
 
-Shippers, folds and restores derive all their knowledge from a view, so a crash needs no recovery.
+Shippers, folds and restores derive all their state from a view, so a crash needs no recovery.
 
 Invariant: a pack is applied after every pack that its writer had seen.
 """
@@ -37,7 +37,7 @@ class EntrySpool:
         self._file = file
         self._places: defaultdict[tuple[int, str], array[int]] = defaultdict(lambda: array("q"))
         self.after: dict[tuple[int, str], int] = {}
-        """By incarnation and span: the entry that the first frame follows."""
+        """The entry that precedes the first frame, by incarnation and span."""
 
     def clear(self) -> None:
         """Drop all frames."""
@@ -46,7 +46,7 @@ class EntrySpool:
         self.after.clear()
 
     def add(self, part: Part, frame: bytes) -> None:
-        """Keep the next frame of a span."""
+        """Store the next frame of a span."""
         key = part.incarnation, part.span
         self.after.setdefault(key, part.after)
         self._places[key].extend((self._file.seek(0, os.SEEK_END), len(frame)))
@@ -71,7 +71,7 @@ class BucketView:
         self.names: set[str] = set()
         """The packs and indexes at the last `refresh`."""
         self._downloads: dict[str, Iterator[Iterator[bytes]]] = {}
-        """By node: the packs that the running `refresh` has not applied yet."""
+        """The pack downloads of the current `refresh`, by node."""
         self._reset(Index(objects.VERSION))
 
     def _reset(self, index: Index) -> None:
@@ -189,7 +189,7 @@ class BucketView:
                 history.spans[-1].lost = history.spans[-1].lost or name
 
     def _record_idle_time(self, history: History, span: Span, node: str) -> None:
-        """Extend a span to the last complete round, before a pack of `node` puts it in doubt.
+        """Extend a span to the last complete round, before a pack of `node` marks a gap or a loss.
 
         Later rounds prove nothing about the span, because they count as complete despite its gap.
         """
@@ -205,7 +205,7 @@ class BucketView:
         self._applied.add(name)
         index.time, self.oldest = max(index.time, pack.time), self.oldest or pack.time
         earlier = index.complete_until.get(node, 0), pack.idle_until
-        # A time after the pack's own time is from a clock that was ahead.
+        # Ignore times after the pack's own time, because they come from a clock that was ahead.
         index.complete_until[node] = max([0, *(time for time in earlier if time <= pack.time)])
         if pack.catalog and (not index.catalog or pack.catalog.position >= index.catalog.position):
             index.catalog = pack.catalog
@@ -272,7 +272,7 @@ class BucketView:
 
 
 def has_lost_log(view: BucketView) -> bool:
-    """Whether a folder has only bases. A shipper's first pack precedes them."""
+    """Whether a folder has bases but no packs. A shipper always writes a pack first."""
     return not view.index.packs and bool(view.bucket.names(objects.STORES))
 
 

@@ -1,4 +1,4 @@
-"""Chooses the backup window, which decides what a fold deletes.
+"""Chooses the backup window, which determines the backups that a fold deletes.
 
 Invariant: only an explicit value shortens the window, and only a day after it was first given.
 """
@@ -14,7 +14,7 @@ _HOUR_US = 3_600_000_000
 
 
 def choose_window(stored: Window | None, wanted: int | None, index: Index, now: int) -> Window:
-    """The window from now on. `wanted` is the shipper's explicit value, if it has one."""
+    """Return the window that applies from now on. `wanted` is the configured value, if any."""
     stored = stored or _first_window(wanted, index, now)
     if wanted is None or wanted == stored.length:
         return stored
@@ -37,7 +37,7 @@ def _first_window(wanted: int | None, index: Index, now: int) -> Window:
 
 
 def window_notice(window: Window | None, now: int) -> str:
-    """What an operator must know about the window; "" if nothing."""
+    """Return a warning about a shrinking, unknown or very short window; otherwise ""."""
     if window is None:
         return ""
     length = format_duration(window.length / 1e6)

@@ -1,7 +1,7 @@
 """Summarizes the catalog for a round of backups, and restores templates and tokens from a summary.
 
-Invariant: a restore changes no template or token whose name the catalog knows, even a removed one.
-So a restore never undoes the removal or rotation of a token.
+Invariant: a restore skips each template or token whose name is in the catalog, even if it was
+removed. So a restore never undoes the removal or rotation of a token.
 """
 
 from collections.abc import Iterator, Mapping
@@ -39,7 +39,7 @@ def summarize(node: Node, *, knows_expiry: bool = True) -> CatalogSummary:
 
 
 def restore_missing(node: Node, request: RestoreCatalog) -> None:
-    """Add the missing templates and tokens, all or none. Raises RequestError, InvalidConfig."""
+    """Atomically add the missing templates and tokens. Raises RequestError, InvalidConfig."""
     while changes := list(_missing_events(node, request)):
         with suppress(WrongExpectedVersion):  # another call has used one of the names meanwhile
             c.append_together(node.system, changes)

@@ -39,9 +39,9 @@ AsOf = int | datetime | None
 
 
 def copy_store(context: RequestContext, request: CopyStore) -> None:
-    """Create a store `target` from `source`, with its settings. When this returns, it is durable.
+    """Durably create the store `target` from `source`, with the same settings.
 
-    It replaces the store `default` if that is unused.
+    The copy may replace the default store if that store is unused.
     Raises StoreNotFound, StoreAlreadyExists, LimitExceeded, InvalidSelector, RequestError.
     """
     node, source, target = context.node, check_store_id(request.source), request.target
@@ -70,7 +70,7 @@ def copy_store(context: RequestContext, request: CopyStore) -> None:
 
 
 def _creation_data(node: Node, source: str, draft: Draft) -> dict[str, object]:
-    """The source's own settings and template; a copy of a frozen store is not frozen."""
+    """Return StoreCreated's data with the source's settings and template, but not its freeze."""
     record = node.catalog.get(source)
     if record is None:
         raise not_found_error(source, record)
@@ -83,7 +83,7 @@ def _creation_data(node: Node, source: str, draft: Draft) -> dict[str, object]:
 
 
 def _clone(node: Node, source: str, draft: Draft, as_of: AsOf) -> Key | None:
-    """Copy the file under the same key, and remove the events after `as_of`."""
+    """Copy the file with its encryption key, and remove the events after `as_of`."""
     with closing(open_snapshot(node, source)) as snapshot:
         key = snapshot.key
         copy_snapshot(node, snapshot, draft.file, None)
@@ -107,14 +107,14 @@ def _find_position(draft: Draft, as_of: int | datetime, keys: Keys) -> int:
 def _copy_selected(
     node: Node, source: str, target: str, draft: Draft, select: Selector, as_of: AsOf
 ) -> Key | None:
-    """Write the selected events into a new file, under the key of the new id."""
+    """Write the selected events into a new file, encrypted with the target's key."""
     runtime = node.runtime(source)
     key = node.keys.for_new(target)
     if key is None and cipher.read_check(runtime.path) is not None:
         raise staging.missing_key_error(target)
     identity = {"database": node.database, "store": source, "incarnation": 0}
     files.create(draft.file, identity, key)
-    # checks the WAL too, or commits after damage would be left out
+    # This also checks the WAL. Otherwise the copy would miss the commits after a damaged frame.
     runtime.ask(answers.last_applied)
     try_repair(runtime.path)
     with (

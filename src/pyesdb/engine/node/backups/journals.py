@@ -1,7 +1,7 @@
 """Erases a store's journal, after the shipper has had a chance to ship it.
 
-A process asks the shipper of another process for a round by creating an empty file in the
-directory. The shipper answers by deleting the file after the round, also if the round has failed.
+To request a round from the shipper of another process, a process creates an empty file in the
+directory. The shipper deletes the file after the round, even if the round has failed.
 """
 
 import os
@@ -31,7 +31,7 @@ _REQUEST = re.compile(r"\.pyesdb\.flush\.([0-9]+)\.[0-9a-f]+")
 
 
 def erase_journal(node: Context, runtime: StoreRuntime) -> bool:
-    """Delete the records of all earlier entries.
+    """Delete the journal's records of all entries that were committed before this call.
 
     Returns False if the store is too busy, or if a running shipper has not answered.
     """
@@ -72,7 +72,7 @@ def has_shipper(node: Context) -> bool:
 
 
 def flush(node: Context, incarnation: int) -> bool:
-    """Let a running shipper ship a store now. Returns False if it has not answered in time."""
+    """Ask a running shipper to ship a store now. Returns False on a timeout."""
     if (shipper := node.shipper) is not None:
         return shipper.flush(incarnation, WAIT_S)
     if not has_shipper(node):
@@ -94,7 +94,7 @@ def flush(node: Context, incarnation: int) -> bool:
 
 
 def flush_requests(node: Context) -> dict[Path, int]:
-    """The files of the unanswered requests from other processes, each with its incarnation."""
+    """Return the pending request files of other processes, each with its incarnation."""
     if node.exclusive:
         return {}
     with suppress(OSError):

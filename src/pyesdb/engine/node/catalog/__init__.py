@@ -1,1 +1,1 @@
-"""The catalog: the events of `$system` that say which stores exist."""
+"""The catalog: the events of `$system` that record which stores exist."""

@@ -1,4 +1,4 @@
-"""The actor of a catalog change: user, host, process, program. Shown in the audit."""
+"""Identifies the user, host, process and program that change the catalog, for the audit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _process_identity(pid: int) -> dict[str, object]:
 
 
 def actor() -> Mapping[str, object]:
-    """Metadata of a catalog event: user, host, process, program, and the reason if one is set.
+    """Return the metadata of a catalog event: the actor, and the reason if one is set.
 
     For a client of a server, the actor is its token, address and program, and "server" describes
     this process.

@@ -1,8 +1,8 @@
 """Runs a check before a client request appends its first catalog event.
 
-A catalog change is retried if it loses a race. The winner may be the same request, which its client
-has sent to a second node. Every append expects a version that was read before this check, so either
-the check sees the other node's event, or the append fails.
+A catalog change is retried after a conflict. The conflicting change may be the same request, which
+the client has also sent to a second node. Every append expects a version that was read before this
+check, so either the check sees the other node's event, or the append fails.
 """
 
 from collections.abc import Callable, Generator
@@ -17,9 +17,9 @@ _check: ContextVar[Callable[[], None] | None] = ContextVar("pyesdb_first_event",
 
 @contextmanager
 def check_before_append(check: Callable[[], None]) -> Generator[None]:
-    """Call `check` before each attempt of this block to append, until an attempt succeeds.
+    """Call `check` before each append in this block, until an append succeeds.
 
-    Until then `check` is also called for a refusal, whose reason may be the other node's event.
+    Until then, a refusal also calls `check`, because the other node's event may have caused it.
     """
     with bind_variable(_check, check):
         try:

@@ -1,7 +1,7 @@
 """Avoids collisions between the incarnations of different databases.
 
-An incarnation is a position in the catalog, and cursors and tokens name their history by that
-position alone. So the positions of every new catalog begin at a random number.
+An incarnation is a position in the catalog, and it is the only identifier of a store's history in
+cursors and tokens. So every new catalog begins at a random position.
 """
 
 from secrets import randbelow
@@ -26,7 +26,7 @@ _SKIPPED_STREAM, _SKIPPED = "$catalog-positions", "PositionSkipped"
 
 
 def random_start_position(after: int = 0) -> int:
-    """The position after which a new catalog begins. `after`: the highest position used before."""
+    """Choose the position after which a new catalog begins, well past the position `after`."""
     return after + _GAP + randbelow((LIMIT - after) // _SHARE)
 
 

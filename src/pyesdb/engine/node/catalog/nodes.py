@@ -1,4 +1,4 @@
-"""Nodes of a cluster in the catalog: two streams of `$system` for each, and one for all.
+"""Cluster nodes in the catalog: two streams for each node, and one for the member list.
 
     $members        MembersChanged, with the whole list (from machine version 5)
     $node-<name>    NodeDrained -> NodeReturned, and drained again
@@ -38,7 +38,7 @@ class NodeRecord(msgspec.Struct, frozen=True):
     version: int
     drained: bool
     position: int = POSITION_MAX
-    """Where the catalog recorded this. A drained node gets no store with a higher incarnation."""
+    """The event's position. A drained node gets no store with a higher incarnation."""
 
 
 class ZoneRecord(msgspec.Struct, frozen=True):
@@ -62,7 +62,7 @@ class PlacementRules(NamedTuple):
     """The catalog's rules for placing stores, which are the same on all nodes."""
 
     drained: frozenset[str] = frozenset()
-    """The nodes that get no stores."""
+    """The nodes on which no stores are placed."""
     zones: Mapping[str, str] = MappingProxyType({})
     """The zone of each node that has one."""
     replicas: Mapping[int, int] = MappingProxyType({})

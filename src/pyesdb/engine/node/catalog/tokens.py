@@ -5,9 +5,9 @@
 `$system` keeps the digests only. Releases without a server ignore these streams.
 
 Events record a token's expiry time, which servers compare with their clocks. No event is written at
-expiry. An expired token still exists, so it keeps its name, and can be renewed.
+expiry. An expired token still exists, so its name stays taken, and it can be renewed.
 
-A database that has ever had a token is *guarded*: no server lets clients in without a token. A
+A database that has ever had a token is *guarded*: every server requires clients to present one. A
 restored or rebuilt catalog that has no token records this as TokenRequired in the stream `$access`.
 """
 

@@ -1,7 +1,7 @@
-"""Remembers the last entry of each replica whose file is closed, also across restarts.
+"""Caches the last entry of each closed replica, even across restarts.
 
-A node compares all its replicas after a start and for each status. Opening 10,000 files for that
-would take longer than a request may, and would slow down all calls.
+A node compares all its replicas after a start and for each status request. Opening 10,000 files
+would exceed the request's timeout, and would slow down all calls.
 
 Invariant: this is only a cache. A state is valid while the stamp of its file is unchanged, and the
 saved states may be lost or damaged at any time.
@@ -80,11 +80,11 @@ class FileStates:
             self._has_changed = True
 
     def incarnations(self) -> list[int]:
-        """The stores whose states are known."""
+        """Return the incarnations that have a cached state."""
         return list(self._states)
 
     def load(self) -> None:
-        """Read the states that were saved."""
+        """Load the saved states. A missing or damaged file is ignored."""
         with suppress(OSError, msgspec.DecodeError):
             if (encoded := strip_checksum(self._path.read_bytes())) is not None:
                 self._states = msgspec.msgpack.decode(encoded, type=dict[int, FileState])
@@ -103,7 +103,7 @@ class FileStates:
                 self._path.write_bytes(add_checksum(encoded))
             except OSError as error:
                 self._has_changed = True
-                with suppress(OSError):  # on a full disk, it would take the space that was freed
+                with suppress(OSError):  # a partial file would waste space on a full disk
                     remove_file(self._path)
                 logger.debug("%s cannot be written: %s", self._path, error)
 

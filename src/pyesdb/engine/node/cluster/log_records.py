@@ -44,7 +44,7 @@ _decode_list = msgspec.msgpack.Decoder(SharedList).decode
 def record_command(
     incarnation: int, record: LogRecord | SharedList, listed: SharedList | None = None
 ) -> RecordLog:
-    """Return the command that replaces the record that has `record.version`."""
+    """Build the command that stores `record` if the stored record still has `record.version`."""
     encoded, condition = msgspec.msgpack.encode(record), listed.version if listed else UNSET
     return with_digest(RecordLog, uuid7_bytes(), incarnation, record.version, encoded, condition)
 
@@ -54,7 +54,7 @@ def _shared_keys(record: LogRecord) -> set[str]:
 
 
 class LogRecords:
-    """The records of all logs. `streamless` and `id_of` come from the `Catalog`."""
+    """The log records of all stores. `streamless` and `id_of` come from the `Catalog`."""
 
     def __init__(
         self, system: StoreRuntime, streamless: Collection[int], id_of: Callable[[int], str]
@@ -66,7 +66,6 @@ class LogRecords:
         self.version = 0
         """The version of the newest record."""
         self._records: dict[int, LogRecord] = {}
-        """By incarnation."""
         self._with_streams: set[int] = set()
         self._needing_upkeep: set[int] = set()
         self._owners: dict[str, tuple[int, Period]] = {}
@@ -102,7 +101,7 @@ class LogRecords:
             return set(self._needing_upkeep)
 
     def shared_streams(self) -> frozenset[str]:
-        """The shared streams that the list or a period names. Never blocks."""
+        """The shared streams that are listed, or that a period refers to. Never blocks."""
         return self._shared
 
     def stores_in(self, key: str) -> set[int]:
@@ -120,7 +119,7 @@ class LogRecords:
         return len(periods) + sum(period.stream == key for period in periods if period)
 
     def has_room(self, key: str) -> bool:
-        """Whether a shared stream may take another store. Never blocks."""
+        """Whether a shared stream has room for another store. Never blocks."""
         return self.count_stores(key) < sharing.PERIODS_MAX
 
     def streams_with_data(self, incarnation: int, entry: int = POSITION_MAX) -> set[str]:
@@ -145,7 +144,7 @@ class LogRecords:
                 else:
                     self._update_record(incarnation, replace(_decode(encoded), version=version))
                 self.version = version
-            if rows:  # last, because a stream may seem unused until all rows are read
+            if rows:  # last, because a stream may appear unused until all rows are read
                 self._shared = frozenset([*self.listed.streams, *self._stores])
         for listener in self.listeners if rows else ():
             listener({incarnation for _, incarnation, _ in rows} - {SHARED_LIST})
@@ -185,7 +184,7 @@ class LogRecords:
         else:
             self._needing_upkeep.add(incarnation)
 
-    # -- requests, which return at once
+    # -- non-blocking requests
 
     def write(
         self,
@@ -195,7 +194,7 @@ class LogRecords:
         until: int = POSITION_MAX,
         listed: SharedList | None = None,
     ) -> None:
-        """Replace the record that has `record.version`, unless the log's time is past `until`.
+        """Store `record` if its version is still current and the log's time is not past `until`.
 
         If `listed` is passed, the list must be unchanged, too. The traces are carried over.
         """
@@ -207,11 +206,11 @@ class LogRecords:
         self._post_until(record_command(incarnation, traced, listed), on_done, until)
 
     def write_list(self, listed: SharedList, on_done: OnWritten, until: int = POSITION_MAX) -> None:
-        """Replace the list that has `listed.version`, unless the log's time is past `until`."""
+        """Store the list if its version is still current and the log's time is not past `until`."""
         self._post_until(record_command(SHARED_LIST, listed), on_done, until)
 
     def retire(self, keys: Collection[str], on_done: OnWritten) -> None:
-        """Take shared streams off the list, unless the catalog has a newer list than this node."""
+        """Remove shared streams from the list, unless the catalog has a newer list."""
         listed = self.listed
         remaining = tuple([key for key in listed.streams if key not in keys])
         if remaining == listed.streams:
@@ -223,7 +222,7 @@ class LogRecords:
         self._post(replace(command, expires=min(until, self.now() + EXPIRES_US)), on_done)
 
     def catch_up(self, on_done: OnDone) -> None:
-        """Get all records that were committed before this call."""
+        """Apply all records that were committed before this call, then call `on_done`."""
         barrier = self._system.queue.barrier()
         self._post(barrier, lambda result: on_done(None if isinstance(result, bool) else result))
 

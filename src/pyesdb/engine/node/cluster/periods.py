@@ -68,7 +68,7 @@ class Periods:
 
     @property
     def is_on(self) -> bool:
-        """Whether periods may end. Nodes of an earlier machine version do not support that."""
+        """Whether periods may end. Earlier machine versions keep one period forever."""
         return self._system.applier.machine >= PERIODS_SINCE
 
     def source(self) -> StorePeriodSource:
@@ -81,7 +81,7 @@ class Periods:
         """Whether a store's next period belongs in a shared stream. Raises PyesdbError."""
         if self._system.applier.machine < sharing.SHARED_SINCE:
             return False
-        stores = self._catalog.count()[0]  # first, because it also reads new settings
+        stores = self._catalog.count()[0]  # first, because counting also reads new settings
         setting = self._raft_group(incarnation)
         is_large = stores > max(sharing.OWN_STORES_MAX, self.awake_max)
         return setting == "shared" or (setting == "auto" and is_large)
@@ -89,7 +89,7 @@ class Periods:
     def fits(self, incarnation: int, period: Period) -> bool:
         """Whether an open period may continue in its stream. Raises PyesdbError.
 
-        If the cluster has become small, a store stays in its shared stream until that retires.
+        If the number of stores has dropped, a store stays in its shared stream until it is retired.
         """
         if not sharing.is_shared(period.stream):
             return not self.shares(incarnation)
@@ -109,7 +109,7 @@ class Periods:
             self._has_caught_up = True
 
     def with_streams(self) -> dict[int, LogRecord]:
-        """The logs that may have streams, by incarnation. Other logs are not visited."""
+        """The records of the logs that may have streams, by incarnation. Others are not visited."""
         return self._add_unrecorded(self.records.with_streams)
 
     def due_for_upkeep(self) -> dict[int, LogRecord]:
@@ -144,10 +144,10 @@ class Periods:
                 log_of(runtime).advance()
 
     def end(self, runtime: StoreRuntime, deadline: float) -> int:
-        """End the period that has the store's last applied entry, unless that period has ended.
+        """End the period that contains the store's last applied entry, unless it has ended.
 
-        Returns the number of the period's last entry, once that is applied here and the catalog
-        has recorded the end. Raises Unavailable at the `deadline` (monotonic).
+        Returns the number of the period's last entry, once this node has applied the entry and the
+        catalog has recorded the end. Raises Unavailable at the `deadline` (monotonic).
         """
         entry, log = runtime.peek(progress.last_applied), log_of(runtime)
         answers: SimpleQueue[bool | PyesdbError] = SimpleQueue()
@@ -201,7 +201,7 @@ class RaftGroupCensus(NamedTuple):
     """The kind of Raft group of each awake store, by id: "own" or "shared"."""
     listed: int
     retired: int
-    """The number of shared streams that take no new periods, and are not deleted yet."""
+    """The number of shared streams that accept no new periods, but are not deleted yet."""
 
     @property
     def shared_count(self) -> int:
@@ -268,7 +268,7 @@ class StorePeriodSource:
     def follow(self, period: Period) -> Log:
         """See `log.periods.PeriodSource`.
 
-        A catalog that has the period also has all settings that changed while the store slept.
+        If the catalog has recorded the period, it also has all settings changed during the sleep.
         """
         self._periods.configure(self.runtime)
         runtime, codec = self.runtime, PLAIN if self.key is None else self.key.codec

@@ -1,7 +1,7 @@
 """The keys of a cluster's encrypted stores on this node.
 
-The catalog has a check value of each store's key (`Record.key`), so a node knows whether its key
-is the right one, even without a replica.
+The catalog has a check value of each store's key (`Record.key`), so a node can verify its key even
+without a replica.
 
 Invariant: every replica of a store is encrypted with the key that the catalog names.
 """
@@ -19,12 +19,12 @@ from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 
 def is_key_error(error: BaseException | None) -> bool:
-    """Whether an error, even from another node, says that one node lacks a store's key."""
+    """Whether an error, possibly from another node, reports that a node lacks a store's key."""
     return isinstance(error, AccessDenied) and hasattr(error, "node_lacks_key")
 
 
 class ReplicaKeys:
-    """Looks up the keys of replicas, and remembers which lookups have failed. Keeps no key."""
+    """Looks up the keys of replicas without caching them, and tracks the failed lookups."""
 
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
@@ -32,9 +32,9 @@ class ReplicaKeys:
         """The incarnations whose last lookup has failed."""
 
     def find(self, record: Record) -> Key | None:
-        """Return a store's key, or None for a plain store. Raises an error for `is_key_error`."""
+        """Return a store's key, or None if it is unencrypted. Raises AccessDenied."""
         if record.key is None:
-            if record.encrypted:  # a replica made from this record would be plain
+            if record.encrypted:  # a replica created from this record would be unencrypted
                 raise AccessDenied(f"The catalog has no key check of store {record.store_id!r}.")
             return None
         try:
@@ -61,7 +61,7 @@ class ReplicaKeys:
         raise AccessDenied(f"Store {store_id!r} is encrypted, and " + reason, node_lacks_key=True)
 
     def error_for(self, record: Record) -> AccessDenied | None:
-        """Return why this node lacks the key of a store, or None."""
+        """Return the error that a lookup of a store's key raises, or None."""
         try:
             self.find(record)
         except AccessDenied as error:
@@ -76,7 +76,8 @@ class ReplicaKeys:
 class ReplicaKey:
     """The `cipher.Keys` of one replica. It also provides the codec of the replica's log.
 
-    The codec is made when the file is first opened, so an open replica can always follow its log.
+    The codec is created when the file is first opened, so an open replica can always follow its
+    log.
     """
 
     def __init__(self, keys: ReplicaKeys, record: Record) -> None:

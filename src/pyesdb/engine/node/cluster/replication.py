@@ -39,7 +39,7 @@ class NewStream(NamedTuple):
 
 OnCreated = Callable[[NewStream | PyesdbError], None]
 ConfirmElsewhere = Callable[[str, int, float], int | None]
-"""Takes a barrier of a store on another node, given the store's id, its incarnation and a timeout.
+"""Commits a barrier on another node, given the store's id, its incarnation and a timeout.
 
 Returns an entry up to which the log has every acknowledged event, or None if the barrier fails.
 """
@@ -49,9 +49,9 @@ class Erasure(Protocol):
     """Removes erased data from the logs and from the files of all nodes."""
 
     def finish_scavenge(self, runtime: StoreRuntime, *, is_scheduled: bool) -> bool:
-        """After a scavenge has cleaned this node's replica: return True if no node has the data.
+        """Finish a scavenge of this node's replica. Return True if no node still has the data.
 
-        A scheduled scavenge retires no shared stream, because age does that within minutes.
+        A scheduled scavenge retires no shared stream, because streams retire by age within minutes.
         """
         ...
 
@@ -88,7 +88,7 @@ class Replication(Protocol):
         ...
 
     def read_period(self, incarnation: int, period: Period) -> list[tuple[int, bytes]]:
-        """Return the time and the batch of a period's parts in a shared stream, as far as known.
+        """Return the time and the batch of each known part of a period in a shared stream.
 
         Parts after the period's `Close` are included. Raises Unavailable.
         """
@@ -156,7 +156,7 @@ class Replication(Protocol):
         ...
 
     def indexed_since(self, key: str) -> float | None:
-        """Since when this node has had all messages of a shared stream's leader (monotonic).
+        """When this node last caught up with the leader of a shared stream (monotonic).
 
         While the result is None, `last_entry` may be far too low. Never blocks.
         """
@@ -170,14 +170,14 @@ class Replication(Protocol):
         ...
 
     def catalog_closes(self, after: int) -> list[int]:
-        """The last `Close` in the catalog of each other node that answers.
+        """Return the entry of the last `Close` in the catalog of each reachable node.
 
         The result may be empty if no period has ended after the entry `after`. Raises Unavailable.
         """
         ...
 
     def catalog_begins(self) -> int:
-        """The position that entry 1 of the catalog sets; 0 if its log does not record one."""
+        """The catalog's start position, which entry 1 sets; 0 if its log does not record one."""
         ...
 
     def first_machine_version(self) -> int:

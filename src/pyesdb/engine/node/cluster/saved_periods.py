@@ -1,11 +1,11 @@
 """Keeps the entries that a stuck replica needs, after their shared stream has been deleted.
 
-A replica without its key, or with a damaged file, applies no entries. If no majority of a store's
-replicas has a period, each stuck node saves it (`cluster.upkeep.stuck_periods`).
+A replica without its key, or with a damaged file, applies no entries. Unless a majority of the
+replicas has applied a period, each stuck node saves it (`cluster.upkeep.stuck_periods`).
 
     saved/<incarnation>.<after>.<last>   a CRC-32, then the time and the batch of each entry
 
-The batches are saved as the log has them, so the batches of an encrypted store stay encrypted.
+The batches are saved unchanged, so the batches of an encrypted store stay encrypted.
 
 Invariant: a period is deleted only if this node's replica has synced all its entries, the store
 was erased, or this node neither has nor needs a replica.
@@ -60,7 +60,6 @@ class SavedPeriods:
         self._mutex = new_lock()
         """Held while a file is written or deleted."""
         self._periods: dict[int, frozenset[SavedPeriod]] = {}
-        """By incarnation."""
 
     def load(self) -> None:
         """List the files, and delete an unfinished one."""
@@ -102,7 +101,7 @@ class SavedPeriods:
             try:
                 files.sync(self._folder)
                 files.sync(self._folder.parent)
-            except BaseException:  # a remembered period must be durable
+            except BaseException:  # only durable periods may be listed
                 remove_file(self._path(period))
                 raise
             self._remember(period)
@@ -125,7 +124,7 @@ class SavedPeriods:
     def apply(self, incarnation: int, applier: Applier, path: Path, codec: BatchCodec) -> bool:
         """Apply the periods that continue the closed replica at `path`, and delete them.
 
-        Returns whether the replica has got entries. Raises PyesdbError.
+        Returns whether any entries were applied. Raises PyesdbError.
         """
         with closing(applier), in_sqlite():
             before, _ = applier.begin()

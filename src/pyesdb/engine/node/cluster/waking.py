@@ -1,7 +1,7 @@
-"""Records the next period of a sleeping store, in a new stream of its own or in a shared stream.
+"""Wakes a sleeping store by recording its next period, in a dedicated or a shared stream.
 
-No method blocks. `on_done(None)` means only that the catalog has answered: if the store still
-sleeps, its log asks again.
+No method blocks. `on_done(None)` means only that the catalog has answered. If the store is still
+asleep, its log retries.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pyesdb.platform.mutexes import new_lock
 
 
 class StreamOffer:
-    """Creates a NATS stream and offers it to the catalog, one at a time.
+    """Creates one NATS stream at a time, and asks the catalog to record it.
 
     After an error, the same stream is offered again. A node whose catalog keeps failing would
     otherwise leak several streams per second.
@@ -60,7 +60,7 @@ class StreamOffer:
 
 
 class OwnStreamWaker:
-    """Begins the periods of one store in new streams."""
+    """Starts each period of one store in a new dedicated stream."""
 
     def __init__(self, records: LogRecords, replication: Replication) -> None:
         self._records = records
@@ -89,7 +89,7 @@ class OwnStreamWaker:
 
 
 class SharedStreamWaker:
-    """Begins the periods of a node's stores in listed streams, and adds streams to the list."""
+    """Starts the periods of a node's stores in shared streams, and adds streams as needed."""
 
     def __init__(self, records: LogRecords, replication: Replication) -> None:
         self._records = records
@@ -97,7 +97,7 @@ class SharedStreamWaker:
         self._mutex = new_lock()
         self._offers: dict[int, StreamOffer] = {}
         self._waiting: dict[int, list[OnDone]] = {}
-        """The offer, and the stores that wait for it, by the number of replicas."""
+        """The callbacks of the stores that wait for a new stream, by number of replicas."""
 
     def wake(
         self, incarnation: int, record: LogRecord, after: int, chain: bytes, on_done: OnDone

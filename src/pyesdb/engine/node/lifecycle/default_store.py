@@ -1,9 +1,8 @@
-"""Replaces the default store, which every open creates, as long as it is unused.
+"""Replaces the default store while it is unused. Every open creates that store.
 
-Otherwise no backup of the default store could be restored under its own id, because a restore opens
+Without this, the default store could never be restored under its own id, because a restore opens
 the database first. The store's file is checked under its lock. One catalog append then records
-StoreRemoved and the events of the new store. Finally, the old store is sealed and moved to the
-trash, like every removed store.
+StoreRemoved and the new store's events. Finally, the old store is sealed and moved to the trash.
 
 Invariant: a store that was written to is never replaced.
 """
@@ -54,8 +53,8 @@ def id_taken_error(store_id: str, default: str) -> StoreAlreadyExists:
 def is_used(node: Node, record: c.Record) -> bool:
     """Whether a store has ever stored an event, a stream, a subscription or a cursor.
 
-    A freeze, a setting or a template counts as use, too. A store whose file was lost counts as
-    unused, but not one that other nodes have. Raises StoreAlreadyExists when the file is damaged.
+    A freeze, a setting or a template also counts as use. A store whose file was lost counts as
+    unused, unless other nodes host it. Raises StoreAlreadyExists if the file is damaged.
     """
     path, keys = node.layout.file(record.store_id), node.keys.of(record.store_id)
     if not path.exists() and not replace_directory.wait(path):
@@ -91,8 +90,8 @@ def replace(
 ) -> int | None:
     """Remove an unused store, and append `changes`, which create its replacement.
 
-    Returns the position of the last event of its stream; None if the store was used. Raises
-    WrongExpectedVersion if the catalog has changed; then nothing was stored.
+    Returns the position of the last event in the store's catalog stream, or None if the store was
+    used. Raises WrongExpectedVersion, and stores nothing, if the catalog has changed.
     """
     deadline, keep_s = time.monotonic() + timeout_s, node.config_of(record).trash_keep
     action = partial(_replace_unused, node, record, changes, keep_s)
@@ -100,7 +99,7 @@ def replace(
         try:
             _leave_shared_stream(node, record, deadline)
             position = run_without_writers(node, node.runtime(record.store_id), deadline, action)
-        except StoreRemoved:  # another call was faster
+        except StoreRemoved:  # another call has already removed the store
             return None
     else:
         position = run_locked(node, record.store_id, deadline, action)
@@ -121,7 +120,7 @@ def _leave_shared_stream(node: Node, record: c.Record, deadline: float) -> None:
 
 
 def on_removed(node: Node, keep_s: float) -> None:
-    """Start the expiry of the trash, which must follow a removal."""
+    """Start expiring the trash. Call this after each removal."""
     if not keep_s:
         node.expire_trash()
     node.start_periodic_tasks()
@@ -133,7 +132,7 @@ def _replace_unused(
     """The steps of `replace` that run while no process writes to the store."""
     folder = node.layout.folder(record.store_id)
     with map_errors(folder):
-        # Without this, a store that is between two directories counts as lost.
+        # Otherwise a store whose directory swap was interrupted would count as lost.
         replace_directory.finish(folder)
     if is_used(node, record):  # checked again under the lock: all commits are visible now
         return None

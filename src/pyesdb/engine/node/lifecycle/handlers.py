@@ -17,11 +17,11 @@ from pyesdb.model.calls.administration import Request
 
 R = TypeVar("R", bound=Request[object])
 FINISH_S = 15.0
-"""How long each step may wait."""
+"""The timeout of each step of `finish_request`."""
 
 
 class RequestEvent(NamedTuple):
-    """The last event of a request in the catalog. Its position is 0 if there is none."""
+    """The last catalog event of a request. The position is 0 if there is no such event."""
 
     position: int = 0
     type: str = ""
@@ -66,7 +66,7 @@ class Handler(Struct, Generic[R], frozen=True):
     run: Callable[[RequestContext, R], object]
     """Returns the answer to a validated request."""
     resume: Callable[[Node, R, RequestEvent], object] | None = None
-    """Replaces `run` if another attempt has written to the catalog. By default, answers None."""
+    """Replaces `run` if an earlier attempt wrote to the catalog. The default returns None."""
     skips_barrier: Callable[[RequestContext, R], bool] | None = None
     """Whether a node of a cluster can run this change without catching up with the catalog."""
     precheck: Callable[[R], object] | None = None

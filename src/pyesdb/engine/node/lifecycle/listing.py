@@ -1,4 +1,4 @@
-"""Lists of stores, settings, trash, templates and the audit trail. Reads the catalog only."""
+"""Lists stores, templates, the trash and the audit trail, from the catalog."""
 
 import os
 from collections.abc import Callable
@@ -47,7 +47,7 @@ def get_record(node: Node, store_id: str) -> c.Record:
 
 
 def describe_store(node: Node, store_id: str) -> StoreInfo:
-    """Id, status and settings of a store; raises StoreNotFound."""
+    """Return the id, status and settings of a store. Raises StoreNotFound."""
     node.check()
     if store_id == SYSTEM:
         return _system_info(node)
@@ -55,7 +55,7 @@ def describe_store(node: Node, store_id: str) -> StoreInfo:
 
 
 def status_of(node: Node, record: c.Record) -> tuple[StoreStatus, str]:
-    """The status of a store and its reason; an unreadable store is reported, not raised."""
+    """Return a store's status and its reason. An unreadable store has the status FAILED."""
     path = node.layout.file(record.store_id)
     if not record.ready:
         return StoreStatus.STARTING, "being created"
@@ -141,7 +141,7 @@ def list_stores(context: RequestContext, request: a.ListStores) -> dict[str, Sto
 
 
 def list_audit_events(node: Node, request: a.Audit) -> q.Page:
-    """The next lifecycle events: what was done, when, by which user and from which host."""
+    """Return the next page of the audit trail: each change with its time, user and host."""
     node.check()
     store_id = request.store_id
     selector = None

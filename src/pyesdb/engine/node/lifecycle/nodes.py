@@ -26,8 +26,8 @@ def record_members(
 ) -> None:
     """Record a list of members, together with the drain state of the nodes in `drained`.
 
-    Raises WrongExpectedVersion if the list is no longer `previous`, or if the drain state of one of
-    these nodes is no longer as in `drains`.
+    Raises WrongExpectedVersion if the recorded list differs from `previous`, or if the drain state
+    of one of these nodes differs from `drains`.
     """
     data = msgspec.to_builtins(members)
     changes: list[Change] = [(n.MEMBERS_STREAM, previous.version, n.MEMBERS_CHANGED, data)]

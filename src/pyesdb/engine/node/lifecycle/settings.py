@@ -1,7 +1,7 @@
 """Changes of existing stores: settings, freeze and thaw, templates.
 
-A change is first an event in `$system`; then the open stores apply it and record it in their own
-log. A store that is not open applies it before its next command.
+A change is first appended to `$system`. Open stores then apply it, and record it in their own logs.
+A closed store applies it before its next command.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from pyesdb.model.names import SYSTEM
 def update_store(context: RequestContext, request: a.UpdateStore) -> StoreConfig:
     """Change settings of a store, or its template; None resets a setting to the layer below.
 
-    When this returns, the store's own log has the change, or a sleeping store gets it with its next
+    On return, the change is in the store's own log. A sleeping store records it with its next
     command. Raises StoreNotFound, InvalidConfig.
     """
     node, settings = context.node, dict(request.settings)
@@ -106,10 +106,10 @@ def apply_to_store(node: Node, store_id: str) -> c.Record:
 
 
 def save_template(context: RequestContext, request: a.SaveTemplate) -> None:
-    """Save a template under a name (spelt like a store id), and apply it to the stores using it.
+    """Save a template, and apply it to the stores that use it. Names follow the rules for ids.
 
-    Open stores of this process have the new settings when this returns, the others before their
-    next command. Raises InvalidConfig.
+    The open stores of this process apply the new settings before this returns, and all other stores
+    before their next command. Raises InvalidConfig.
     """
     node, name, settings = context.node, request.name, request.settings
     check_cluster_settings(node, settings)
@@ -200,7 +200,6 @@ def check_template(node: Node, name: str | None) -> None:
 def _change_template(
     node: Node, name: str, change: Callable[[c.Template | None], tuple[str, c.NewData] | None]
 ) -> None:
-    """Append the event that `change` returns for the template."""
     stream = c.template_stream(name)
     if kind := c.append_change(node.system, stream, lambda: node.catalog.template(name), change):
         reconcile.hook(f"noted {kind}")

@@ -56,14 +56,14 @@ _TIMEOUT_S = 15.0
 _RECENT_US = 100_000
 """If the catalog's last entry is younger than this, assume that its log still has a majority."""
 _STORE_ADDED = (Clause(types=(c.CREATED, c.RECOVERED)),)
-"""The events that add a store."""
+"""Matches the catalog events that add a store."""
 
 
 def needs_no_barrier(context: RequestContext, request: a.CreateStore) -> bool:
     """Whether a node of a cluster can create a store without catching up with the catalog first.
 
-    The append itself detects a store with this id, and nothing else may depend on the catalog.
-    Without a majority a barrier is better, because its error says that nothing was stored.
+    The append itself detects a taken id. No other check may depend on the catalog's state.
+    Without a majority, a barrier is better, because its error guarantees that nothing was stored.
     """
     node, max_stores = context.node, context.max_stores
     if not (node.periods and node.periods.is_on) or request.template is not None:
@@ -100,7 +100,7 @@ def create_store(context: RequestContext, request: a.CreateStore) -> None:
 
 
 def _create_local_replica(node: Node, store_id: str) -> None:
-    """Create this node's replica of a new store, so that creations cannot outrun the files."""
+    """Create this node's replica of a new store now, so that no backlog of files builds up."""
     record = node.catalog.get(store_id)
     if record and record.ready and node.replication and node.replication.keeps(record.incarnation):
         with suppress(PyesdbError):  # the store exists, and the reconciler tries again
@@ -110,8 +110,8 @@ def _create_local_replica(node: Node, store_id: str) -> None:
 def create_from_draft(context: RequestContext, store_id: str, data: dict[str, Any]) -> None:
     """Create a store from a draft: `data` has the draft's name and the settings.
 
-    The new store replaces the default store if that is unused. Raises StoreAlreadyExists,
-    LimitExceeded; then nothing was stored.
+    The new store may replace an unused default store. Raises StoreAlreadyExists or LimitExceeded,
+    in which case nothing was stored.
     """
     node, default = context.node, context.default
     created = _record_creation(node, store_id, data, context.max_stores, default)
@@ -165,7 +165,7 @@ def _is_replaceable(node: Node, record: c.Record, default: str) -> bool:
 def _record_creation(
     node: Node, store_id: str, data: dict[str, Any], max_stores: int | None, default: str = ""
 ) -> c.Record | int:
-    """Append StoreCreated and return the incarnation; or the record of a store that exists.
+    """Append StoreCreated, and return the incarnation. If the id is taken, return its record.
 
     The store `default` is replaced if it is unused.
     """
@@ -184,7 +184,7 @@ def _record_creation(
             data["machine"] = machine
         change = (c.store_stream(store_id), version, c.CREATED, data)
         try:
-            if data.get("streamless"):  # nothing is left to do, because each node makes its file
+            if data.get("streamless"):  # ready at once, because each node creates its own file
                 ready: c.Change = (*change[:2], c.READY, {})
                 return append_new_store(node, store_id, [change, ready], max_stores) - 1
             if record is None or not exists:
@@ -247,7 +247,7 @@ def _record_failure(node: Node, record: c.Record, error: PyesdbError) -> bool:
 
 
 def _check_created(node: Node, store_id: str, incarnation: int) -> None:
-    """Raise StoreFailed if creation failed. A later removal is left for the handle to report."""
+    """Raise StoreFailed if the creation failed. The handle reports a later removal."""
     record = node.catalog.get(store_id)
     if record is not None and record.incarnation != incarnation:
         return
@@ -275,7 +275,7 @@ def remove_store(context: RequestContext, request: a.RemoveStore) -> None:
 
 
 def _resume_removal(node: Node, request: a.RemoveStore, event: RequestEvent) -> None:
-    """If the id is used again, keep its set-aside directories: they may be the new store's."""
+    """If the id was reused, keep its set-aside directories: they may belong to the new store."""
     if request.purge and event.type in (c.REMOVED, c.ERASED):
         record = node.catalog.get(event.store_id)
         if record is not None and record.incarnation > event.position:
@@ -291,15 +291,15 @@ def _remove(node: Node, store_id: str, *, purge: bool) -> tuple[bool, int]:
         _, position = node.catalog.count()
         if record is None or not record.exists:
             return False, position
-        replica_files.check_here(node, record)  # it is sealed through its log before this returns
+        replica_files.check_here(node, record)  # the seal needs a local replica
         _create_replica_from_log(node, record)
-        if not reconcile.matches(node, record):  # a later rename could bring its directory back
+        if not reconcile.matches(node, record):  # a pending rename could restore its directory
             try:
                 reconcile.reconcile(node, store_id, time.monotonic() + _TIMEOUT_S)
             except PyesdbError as error:
                 if record.last != c.CREATED:
                     raise
-                if _record_failure(node, record, error):  # else the store could never be removed
+                if _record_failure(node, record, error):  # or it could never be removed
                     return True, position
             continue
         folder = node.layout.folder(store_id)
@@ -325,7 +325,7 @@ def _create_replica_from_log(node: Node, record: c.Record) -> None:
         return
     if node.replica_keys.error_for(record):  # a removal needs no key
         return
-    with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed, or needs a fetch
+    with suppress(StoreNotFound, StoreRemoved, StoreStarting):  # removed, or must be fetched
         replica_files.check_replica(node, record.store_id)
         node.runtime(record.store_id, _TIMEOUT_S)
 
@@ -358,8 +358,8 @@ def _finish_erasure(context: RequestContext, request: a.FinishErasure) -> bool:
 def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
     """Recover the newest removed store of an id, with its incarnation; returns its id.
 
-    The recovered store replaces the default store if that is unused. Raises StoreNotFound (nothing
-    is in the trash), StoreAlreadyExists, LimitExceeded (`max_stores`).
+    The recovered store may replace an unused default store. Raises StoreNotFound (not in the
+    trash), StoreAlreadyExists, LimitExceeded (`max_stores`).
     """
     node, default = context.node, context.default
     store_id, target = request.store_id, request.as_ or request.store_id
@@ -371,7 +371,7 @@ def recover_store(context: RequestContext, request: a.RecoverStore) -> str:
             raise _target_taken_error(target, default)
         trashed = trash.find_trashed(node, store_id)
         if trashed is not None and (record is None or trashed.version != record.version):
-            continue  # the two reads differ: a store of this id may exist now
+            continue  # the catalog changed between the reads, so the id may be taken now
         if trashed is None:
             if record is not None and record.exists:
                 raise StoreAlreadyExists(f"Store {store_id!r} exists, and none is in the trash.")
@@ -457,8 +457,8 @@ def append_new_store(
 
     Raises LimitExceeded if there are `max_stores` already (None: no limit), WrongExpectedVersion.
 
-    The stores are counted up to a position of `$system`. The event that adds a store is appended on
-    the condition that no store was added after that position (an ordinary DCB append condition).
+    The stores are counted up to a position of `$system`. The append has the DCB condition that no
+    store was added after that position.
     """
     while True:
         condition = _limit_condition(node.catalog, store_id, max_stores)

@@ -1,4 +1,4 @@
-"""Access tokens: add, rotate, remove, list. Repeating a request is safe."""
+"""Adds, rotates, removes and lists access tokens. Repeating a request is safe."""
 
 from collections.abc import Callable
 from datetime import datetime
@@ -46,7 +46,7 @@ def build_token_data(token: a.AddToken | TokenDigest) -> dict[str, object]:
 
 
 def expiry_data(node: Node, expires: datetime) -> dict[str, object]:
-    """The part of an event's data that holds an expiry. Raises NewerFormat, RequestError."""
+    """Return the event data that records an expiry time. Raises NewerFormat, RequestError."""
     if node.replication is not None and node.machine() < EXPIRY_SINCE:
         raise NewerFormat(
             "Tokens cannot expire in this cluster yet, because an older node would accept them "
@@ -60,7 +60,7 @@ def _new_expiry_data(node: Node, expires: datetime | float) -> dict[str, object]
 
 
 def rotate_token(node: Node, request: a.RotateToken | a.RenewToken) -> None:
-    """Replace the secret of a token. Raises NotFound, and ConflictError if it would be expired."""
+    """Replace a token's secret. Raises NotFound, or ConflictError if the token stays expired."""
     digest = _digest_to_hex(request.digest)
 
     def change(token: t.TokenRecord | None) -> tuple[str, NewData] | None:
@@ -126,7 +126,6 @@ def _change_token(
     name: str,
     change: Callable[[t.TokenRecord | None], tuple[str, NewData] | None],
 ) -> None:
-    """Append the event that `change` returns for the token."""
     check_token_name(name)
     append_change(node.system, t.token_stream(name), lambda: node.catalog.token(name), change)
 

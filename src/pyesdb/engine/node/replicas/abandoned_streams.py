@@ -27,7 +27,7 @@ from pyesdb.model.results import CopyState
 ANSWER_US = 10_000_000
 """An answer expires after this time, because a restarted node forgets abandoned streams."""
 _SYNCING_S = 2.0
-"""How long a node syncs files for one request, so that a slow disk does not void its answer."""
+"""The time limit for syncing files in one request, so that the answer does not expire."""
 _DELIVERY_S = 0.02
 """How long to wait for a replica that is applying entries. Its file may be blocked."""
 
@@ -35,12 +35,12 @@ _DELIVERY_S = 0.02
 def abandon_stream(node: Context, request: AbandonStream) -> CopyState | None:
     """Stop applying a NATS stream. Sync the replica, if there is one, and return its state.
 
-    If the file cannot be read, as on a full disk, the state has no chain, and the last entry that
-    the file may have. Raises Unavailable if that entry is not known.
+    If the file is unreadable, as on a full disk, the state has no chain, and its entry is an upper
+    bound. Raises Unavailable if no upper bound is known.
     """
     assert node.periods is not None
     check_store_id(request.store_id)
-    if not request.stream:  # it would match the first periods of all stores
+    if not request.stream:  # an empty name would match the first periods of all stores
         raise RequestError("Only a stream with a name can be abandoned.")
     node.periods.records.abandoned.add(request.stream)
     # the store may have been recovered under another id
@@ -99,7 +99,7 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
 def has_replica(node: Context, record: Record) -> bool:
     """Whether this node has a replica, including one that a recovery has not moved into place.
 
-    The places are checked in the order in which another thread may move the replica meanwhile.
+    The paths are checked in the order in which another thread may move the replica meanwhile.
     """
     if is_under_old_id(node, record) or trash_folder(node, record).exists():
         return True

@@ -1,13 +1,13 @@
 """Rebuilds a cluster node's catalog if its file is missing, damaged or too old.
 
-The catalog is rebuilt from its log if the log still has all events, and otherwise copied from
+The catalog is replayed from its log if the log still has all events, and otherwise copied from
 another node. A log lacks the first events after a take-over of a directory, after truncation, and
 after the end of a period. A node that has missed the end of a period copies the catalog, because
-only the file of another node says which stream is the current one.
+only another node's file identifies the current stream.
 
-In a new cluster, entry 1 sets the catalog's first position. No command does that, so each node
-writes this entry itself and the log begins with entry 2. Nodes of earlier releases copy the catalog
-from another node instead, as after a take-over.
+In a new cluster, entry 1 sets the catalog's first position. No command can set a position, so each
+node writes this entry itself, and the log begins with entry 2. Nodes of earlier releases copy the
+catalog from another node instead, as after a take-over.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def renew_catalog(node: Context, timeout_s: float) -> bool:
 
 
 def _copy_if_outdated(node: Context, replication: Replication, path: Path) -> bool:
-    """Copy the catalog if it is marked, or its period has ended elsewhere. Raises Unavailable."""
+    """Copy the catalog if it is marked as outdated, or has missed the end of a period."""
     if path.with_name(_OUTDATED).exists():
         with suppress(Unavailable):  # another replica of the log may have the entry
             _fetch_catalog(node, replication)
@@ -95,7 +95,7 @@ def _replay_start(replication: Replication) -> int:
 
 
 def _fetch_unless_replayable(node: Context, replication: Replication, deadline: float) -> bool:
-    """Copy the catalog from another node, unless its log has everything.
+    """Copy the catalog from another node, unless its log has all entries.
 
     Returns whether the log is available. A lost log is replaced only while all nodes run.
     """
@@ -125,7 +125,7 @@ def _fetch_unless_replayable(node: Context, replication: Replication, deadline: 
 
 
 def _has_only_leftovers(node: Context) -> bool:
-    """True if the catalog's folder exists without its file. A new folder cannot take its place."""
+    """Whether the catalog's folder exists without its file, which would block a rename."""
     return node.layout.folder(SYSTEM).exists() and not node.layout.file(SYSTEM).exists()
 
 

@@ -1,8 +1,8 @@
 """Creates, seals, replaces and deletes this node's replica of a store.
 
-A change in a store's lifecycle reaches the other nodes through two logs: the catalog's log, and
-the store's own. A seal is an entry in the store's log, so every replica has it at the same place.
-A replica is moved to the trash only after it has applied that entry.
+A lifecycle change reaches the other nodes through two logs: the catalog's and the store's. A seal
+is an entry in the store's log, so every replica applies it at the same position. A replica is moved
+to the trash only after it has applied the seal.
 """
 
 from __future__ import annotations
@@ -61,8 +61,8 @@ STEP_S = 15.0
 _MOVED_S = 0.01
 """The pause between retries while a file is being moved out of the trash."""
 REPLAY_MAX = 200
-"""A new replica is copied if its log has more entries. Calls would wait for a replay, but other
-nodes answer them during a copy."""
+"""With more log entries, a new replica is copied instead of replayed. A replay blocks calls,
+whereas other nodes answer them during a copy."""
 _COPIES_S = 600.0
 _ROUND_S = 60.0
 """How long to wait for other nodes before the store's existence and placement are rechecked."""
@@ -174,7 +174,7 @@ def move_predecessor(node: Context, record: c.Record) -> None:
 
 
 def _vacate_if_missing(node: Context, record: c.Record) -> bool:
-    """Under the lock: whether a store needs a replica here. Moves away any predecessor's files."""
+    """Under the lock: move away a predecessor's files. Return True if the replica is missing."""
     if not _is_live_incarnation(node, record):
         return False
     if node.layout.folder(record.store_id).exists():
@@ -191,8 +191,8 @@ def _is_live_incarnation(node: Context, record: c.Record) -> bool:
 def release_replica(node: Context, record: c.Record, deadline: float) -> bool:
     """Delete a replica that this node should not host, once the other nodes have all its entries.
 
-    Returns whether it was deleted. Meanwhile the replica is marked as leaving. Otherwise, after a
-    change of placement, two nodes could each delete their replica because the other one has one.
+    Returns whether the replica was deleted. During the check, it is marked as leaving. Otherwise,
+    after a change of placement, two nodes could each rely on the other's replica, and delete both.
     """
     if node.replication is None or node.replication.keeps(record.incarnation):
         return False
@@ -273,7 +273,7 @@ def _check_no_gap(node: Context, record: c.Record, first: int, draft: staging.Dr
 
 
 def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float) -> None:
-    """Seal a removed store through its log; returns when the entry is applied here.
+    """Seal a removed store through its log, and wait until this node has applied the seal.
 
     The store's period ends, too, because a replica in the trash follows no log.
     """
@@ -282,18 +282,18 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
     try:
         # Seal only once, because a second seal would wake the store.
         if runtime.peek(answers.seal_revision) < record.removal:
-            with suppress(StoreRemoved):  # another seal was first, and the period has ended
+            with suppress(StoreRemoved):  # already sealed, and the period has ended
                 runtime.submit(command, max(0.0, deadline - time.monotonic()))
         if node.periods and node.periods.is_on and not record.purge:
             node.periods.end(runtime, deadline)
     except StoreRemoved:
-        pass  # another thread has sealed the store, and moves it now
+        pass  # another thread has sealed the store, and is moving it
     except PyesdbError as error:
         is_moved = runtime.end_error is not None or not runtime.path.exists()
         if is_moved and isinstance(error, (OutcomeUnknown, Unavailable)):
             return  # another thread moved it while this call was in flight or opening the file
         health = runtime.health
-        is_stuck = health.is_halted and health.log_state is not State.SHORT  # that gets repaired
+        is_stuck = health.is_halted and health.log_state is not State.SHORT  # SHORT is repaired
         if not (isinstance(error, Corrupt) or is_key_error(error) or is_stuck):
             raise
         # the other nodes seal the store, too, and this replica would never apply the seal
@@ -301,7 +301,7 @@ def seal(node: Context, runtime: StoreRuntime, record: c.Record, deadline: float
 
 
 def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
-    """Unseal a recovered store through its log, unless that was done.
+    """Unseal a recovered store through its log, unless it is already unsealed.
 
     This is also necessary if the replica is not sealed yet, because the seal may still arrive.
     """
@@ -316,14 +316,14 @@ def unseal(node: Context, runtime: StoreRuntime, record: c.Record) -> None:
         while True:
             try:
                 runtime.submit(command, runtime.config.timeout)
-            except StoreStarting:  # another thread moves the file out of the trash now
+            except StoreStarting:  # another thread is moving the file out of the trash
                 if time.monotonic() >= deadline or runtime.health.needs_copy:
                     raise
                 time.sleep(_MOVED_S)
             except (StoreFailed, NewerFormat):
                 if not runtime.health.is_halted:
                     raise
-                return  # the store takes no entries anyway, and can still be read and backed up
+                return  # a halted store accepts no entries, but can still be read and backed up
             else:
                 break
     runtime.unsealed = record.recovered
@@ -354,10 +354,10 @@ def _replica_state(node: Context, record: c.Record, request: ListCopies) -> Copy
     """The state of a replica. An intact idle replica gets no runtime, and stays closed."""
     runtime, path = node.running(record.store_id), node.layout.file(record.store_id)
     if keyless := _keyless_state(node, record, path):
-        if not request.durable:  # the status warns, even if the replica is open or not made yet
+        if not request.durable:  # the status must warn, even for an open or missing replica
             return keyless
         if runtime is not None and runtime.applier.open and not runtime.health.is_halted:
-            state = read_live_state(node, runtime, request)  # so that its log can still be cut
+            state = read_live_state(node, runtime, request)  # allows truncating the log
             return state if state.chain else keyless
         return keyless if path.exists() else None
     is_idle = runtime is None or not (
@@ -420,7 +420,7 @@ def cache_state(node: Context, runtime: StoreRuntime) -> None:
     entry = applier.newest
     is_clean = applier.known.cleaned_count == local_cleaned_count(runtime.path)
     chain = applier.known.get_chain_at(entry)
-    # the file of another store, or a new copy, may have taken the place of this one
+    # another store's file, or a newly fetched replica, may have replaced this file
     is_same_file = applier.file.is_in_place() and runtime.end_error is None
     if chain and is_same_file and not (runtime.files.open or runtime.health.is_halted):
         node.file_states.put(runtime.incarnation, FileState(stamp, entry, chain, is_clean))
@@ -487,7 +487,7 @@ def set_aside(node: Context, store_id: str, incarnation: int) -> None:
     node restarts.
     """
     if store_id == SYSTEM:
-        if node.layout.folder(SYSTEM).exists():  # else the node is about to end because of that
+        if node.layout.folder(SYSTEM).exists():  # if it is missing, the node is about to exit
             reconcile.set_aside(node.layout, SYSTEM)
         return
     record = node.catalog.get(store_id)
@@ -538,7 +538,7 @@ def _failure_cause(runtime: StoreRuntime) -> str:
 
 
 def read_progress(node: Context, store_id: str, incarnation: int) -> Progress:
-    """Return entry 0 if there is no replica. Raises PyesdbError if its file cannot be read."""
+    """Return a replica's progress, or entry 0 if it is missing. Raises PyesdbError."""
     keys = node.keys.of(store_id, node.catalog.id_of(incarnation) if incarnation else "")
     for path in _replica_paths(node, store_id, incarnation):
         if (owner := read_owner(path)) and owner.incarnation != incarnation:
@@ -570,7 +570,7 @@ def _replica_paths(node: Context, store_id: str, incarnation: int) -> list[Path]
 def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
     """If a store was created from a draft, wait until a majority of its nodes has a replica.
 
-    The log lacks that content, so until then the loss of one node would lose the content. The wait
+    The draft's content is not in the log, so until then, losing one node would lose it. The wait
     ends if the store is removed. Raises Unavailable.
     """
     deadline = time.monotonic() + _COPIES_S
@@ -593,7 +593,7 @@ def wait_for_copies(node: Context, store_id: str, incarnation: int) -> None:
 
 
 def catch_up(node: Context, record: c.Record) -> None:
-    """Apply all of a store's entries locally, so that its content shows whether it is in use."""
+    """Apply all of a store's entries locally, so that the caller can check whether it was used."""
     if not is_here(node, record):
         create_replica(node, record, time.monotonic() + _COPIES_S)
     with suppress(StoreNotFound, StoreRemoved):  # the store was replaced meanwhile

@@ -38,7 +38,7 @@ _RETRY_S = 5.0
 _RUNNING_S = 1.0
 """The minimum time between two checks of the unsettled replicas."""
 _ABANDONED_S = 30.0
-"""After this time another node finishes the creation of a store."""
+"""After this time, any node may finish a creation that another node has begun."""
 
 
 class Reconciler:
@@ -107,7 +107,7 @@ class Reconciler:
         head.discard(self._waiter)
 
     def recheck(self, store_id: str) -> None:
-        """Reconcile a store although its record has not changed. Any thread may call this."""
+        """Reconcile a store even if its record has not changed. Any thread may call this."""
         self._requested_ids.put(store_id)
         self._waiter.wake()
 
@@ -144,7 +144,7 @@ class Reconciler:
         return entry == last if is_indexed else entry >= last
 
     def _compare_with_streams(self) -> None:
-        """Compare the settled replicas with a shared stream once per stream leader."""
+        """Compare the settled replicas with their shared stream after each change of its leader."""
         previous, keys = self._indexed, self._records.shared_streams()
         self._indexed = {key: self._replication.indexed_since(key) for key in keys}
         for key, since in self._indexed.items():
@@ -155,8 +155,9 @@ class Reconciler:
     def _on_missing(self, record: c.Record) -> None:
         """Replace a replica whose file has disappeared. Any thread may call this.
 
-        A failed attempt is left to its retry. Otherwise two nodes that lack the same store would
-        trigger each other without a pause, because each attempt lists the other node's replicas.
+        A failed attempt waits for its regular retry. Otherwise two nodes that lack the same store
+        would trigger each other in a tight loop, because each attempt lists the other node's
+        replicas.
         """
         if record.store_id in self._reconciled and self._hosts(record):
             self.recheck(record.store_id)
@@ -209,7 +210,7 @@ class Reconciler:
         except DatabaseClosed:
             raise
         except Exception as error:  # noqa: BLE001  (the other stores must be reconciled)
-            if not is_key_error(error):  # that is logged once
+            if not is_key_error(error):  # a missing key is logged elsewhere, once
                 logger.warning(
                     "The replica of store %s could not be reconciled: %r", store_id, error
                 )
@@ -258,7 +259,7 @@ class Reconciler:
         self._node.close_removed(record, error)
 
     def _renew(self, record: c.Record, runtime: StoreRuntime) -> None:
-        """Bring a replica up to date with its saved periods, or else replace it."""
+        """Apply a replica's saved periods. If that is impossible, replace the replica."""
         node, entry = self._node, runtime.applier.newest
         periods = node.saved_periods.of(record.incarnation)
         if not runtime.health.damaged and any(old.after <= entry < old.last for old in periods):
@@ -314,7 +315,7 @@ class Reconciler:
         return entry if is_clean else None
 
     def _drop_runtime(self, store_id: str) -> None:
-        """Drop a settled replica. Its runtime ends with its open files and its last handle.
+        """Release a settled replica. Its runtime is freed once its files and handles are closed.
 
         An active store keeps its files open, because it will probably get another entry soon.
         """
@@ -335,9 +336,9 @@ class Reconciler:
     def _reconcile(self, record: c.Record) -> None:
         node = self._node
         if record.exists:
-            is_in_place = reconcile.matches(node, record)  # else the store is in the trash here
+            is_in_place = reconcile.matches(node, record)  # False if it is in the local trash
             if is_in_place and not self._hosts(record) and not replica_files.is_here(node, record):
-                if node.layout.folder(record.store_id).exists():  # of a previous store
+                if node.layout.folder(record.store_id).exists():  # left by a predecessor
                     move = partial(replica_files.move_predecessor, node, record)
                     run_locked(node, record.store_id, _step_deadline(), move)
                 return
@@ -373,5 +374,5 @@ def _step_deadline() -> float:
 
 
 def _is_being_created(record: c.Record) -> bool:
-    """Whether any node is presumably still creating the store."""
+    """Whether some node is probably still creating the store."""
     return record.last == c.CREATED and now_us() - record.created < _ABANDONED_S * 1e6

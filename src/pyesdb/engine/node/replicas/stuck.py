@@ -47,7 +47,7 @@ def save_period(node: Context, request: SavePeriod) -> None:
 def apply_saved(node: Context, record: Record) -> bool:
     """Apply the saved periods to a replica that has no runtime, or is in the trash.
 
-    Returns whether the replica has got entries.
+    Returns whether any entries were applied.
     """
     if not node.saved_periods.of(record.incarnation):
         return False

@@ -1,6 +1,6 @@
 """The file of `$system`, which the first open of a directory creates.
 
-Invariant: no new catalog is created beside stores of an older one.
+Invariant: no new catalog is created while the directory has stores of a lost catalog.
 """
 
 import os
@@ -20,9 +20,9 @@ _TIMEOUT_S = 15.0
 
 
 def ensure_system_file(node: Context, path: Path, begins: int = 0) -> None:
-    """Create the file unless another process does; raises StoreFailed if the file was lost.
+    """Create the file if no other process has done so. Raises StoreFailed if it was lost.
 
-    `begins`: in a cluster, the position after which the catalog begins on all nodes.
+    In a cluster, `begins` is the position after which the catalog begins on all nodes.
     """
 
     def make() -> None:

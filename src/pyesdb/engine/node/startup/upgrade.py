@@ -43,7 +43,7 @@ from pyesdb.runtime.telemetry.log import store_logger as logger
 def lock_and_upgrade(node: Context, shared: LockFile | None, *, exclusive: bool) -> LockFile | None:
     """Lock the directory, and upgrade it unless another process has already done so.
 
-    `shared`: the lock of a read-only handle of this process. Raises DatabaseLocked if another
+    `shared` is the lock of this process's read-only handle. Raises DatabaseLocked if another
     process has the directory open.
     """
     path = node.layout.lock("$database")

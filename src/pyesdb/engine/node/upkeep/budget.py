@@ -13,7 +13,7 @@ MEMORY_SHARE = 4
 LARGE_MAX = 64
 """At most this many stores have large caches."""
 LARGE_BYTES = 8 << 20
-"""The memory that is set aside for a store with large caches."""
+"""The memory that is reserved for a store with large caches."""
 REOPENINGS_MAX, WINDOW_S = 600, 60.0
 """Log a warning if this many evicted stores reopen within this time."""
 
@@ -72,7 +72,7 @@ class ResourceBudget:
         self._evicted[incarnation] = limit
 
     def on_opened(self, incarnation: int) -> None:
-        """Warn once if evicted stores keep opening again. One pass over all stores is harmless."""
+        """Warn once if evicted stores keep reopening. A single scan of all stores is harmless."""
         limit = self._evicted.pop(incarnation, None)
         if limit is None or time.monotonic() > self._window_end:
             return

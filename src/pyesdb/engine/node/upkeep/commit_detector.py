@@ -4,12 +4,12 @@ A commit changes the stamp of the files, but becomes visible later: after its sy
 its process releases the store's lock file. So a changed store stays unsettled while a commit may be
 in progress. It is reported at once, again at growing intervals, and once more when it has settled.
 
-A store that has just changed is polled at each call. Linux reports the next change of a settled
-store. All other stores are polled in rotation.
+A store that has just changed is polled at each call. On Linux, inotify reports the next change of a
+settled store. All other stores are polled in rotation.
 
-The files do not show which process has written. So a detector can rest while no other process has
-the database open. Each process that may write keeps the database's lock file open, and Linux
-reports when it closes that file, also at its exit.
+The files do not show which process has written. So a detector can pause while no other process has
+the database open. Each writing process keeps the database's lock file open, and inotify reports
+when the process closes that file or exits.
 
 Invariant: a store is reported after each commit of another process has become visible.
 """
@@ -80,16 +80,16 @@ class CommitDetector(Generic[K]):
     """Watches store files for commits by other processes. Not thread-safe."""
 
     def __init__(self, linger_s: float = 0.0, notices_above: int = 0) -> None:
-        """A store settles `linger_s` after a change at the earliest, because another may follow.
+        """A store settles no earlier than `linger_s` after a change, because another may follow.
 
-        Notices are a limited resource. They are used only for more than `notices_above` stores.
+        inotify watches are scarce, so they are used only for more than `notices_above` stores.
         """
         self._linger_s, self._notices_above = linger_s, notices_above
         self._files: dict[K, _PollState] = {}
         self._notices = DirectoryWatcher[K | None]()
-        """The key None stands for the database's lock file."""
+        """Reports changed directories. The key None represents the database's lock file."""
         self._noticed: dict[K, None] = {}
-        """The stores whose notices have arrived since they were polled."""
+        """The stores that inotify has reported since their last poll."""
         self._database_lock: LockFile | None = None
         self._unchecked: set[K] | None = None
         """The stores that may have unreported commits of processes that have left. None while
@@ -101,7 +101,7 @@ class CommitDetector(Generic[K]):
         """The stores that each call of `iter_changed` polls."""
 
     def pause_while_alone(self, database_lock: LockFile) -> None:
-        """Poll nothing while only this process has the database open. Its commits go unreported."""
+        """Pause while only this process has the database open. Its own commits are not reported."""
         self._database_lock = database_lock
 
     def add(self, key: K, path: Path, is_locked: Callable[[], bool], now: float) -> bool:
@@ -137,21 +137,21 @@ class CommitDetector(Generic[K]):
         return (key for key in due if self._poll(key, now))
 
     def _has_been_alone(self) -> bool:
-        """After `take`: True if no other process has the database open, or has closed it lately."""
+        """True if no other process has, or just had, the database open. Call after `take`."""
         lock = self._database_lock
         if lock is None:
             return False
         with suppress(PyesdbError, OSError):
             if None in self._notices:
                 return lock.holder() is None
-            if lock.in_place():  # else other processes lock another file
+            if lock.in_place():  # otherwise other processes lock a different file
                 self._notices.add(None, str(lock.path), until_close=True)
         return False
 
     def _poll(self, key: K, now: float) -> bool:
         files = self._files[key]
         self._noticed.pop(key, None)
-        has_notice = (  # before the stamp, so that no write falls between the two
+        has_notice = (  # watch before reading the stamp, so that no write is missed
             len(self._files) > self._notices_above
             and now - files.changed_at >= self._linger_s
             and self._notices.add(key, dirname(files.path))

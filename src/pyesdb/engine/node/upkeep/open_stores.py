@@ -1,7 +1,7 @@
 """Tracks a node's open stores, and decides which to close and which get large caches.
 
-An *idle* store has its files closed, but its runtime lives as long as it has handles, and opens the
-files again at the next call. So a call never races with a close.
+An *idle* store has its files closed. Its runtime lives as long as it has handles, and reopens the
+files at the next call. So a call never races with a close.
 
 Invariants: a store in use is not closed; no lock is held while a store opens or closes its files;
 an error of one store is not raised in a call of another store; opening a store takes constant time
@@ -31,7 +31,7 @@ BUSY = 20.0
 _WEIGHT = 0.3
 """The weight of the latest interval in a store's moving average of operations."""
 _HYSTERESIS = 4
-"""The rate of a store with large caches is multiplied by this, so that sizes rarely change."""
+"""A store with large caches has its rate multiplied by this, so that it rarely shrinks."""
 CROWDED_S = 300.0
 """Once the budget for large caches is exceeded, only busy stores get them for this long."""
 _QUIET = 1.0
@@ -55,11 +55,11 @@ class _Account(Struct):
     has_changed: bool = True
     """Whether the next `resize` must examine the store, even if it was not used."""
     intervals: int = 1
-    """How many calls of `resize` the new operations span: several if the store was postponed."""
+    """The number of `resize` intervals since the store was last examined."""
 
 
 class _Visit(Struct):
-    """The work of a periodic task on one store."""
+    """One access of a periodic task to a store."""
 
     began: float = field(default_factory=time.monotonic)
     opened: StoreRuntime | None = None
@@ -84,7 +84,7 @@ class OpenStores:
         self._due: set[StoreRuntime] = set()
         """The stores that the next `resize` examines. Stores add themselves without the mutex."""
         self._lightly_used: dict[StoreRuntime, int] = {}
-        """The postponed stores, the oldest first, with `_resizes` when they were postponed."""
+        """The postponed stores, oldest first, each with the value of `_resizes` at that time."""
         self._resizes = 0
         self._unmeasured: set[StoreRuntime] = set()
         """The stores whose caches may have grown since `close_idle` measured them."""
@@ -96,8 +96,8 @@ class OpenStores:
         """Called after the files of a store were closed."""
         self._visits: dict[str, _Visit] = {}
         self._crowded_until = 0.0
-        """Until then, only busy stores are large. The number of open stores cannot decide that,
-        because shrinking closes stores that are still active."""
+        """Until then, only busy stores get large caches. The number of open stores is no
+        criterion, because shrinking closes stores that are still active."""
         self._closed: set[StoreRuntime] = set()
         """Stores that closed since the last expiry run, which must still expire their events."""
         self._failed: set[StoreRuntime] = set()
@@ -118,8 +118,9 @@ class OpenStores:
     def add(self, runtime: StoreRuntime) -> bool:
         """Register a store that is opening a file. Return True if the store was not yet registered.
 
-        If too many are open, the least recently used ones close. Called before the file is opened,
-        to make room, and again after, because a concurrent close may have removed the store again.
+        If too many stores are open, the least recently used ones are closed. This is called before
+        the file is opened, to make room, and again afterwards, in case a concurrent close removed
+        the store.
         """
         with self._mutex:
             is_first, visit = runtime not in self._open, self._visits.get(runtime.store_id)
@@ -183,7 +184,7 @@ class OpenStores:
 
     @contextmanager
     def visit(self, store_id: str, *, keep_if_used: bool = True) -> Generator[None]:
-        """Let a periodic task open a closed store without evicting another, and close it again.
+        """Let a periodic task open a closed store without an eviction, and close it afterwards.
 
         A task passes `keep_if_used=False` if its own calls count as a use of the store.
         """
@@ -207,7 +208,7 @@ class OpenStores:
     def close(self, runtime: StoreRuntime, *, was_used: bool = True) -> bool:
         """Close the files of a store if it is idle; returns whether all are closed now.
 
-        Only a store that `was_used` is opened once more to expire its events.
+        If `was_used` is set, the store is reopened once to expire its events.
         """
         try:
             runtime.files.close_if_idle()
@@ -278,7 +279,7 @@ class OpenStores:
         self.trim()
 
     def _take_due(self) -> list[tuple[StoreRuntime, _Account]]:
-        """Return the stores whose cache sizes may change: all of them if few are open."""
+        """Return the stores whose cache sizes may change. If few stores are open, return all."""
         with self._mutex:
             if self.budget.used.stores > self.budget.large_stores:
                 self._crowded_until = time.monotonic() + CROWDED_S
@@ -291,7 +292,7 @@ class OpenStores:
             ]
 
     def _select_urgent(self, due: list[StoreRuntime]) -> Iterable[StoreRuntime]:
-        """Return the stores to examine now. Of thousands of active stores, most can wait."""
+        """Return the stores to examine now. Lightly used stores are postponed."""
         urgent: dict[StoreRuntime, None] = {}
         for runtime in due:
             if (account := self._open.get(runtime)) is None:

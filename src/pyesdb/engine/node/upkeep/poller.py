@@ -4,7 +4,7 @@ One thread per node runs a `CommitDetector`, and queries the position of each st
 detector reports. A store is polled only while a call waits for it. A node that has opened its
 directory exclusively polls no stores.
 
-Invariant: while a store counts as watched, the thread runs.
+Invariant: the thread runs while any store is watched.
 """
 
 import math
@@ -43,7 +43,7 @@ class StorePoller:
         self._needed = needed
         self._watched: set[StoreRuntime] = set()
         self._added: set[StoreRuntime] = set()
-        """The stores that the next poll passes to the detector."""
+        """The stores that the next poll adds to the detector."""
         self._without_waiters: set[StoreRuntime] = set()
         """The stores that no call waited for at the last sweep."""
         self._detector = CommitDetector[StoreRuntime](BUSY_S, notices_above=ROTATION_MAX)
@@ -56,7 +56,7 @@ class StorePoller:
         """The thread that was started last; `_running` is True while a thread runs."""
 
     def watch(self, runtime: StoreRuntime) -> None:
-        """Poll a store from now on, until no call waits for it any more.
+        """Poll a store for as long as any call is waiting for it.
 
         Raises Unavailable if no thread can be started, because then the call would never be woken.
         """
@@ -125,7 +125,7 @@ class StorePoller:
             with self._mutex:
                 self._watched.discard(runtime)
                 self._added.discard(runtime)
-            if runtime.changes.is_watched:  # a call began to wait meanwhile, and found it watched
+            if runtime.changes.is_watched:  # a call began to wait before the store was dropped
                 self.watch(runtime)
         self._without_waiters = unwatched - self._without_waiters
 
