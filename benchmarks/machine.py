@@ -10,7 +10,7 @@ from pathlib import Path
 from benchmarks import bare
 from benchmarks.peers import message_db, postgres
 from pyesdb.operations.environment import ForeignCpuUsage, system
-from pyesdb.platform.resources import cores, cpu
+from pyesdb.platform.resources import count_cores, get_cpu_name
 
 __all__ = ["PACKAGES", "ForeignCpuUsage", "describe", "versions"]
 
@@ -39,8 +39,8 @@ def _fdatasync_us(folder: Path) -> float:
 def describe(folder: Path) -> dict[str, object]:
     """The machine, with what one 4 KiB append and fdatasync costs in `folder`."""
     return {
-        "cpu": cpu(),
-        "cores": cores(),
+        "cpu": get_cpu_name(),
+        "cores": count_cores(),
         "system": system(),
         "python": platform.python_version(),
         "fdatasync_us": _fdatasync_us(folder),

@@ -185,12 +185,12 @@ _TYPES = {
 def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
     from pyesdb.cli.options.settings import flag
     from pyesdb.config import text
-    from pyesdb.config.load import variable
+    from pyesdb.config.load import to_variable
 
     yield f"| setting | type | default | variable |{' flag |' if flags else ''} what it is for |"
     yield f"|---|---|---|---|{'---|' if flags else ''}---|"
     for setting in settings:
-        kind = " or ".join(f'`"{word}"`' for word in text.choices(setting.name))
+        kind = " or ".join(f'`"{word}"`' for word in text.list_choices(setting.name))
         default = text.format_default(setting)
         cells = [
             f"`{setting.name}`",
@@ -198,7 +198,7 @@ def _settings_table(settings: Iterable[Any], *, flags: bool) -> Iterator[str]:
             if kind and text.KINDS[setting.name] != "bool"
             else _TYPES[text.KINDS[setting.name]],
             f"`{default}`" if default else "none",
-            f"`{variable(setting.name)}`",
+            f"`{to_variable(setting.name)}`",
             *([f"`{flag(setting.name)}`"] if flags else []),
             setting.about,
         ]

@@ -57,7 +57,7 @@ def damage_a_replica(nodes: Nodes, damage: Callable[[bytes], bytes]) -> None:
 def all_have_leaders(nodes: Nodes) -> bool:
     """Whether the elections are over that the restart of a server has caused."""
     try:
-        logs = nodes.replications[0].streams.infos(whole=True)
+        logs = nodes.replications[0].streams.fetch_infos(whole=True)
     except Unavailable:
         return False
     return all(log.group.leader for log in logs)

@@ -55,7 +55,7 @@ def test_the_node_that_reaches_both_others_leads_all_groups(servers: Servers) ->
     ends: list[LeadershipTransfer] = []
     for own, missing in "ac", "ca":
         heard: Any = SimpleNamespace(
-            better_connected=lambda: frozenset("b"), is_reachable=missing.__ne__
+            find_better_connected=lambda: frozenset("b"), is_reachable=missing.__ne__
         )
         ends.append(LeadershipTransfer(*servers[own], heard))
 
@@ -84,10 +84,12 @@ def test_only_a_node_that_reaches_all_others_counts_as_better_connected(
 
         monkeypatch.setattr(own, "_on_heartbeat", heard)
         own.start()
-    until(lambda: [one.better_connected() for one in beats.values()] == [{"b"}, set(), {"b"}])
+    until(lambda: [one.find_better_connected() for one in beats.values()] == [{"b"}, set(), {"b"}])
 
     lost.add(("b", b"c"))  # as if c had stopped
-    until(lambda: beats["b"]._missed[b"c"] > 3 * MISSED_MAX and not beats["a"].better_connected())
+    until(
+        lambda: beats["b"]._missed[b"c"] > 3 * MISSED_MAX and not beats["a"].find_better_connected()
+    )
     said = beats["a"]._hears_all["b"]
     until(lambda: beats["b"]._missed[b"c"] > 6 * MISSED_MAX)
     assert beats["a"]._hears_all["b"] == said

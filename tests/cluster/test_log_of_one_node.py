@@ -27,7 +27,7 @@ def test_the_logs_of_a_single_node_are_checked_for_lost_entries(
         stack.callback(connection.close)
         logs = Replication(connection, Placement("a", "a", 1), unused)
         logs.create("shop", 1)
-        [log] = logs.streams.sizes()
+        [log] = logs.streams.list_sizes()
     monkeypatch.setattr(log_scrubbing, "PAUSE_S", 0.0)
     monkeypatch.setattr(logs.streams, "read_numbers", lambda *_: [1, 3])
     assert LogScrubber(unused, logs, unused)._read_gap("3", log._replace(first=1, last=3)) == 2

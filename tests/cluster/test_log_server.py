@@ -295,8 +295,8 @@ def test_a_server_of_another_cluster_cannot_connect(make: Make, other: dict[str,
     ours.start()
     theirs.start()
     log = ours.folder / "nats-server.log"
-    until(lambda: REFUSED.search(log.read_text()) or len(ours.group.missing_members()) < 2)
-    assert [member.name for member in ours.group.missing_members()] == ["b", "c"]
+    until(lambda: REFUSED.search(log.read_text()) or len(ours.group.find_absent()) < 2)
+    assert [member.name for member in ours.group.find_absent()] == ["b", "c"]
     with pytest.raises(LeaderUnavailable, match=r"no connection to b \(127.0.0.1:\d+\), c "):
         ours.wait_until_formed(0)
 
@@ -308,7 +308,7 @@ def test_three_servers_form_a_cluster(make: Make) -> None:
         server.start()
     for server in servers:
         server.wait_until_formed(60)
-        assert server.group.missing_members() == ()
+        assert server.group.find_absent() == ()
 
 
 @pytest.mark.slow  # the group takes seconds to accept a server

@@ -84,7 +84,7 @@ def lose_first_message(tenants: Tenants) -> None:
 def lose_all_messages(tenants: Tenants) -> None:
     logs = tenants.logs
     logs.streams.delete_stream(tenants.key)
-    logs.streams._ask("CREATE", tenants.stream, logs._new_streams.config(tenants.key, 3, 1))
+    logs.streams._ask("CREATE", tenants.stream, logs._new_streams.build_config(tenants.key, 3, 1))
 
 
 def test_active_idle_and_removed_stores_all_survive_the_loss_of_their_shared_stream(
@@ -143,7 +143,7 @@ def test_an_event_that_only_one_replica_has_survives_a_damaged_stream(
 ) -> None:
     set_back(tenants, data_dir, "ab", lambda: damage(tenants))
     repair_until(tenants, lambda: not tenants.waiting(), node=2)
-    assert tenants.key not in tenants.logs.streams.stream_names()
+    assert tenants.key not in tenants.logs.streams.list_keys()
     tenants.append(1, "bank", "mill")
     tenants.append(2)
     tenants.check([0, 1, 2])
@@ -154,7 +154,7 @@ def test_entries_that_no_replica_has_are_given_up_only_by_an_explicit_recovery(
 ) -> None:
     set_back(tenants, data_dir, "abc", lambda: lose_first_message(tenants))
     repair_until(tenants, lambda: "no copy of store shop" in caplog.text or not tenants.waiting())
-    assert tenants.key in tenants.logs.streams.stream_names()
+    assert tenants.key in tenants.logs.streams.list_keys()
     assert {log.store_id for log in recovery_of(tenants).recover().logs} == {*tenants.store_ids}
     tenants.append(1)
     tenants.check([0, 1])
@@ -175,7 +175,7 @@ def test_no_old_shared_stream_survives_the_recovery_of_the_catalog(tenants: Tena
     until(lambda: are_equal(tenants.nodes, "$system"))
     tenants.logs.streams.delete_stream("0")
     assert [log.store_id for log in recovery_of(tenants).recover().logs] == ["$system"]
-    assert tenants.key not in tenants.logs.streams.stream_names()
+    assert tenants.key not in tenants.logs.streams.list_keys()
     tenants.append(1)
     tenants.check([0, 1])
 
@@ -189,7 +189,9 @@ def test_a_shared_stream_is_never_truncated_so_a_replica_can_be_rebuilt_from_it(
     tenants.logs.streams.truncate(tenants.incarnations["shop"], 2)
     assert tenants.logs.streams._ask("INFO", tenants.stream)["state"]["first_seq"] == 1
     sizes = {
-        log.store_id: (log.first, log.last) for log in tenants.logs.streams.sizes() if log.is_shared
+        log.store_id: (log.first, log.last)
+        for log in tenants.logs.streams.list_sizes()
+        if log.is_shared
     }
     runtimes = map(tenants.node().runtime, tenants.store_ids)
     assert sizes == {runtime.store_id: (1, runtime.applier.newest) for runtime in runtimes}

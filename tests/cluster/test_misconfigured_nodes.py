@@ -98,7 +98,7 @@ def test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others(
 
     def have_left() -> bool:
         try:
-            return {log.leader for log in logs.streams.sizes()} <= {"b", "c"}
+            return {log.leader for log in logs.streams.list_sizes()} <= {"b", "c"}
         except Unavailable:  # during an election the list takes nearly all the time that it has
             return False
 
@@ -113,7 +113,7 @@ def test_a_node_whose_clock_drifts_hands_clients_and_logs_to_the_others(
         joined.health.report_to(lambda health: told.append(health.penalty))
         until(lambda: told[-1] == 0)
         numbers = count()
-        while "a" not in {log.leader for log in logs.streams.sizes()}:
+        while "a" not in {log.leader for log in logs.streams.list_sizes()}:
             joined.database.create_store(f"shop-{next(numbers)}").append("s", NewEvent("E"))
         store = joined.database.store()
         store.append("s", pyesdb.NewEvent("Before"), timeout=60)
@@ -143,7 +143,7 @@ def test_a_second_node_with_the_same_name_is_refused(
     second = make((Member("a", LOOPBACK, *free_ports(2)), *members[1:]), "a", folder="more/a")
     second.start()
     # the first one hears of it from the others, and `wait` waits for those only
-    until(lambda: nodes[0].server.server_name in second.group.connected_names())
+    until(lambda: nodes[0].server.server_name in second.group.list_connected())
     with pytest.raises(InvalidConfig, match="Another node with the name a runs"):
         PeerChecks(second).wait()
     until(lambda: group_size(second) == 4)

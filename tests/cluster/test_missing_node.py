@@ -108,10 +108,10 @@ def test_a_log_gains_replicas_as_nodes_return() -> None:
 def test_a_missing_replica_is_requested_only_after_its_node_returns() -> None:
     duty, node, asked = moving(placed("   "), lambda **_: [log("ab", 2)])
     server: Any = duty._server
-    server.group.connected_names = lambda: {"b-1"}
+    server.group.list_connected = lambda: {"b-1"}
     duty.move()
     assert (asked.call_count, node.system.catch_up.call_count) == (0, 0)
-    server.group.connected_names = lambda: {"b-1", "c-1"}
+    server.group.list_connected = lambda: {"b-1", "c-1"}
     duty.move()
     assert asked.call_args.args[1]["num_replicas"] == 3
 

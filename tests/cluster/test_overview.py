@@ -16,7 +16,7 @@ from pyesdb.cluster.admin import status
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Member
-from pyesdb.cluster.remedies import replacement_advice
+from pyesdb.cluster.remedies import advise_replacement
 from pyesdb.embedded.database import node_of
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.results import ClusterState, CopyState
@@ -278,7 +278,7 @@ def test_the_commands_report_whether_the_cluster_is_healthy(
         assert (answer.code, found.ok, found.stores[0].store) == (1, False, "shop")
         answer = run_here("cluster", "status", "--url", url, "--store", "shop*")
         assert answer.lines[-1] == "NOT WELL: 1 store with a problem"
-        assert f"what to do: {replacement_advice('shop', 'c')}" in answer.out
+        assert f"what to do: {advise_replacement('shop', 'c')}" in answer.out
         answer = run_here("cluster", "verify", "--store", "shop", "--url", url)
         assert answer.code == 1
         assert "its history differs from that of the other copies" in answer.out
@@ -297,13 +297,13 @@ def test_the_commands_report_whether_the_cluster_is_healthy(
 def test_a_store_created_during_the_check_is_not_reported_to_have_lost_its_log(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = nodes.replications[0].streams.sizes
+    real = nodes.replications[0].streams.list_sizes
 
     def sizes() -> list[LogSize]:
         found = real()
         nodes.databases[0].create_store("shop")
         return found
 
-    monkeypatch.setattr(nodes.replications[0].streams, "sizes", sizes)
+    monkeypatch.setattr(nodes.replications[0].streams, "list_sizes", sizes)
     monkeypatch.setattr(status, "RETRY_S", 0.0)
     assert [store.store_id for store in of(nodes).describe("*").stores] == ["$system", "default"]

@@ -201,7 +201,9 @@ def test_a_log_is_truncated_to_the_entries_that_all_its_replicas_have(
         until(lambda: having(nodes, "shop") == hosts(nodes, "shop"))
         until(lambda: not problems(nodes))
         truncate(nodes, monkeypatch)
-        (log,) = [log for log in nodes.replications[0].streams.sizes() if log.store_id == "shop"]
+        (log,) = [
+            log for log in nodes.replications[0].streams.list_sizes() if log.store_id == "shop"
+        ]
         assert log.first == log.last > 20
         assert store.append("s", NewEvent("E", 20)).version == 20
 

@@ -163,7 +163,7 @@ def test_a_node_without_a_catalog_copies_it_even_while_the_logs_are_lost(
 def sizes(logs: Replication) -> list[LogSize] | None:
     """None while the servers choose a leader."""
     try:
-        return logs.streams.sizes()
+        return logs.streams.list_sizes()
     except pyesdb.Unavailable:
         return None
 
@@ -188,9 +188,9 @@ def test_a_returning_server_does_not_bring_back_abandoned_logs(make: Make) -> No
         servers["c"].start()
 
         def has_joined() -> bool:
-            return servers["c"].server_name in servers["a"].group.connected_names()
+            return servers["c"].server_name in servers["a"].group.list_connected()
 
-        until(lambda: len(servers["c"].group.refusing_members()) == 2 or has_joined())
+        until(lambda: len(servers["c"].group.find_refusing()) == 2 or has_joined())
         assert not has_joined()
         servers["c"].begin_generation(2)
         servers["a"].wait_until_formed(60)
@@ -231,7 +231,7 @@ class Servers:
         self.generation = 1
         self.formed = False
 
-    def missing_members(self) -> tuple[()]:
+    def find_absent(self) -> tuple[()]:
         return ()
 
     def has_majority(self) -> bool:
@@ -256,7 +256,7 @@ class Logs:
         self.asked = 0
         self.made: list[str] = []
 
-    def infos(self, *, whole: bool = False) -> list[int]:
+    def fetch_infos(self, *, whole: bool = False) -> list[int]:
         self.asked += 1
         if self.asked > 2:
             return self.incarnations
@@ -264,11 +264,11 @@ class Logs:
             raise pyesdb.Unavailable("some logs do not answer at the moment")
         return self.incarnations[:-1]
 
-    def sizes(self, streams: list[int] | None = None) -> list[Any]:
-        found = self.infos() if streams is None else streams
+    def list_sizes(self, streams: list[int] | None = None) -> list[Any]:
+        found = self.fetch_infos() if streams is None else streams
         return [SimpleNamespace(incarnation=one, leader="a") for one in found]
 
-    def record_of(self, incarnation: int) -> Any:
+    def get_record(self, incarnation: int) -> Any:
         return ONLY_FIRST
 
     def create(self, store_id: str, *_: object) -> None:

@@ -197,7 +197,7 @@ def test_a_log_is_full_when_no_majority_of_its_servers_has_space(
             "a": inf if "a" in full else -inf
         }
         answers.call(logs._receiver._poll_streams(), 60)
-        (size,) = logs.streams.sizes([stream])
+        (size,) = logs.streams.list_sizes([stream])
     assert (followed.mark_full.called, followed.mark_available.called) == (is_full, not is_full)
     assert size.full == set(nodes) & set(full)
 

@@ -152,17 +152,18 @@ WRITERS = {
         "_print_status _format_status _upgrade_notes _problem_lines _replica_notes "
         "_summarize_health"
     ),
-    "cluster/admin/status.py": "describe_replicas _replica_count_warnings _describe_stores _node "
-    "_describe_trash_backlog stream_problems held_stream_warnings trash_warnings "
-    "raft_group_warnings add_member_status _joining_node",
-    "cluster/membership/view.py": "differences",
-    "cluster/members.py": "even_size_warning",
-    "cluster/logs/comparison.py": "compare_replicas _find_problem _replica_status _choose_remedy "
+    "cluster/admin/status.py": "describe_replicas _describe_replica_shortages "
+    "_describe_stores _describe_node "
+    "_describe_trash_backlog describe_stream_problems describe_held_streams check_trash "
+    "compare_raft_groups add_member_status _describe_joining",
+    "cluster/membership/view.py": "list_differences",
+    "cluster/members.py": "describe_even_size",
+    "cluster/logs/comparison.py": "compare_replicas _find_problem _describe_replica _choose_remedy "
     "_choose_history_remedy",
-    "cluster/placement.py": "warnings _zone_outage_warning",
-    "cluster/logs/stream_log.py": "short_log_error diverged_error",
+    "cluster/placement.py": "warnings _explain_zone_risk",
+    "cluster/logs/stream_log.py": "build_short_log_error build_diverged_error",
     "cluster/upkeep/checks.py": "find_duplicates",
-    "cluster/certificates.py": "certificate_problem certificate_warnings",
+    "cluster/certificates.py": "describe_if_expired list_certificate_warnings",
     "wire/certificates.py": "expiry_warning",
 }
 """The functions whose text the status prints."""
@@ -211,7 +212,7 @@ def test_the_status_reports_a_replica_that_lags_too_far_to_become_leader(
     stream, rest = log("abc"), Mock()
     stream.group.replicas = [Peer("b-1", active=1), Peer("c-1", **replica)]
     with closing(Replication(rest, placed("   "), rest)) as logs:
-        (found,) = logs.streams.sizes([stream])
+        (found,) = logs.streams.list_sizes([stream])
     problem = compare_replicas(("shop", 3), {}, [], found, "").problem
     assert problem.endswith("restart node c") if is_late else not problem
 
@@ -220,7 +221,7 @@ def test_the_remedy_does_not_name_a_server_whose_name_is_unknown() -> None:
     stream, rest = log("abc"), Mock()
     stream.group.replicas = [Peer("b-1", active=1), Peer("unknown (peer x)")]
     with closing(Replication(rest, placed("   "), rest)) as logs:
-        (size,) = logs.streams.sizes([stream])
+        (size,) = logs.streams.list_sizes([stream])
     assert compare_replicas(("shop", 3), {}, [], size, "").problem.endswith(Remedy.START_OTHERS)
 
 
@@ -475,8 +476,10 @@ def test_the_problem_of_a_shared_stream_is_printed_once(
     for name in "xyz":
         nodes.databases[0].create_store(name, raft_group="shared").append("s", NewEvent("E"))
     logs = nodes.replications[0]
-    sizes = [size._replace(leader="") if size.is_shared else size for size in logs.streams.sizes()]
-    monkeypatch.setattr(logs.streams, "sizes", lambda: sizes)
+    sizes = [
+        size._replace(leader="") if size.is_shared else size for size in logs.streams.list_sizes()
+    ]
+    monkeypatch.setattr(logs.streams, "list_sizes", lambda: sizes)
     with served(nodes) as url:
         text = status_when(url, "NOT WELL: 3 stores with a problem")
     assert text.count("has no leader") == text.count("(3 in all): its log has no leader") == 1

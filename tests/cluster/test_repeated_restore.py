@@ -56,7 +56,7 @@ class SlowCopies:
         nodes = self.nodes
         nodes.catch_up()
         incarnation = node_of(nodes.databases[0]).system.ask(answers.head) + 1
-        _, *names = nodes.replications[0].placement.log_hosts(incarnation, 3)
+        _, *names = nodes.replications[0].placement.pick_log_hosts(incarnation, 3)
         first, second = [nodes.databases[nodes.names.index(name)] for name in names]
         self.pool.submit(carrying_out(first, request))
         catalogs = node_of(first).catalog, node_of(second).catalog

@@ -60,14 +60,14 @@ def test_the_log_of_a_single_node_reports_no_problem() -> None:
     stream = log("a", 1)
     stream.cluster = None
     with closing(Replication(rest, placed("x", 1), rest)) as logs:
-        (found,) = logs.streams.sizes([stream])
+        (found,) = logs.streams.list_sizes([stream])
     assert compare_replicas(("shop", 3), {}, [], found, "").problem == ""
 
 
 def test_the_status_reports_a_problem_until_the_new_replicas_have_the_log() -> None:
     rest: Any = None
     with closing(Replication(rest, placed(NO_ZONES, own=5), rest)) as logs:
-        found = logs.streams.sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
+        found = logs.streams.list_sizes([log("abc"), log(FIVE, 5, desired={}), log(FIVE, 5)])
     problems = [compare_replicas(("shop", 3), {}, [], one, "").problem for one in found]
     assert list(map(bool, problems)) == [True, True, False]
 

@@ -33,7 +33,7 @@ def test_a_log_reports_how_many_replicas_it_lacks() -> None:
     stream = to_info({"config": config, "cluster": {"leader": "a-1"}})
     for replicas, said in (1, ""), (3, ""), (5, "its log has fewer replicas than it should have"):
         with closing(Replication(rest, Placement("abcde", "a", replicas), rest)) as logs:
-            (log,) = logs.streams.sizes([stream])
+            (log,) = logs.streams.list_sizes([stream])
         assert compare_replicas(("shop", 3), {}, [], log, "").problem.partition(":")[0] == said
 
 
@@ -77,9 +77,9 @@ def test_an_incomplete_list_of_logs_is_refused_when_all_are_needed() -> None:
     listed = {"streams": [], "total": 1, "limit": 256, "missing": ["pyesdb-3"]}
     answers: Any = Answers(listed, listed)
     logs = Replication(answers, PLACED, answers)
-    assert logs.streams.infos() == []
+    assert logs.streams.fetch_infos() == []
     with pytest.raises(Unavailable, match="Some logs do not answer"):
-        logs.streams.infos(whole=True)
+        logs.streams.fetch_infos(whole=True)
 
 
 def page(*leaders: str, first: int = 0, total: int = 2) -> dict[str, Any]:
@@ -92,7 +92,7 @@ def page(*leaders: str, first: int = 0, total: int = 2) -> dict[str, Any]:
 
 def test_a_page_of_unresponsive_logs_does_not_end_the_list() -> None:
     answers: Any = Answers(page(total=4), page("a", first=2, total=4))
-    found = Replication(answers, PLACED, answers).streams.infos()
+    found = Replication(answers, PLACED, answers).streams.fetch_infos()
     assert [stream.config.name for stream in found] == ["pyesdb-2"]
 
 

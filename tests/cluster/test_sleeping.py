@@ -14,7 +14,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent, StoreStatus, select
-from pyesdb.cluster.logs.new_streams import new_stream_key
+from pyesdb.cluster.logs.new_streams import choose_stream_key
 from pyesdb.cluster.upkeep import sleeping, unused_streams
 from pyesdb.cluster.upkeep.replica_scrubbing import ReplicaScrubber
 from pyesdb.embedded.database import node_of
@@ -81,11 +81,11 @@ def test_no_store_sleeps_before_the_upgrade(nodes: Nodes) -> None:
         upkeep._run_if_due()
     assert not periods(nodes).is_on
     assert record(nodes, "shop").version == 0
-    assert str(incarnation) in nodes.replications[0].streams.stream_names()
+    assert str(incarnation) in nodes.replications[0].streams.list_keys()
 
     nodes.raise_machine()
     put_to_sleep(nodes)
-    assert nodes.replications[0].streams.stream_names() == ["0"]
+    assert nodes.replications[0].streams.list_keys() == ["0"]
     nodes.databases[1].store("shop").append("s", NewEvent("E", 3))
     assert len(data(nodes.databases[2])) == 3
 
@@ -269,7 +269,9 @@ def test_the_log_of_a_store_that_has_slept_and_woken_is_truncated(
     fill(upgraded, 3)
     until(lambda: are_equal(upgraded, "shop"))
     truncate(upgraded, monkeypatch)
-    (log,) = [log for log in upgraded.replications[0].streams.sizes() if log.store_id == "shop"]
+    (log,) = [
+        log for log in upgraded.replications[0].streams.list_sizes() if log.store_id == "shop"
+    ]
     assert log.first == log.last > record(upgraded, "shop").current.after + 1
     assert upgraded.replications[1].first_entry(log.incarnation) == log.first
 
@@ -479,19 +481,21 @@ def test_an_unused_stream_is_deleted_once_it_is_too_old_to_be_recorded(
 ) -> None:
     logs = upgraded.replications[0]
     fill(upgraded, 1)
-    node, recorded = node_of(upgraded.databases[0]), set(logs.streams.stream_names())
+    node, recorded = node_of(upgraded.databases[0]), set(logs.streams.list_keys())
     new, expired = (
-        {new_stream_key(now, 3, is_shared=shares).key for shares in (False, True)}
+        {choose_stream_key(now, 3, is_shared=shares).key for shares in (False, True)}
         for now in (periods(upgraded).records.now() + 3_600_000_000, 0)
     )
     for key in new | expired:
-        logs.streams._ask("CREATE", f"{upgraded.prefix}-{key}", logs._new_streams.config(key, 3, 1))
+        logs.streams._ask(
+            "CREATE", f"{upgraded.prefix}-{key}", logs._new_streams.build_config(key, 3, 1)
+        )
     unused_streams.delete_unused_streams(node, logs)
-    assert set(logs.streams.stream_names()) == recorded | new
+    assert set(logs.streams.list_keys()) == recorded | new
 
     monkeypatch.setattr(unused_streams, "parse_deadline", lambda _: 0)  # as in two hours
     unused_streams.delete_unused_streams(node, logs)
-    assert set(logs.streams.stream_names()) == recorded
+    assert set(logs.streams.list_keys()) == recorded
     assert record(upgraded, "shop").current.stream in recorded
 
 
@@ -512,7 +516,7 @@ def test_the_upkeep_deletes_a_stream_that_a_purge_failed_to_delete(
         monkeypatch.setattr(logs, "delete", fail)
     nodes.databases[0].remove_store("shop", purge=True)
     unused_streams.delete_unused_streams(node_of(nodes.databases[0]), nodes.replications[0])
-    until(lambda: stream not in nodes.replications[0].streams.stream_names())
+    until(lambda: stream not in nodes.replications[0].streams.list_keys())
 
 
 # -- real nodes

@@ -47,7 +47,7 @@ def retire(tenants: Tenants) -> None:
 
 
 def wait_for_deletion(tenants: Tenants) -> None:
-    until(lambda: tenants.key not in tenants.logs.streams.stream_names())
+    until(lambda: tenants.key not in tenants.logs.streams.list_keys())
 
 
 def lose_entries_and_key(tenants: Tenants, folder: Path, *data: Any) -> None:

@@ -167,7 +167,7 @@ def test_an_interrupted_take_over_starts_each_log_after_the_last_entry_of_its_st
         with suppress(Unavailable):
             make_logs(data_dir, interrupted)
         assert is_unfinished(data_dir) == (most < 6)
-    logs = {log.store_id: log for log in replication.streams.sizes()}
+    logs = {log.store_id: log for log in replication.streams.list_sizes()}
     assert set(logs) == {"$system", "default", "shop", "quick", "unused", "gone"}
     for store_id, log in logs.items():
         folder = data_dir / "stores" / store_id
@@ -193,7 +193,7 @@ def test_a_take_over_of_a_large_directory_starts_its_stores_as_sleeping(
         db.store("shop").append("s", NewEvent("E", 4))
     TakeOver(base, None).finish()
     make_logs(base, replication)
-    assert replication.streams.stream_names() == ["0"]
+    assert replication.streams.list_keys() == ["0"]
 
     nodes = Nodes(tmp_path)
     nodes.prefix, nodes.identity = replication.streams.prefix, database
@@ -232,7 +232,7 @@ def test_the_logs_of_an_abandoned_take_over_are_not_used(
     check_no_stores(replication, replication._connection, clusters[0], tmp_path / "a")
     taken.finish()
     make_logs(tmp_path / "a", replication)
-    (log,) = [log for log in replication.streams.sizes() if log.store_id == "shop"]
+    (log,) = [log for log in replication.streams.list_sizes() if log.store_id == "shop"]
     assert log.first == last_entry(tmp_path / "a" / "stores" / "shop" / "store.db", None) + 1
 
 
@@ -247,9 +247,9 @@ def test_a_new_empty_cluster_does_not_use_the_logs_of_an_abandoned_take_over(
     with pytest.raises(Unavailable, match="Node a has to delete the logs of an earlier cluster"):
         find_or_make_catalog(replication, connection, clusters[1], 0.1)
     find_or_make_catalog(replication, connection, clusters[0], 10)
-    assert [log.store_id for log in replication.streams.sizes()] == ["$system"]
+    assert [log.store_id for log in replication.streams.list_sizes()] == ["$system"]
     # nodes join although a log does not answer
-    monkeypatch.setattr(replication.streams, "infos", None)
+    monkeypatch.setattr(replication.streams, "fetch_infos", None)
     find_or_make_catalog(replication, connection, clusters[2], 10)
 
 

@@ -18,9 +18,9 @@ from pyesdb.client.credentials import get_tls_context
 from pyesdb.cluster.certificates import (
     CertificateCopy,
     Tls,
-    certificate_problem,
-    certificate_warnings,
     check_tls,
+    describe_if_expired,
+    list_certificate_warnings,
 )
 from pyesdb.cluster.members import Member
 from pyesdb.cluster.nats.process import find_server_pid
@@ -120,8 +120,8 @@ def test_the_expiry_of_a_certificate_is_limited_by_the_authority_that_signed_it(
 )
 def test_the_status_warns_30_days_before_the_expiry(days: int, warns: int, fails: bool) -> None:
     state = CertificateState(datetime.now(UTC) + timedelta(days=days))
-    assert len(list(certificate_warnings({"a": state}))) == warns
-    assert ("expired on" in certificate_problem(state)) == fails
+    assert len(list(list_certificate_warnings({"a": state}))) == warns
+    assert ("expired on" in describe_if_expired(state)) == fails
 
 
 def test_only_checked_files_are_copied_for_nats_server(

@@ -187,7 +187,7 @@ def test_an_unreadable_replica_reports_the_last_entry_that_it_received(
     found = shop.abandon(1)
     assert (found.entry, found.chain) == (last, "")
 
-    monkeypatch.setattr(log_of(shop.nodes[1].runtime("shop")), "last_offered", lambda: None)
+    monkeypatch.setattr(log_of(shop.nodes[1].runtime("shop")), "get_last_offered", lambda: None)
     assert shop.abandon(1) == found  # from the cache, or the file
     monkeypatch.setattr(abandoned_streams, "read_idle_state", lambda *_: None)
     with pytest.raises(Unavailable, match="cannot be read"):

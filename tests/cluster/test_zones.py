@@ -19,7 +19,7 @@ from pyesdb import NewEvent, RequestError, Unavailable
 from pyesdb.cluster.admin.drain import count_stores_left
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.streams import incarnation_of, is_moving, key_of, nodes_of
+from pyesdb.cluster.logs.streams import get_incarnation, get_nodes, get_stream_key, is_moving
 from pyesdb.cluster.nats.connection import NO_SERVERS, NO_STREAM, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer
@@ -27,7 +27,7 @@ from pyesdb.cluster.placement import Placement
 from pyesdb.cluster.upkeep.moving_logs import LogMover, plan_next_change
 from pyesdb.cluster.upkeep.zones import ZoneRecorder
 from pyesdb.embedded.database import node_of
-from pyesdb.engine.log.sharing import is_shared, replicas_of, shared_key
+from pyesdb.engine.log.sharing import build_shared_key, is_shared, parse_replicas
 from pyesdb.engine.node.lifecycle.nodes import set_drained, set_zone
 from pyesdb.engine.node.replicas import reconciler
 from pyesdb.model.calls.administration import CreateStore, DrainNode
@@ -65,7 +65,7 @@ def test_the_loss_of_a_zone_leaves_a_majority_of_replicas(zones: str) -> None:
     for copies in (3, 5) if len(zones) > 3 else (3,):
         placement = placed(zones, copies)
         assert placement.warnings() == ()
-        assert survives(placement.log_hosts(0, copies), placement)
+        assert survives(placement.pick_log_hosts(0, copies), placement)
         for number in STORES:
             assert len(set(placement.hosts(number))) == copies
             assert survives(placement.hosts(number), placement)
@@ -134,7 +134,7 @@ def test_obsolete_placement_tags_are_removed() -> None:
 def test_the_status_reports_a_problem_until_a_log_is_spread_over_zones() -> None:
     rest: Any = None
     with closing(Replication(rest, placed("xxyyz"), rest)) as logs:
-        found = logs.streams.sizes([log("ace"), log("abc"), log("abcde", 5)])
+        found = logs.streams.list_sizes([log("ace"), log("abc"), log("abcde", 5)])
     said = [
         compare_replicas(("shop", 3), {}, [], one, "").problem.partition(":")[0] for one in found
     ]
@@ -156,7 +156,7 @@ def test_a_new_log_is_placed_on_its_hosts_or_elsewhere_if_they_are_down() -> Non
 
 def shared_log(nodes: str, wanted: int) -> StreamInfo:
     stream = log(nodes, len(nodes))
-    stream.whole_config["name"] = f"pyesdb-{shared_key('1', wanted)}"
+    stream.whole_config["name"] = f"pyesdb-{build_shared_key('1', wanted)}"
     return stream
 
 
@@ -171,8 +171,8 @@ def test_a_drain_waits_for_a_shared_stream_without_open_periods() -> None:
     node, logs = Mock(), Mock()
     node.catalog.records.return_value = {}
     node.catalog.nodes.return_value = {"d": Mock(drained=True)}
-    node.periods.records.shared_streams.return_value = {shared_key("1", 3)}
-    logs.streams.infos.side_effect = [
+    node.periods.records.shared_streams.return_value = {build_shared_key("1", 3)}
+    logs.streams.fetch_infos.side_effect = [
         [shared_log("abd", 3)],
         [],
         Unavailable(),
@@ -229,11 +229,11 @@ class Five:
     def logs(self) -> Logs:
         """The nodes of each log that answers; none for one that is moving or has no leader."""
         try:
-            streams = self.nodes.replications[0].streams.infos()
+            streams = self.nodes.replications[0].streams.fetch_infos()
         except Unavailable:  # during an election the list takes nearly all the time that it has
             return {}
         return {
-            incarnation_of(one): nodes_of(one)
+            get_incarnation(one): get_nodes(one)
             if one.group.leader and not is_moving(one)
             else frozenset()
             for one in streams
@@ -266,9 +266,9 @@ class Five:
             for moving in self._moving:
                 moving.move()
             with suppress(Unavailable):
-                streams = self.nodes.replications[0].streams.infos(whole=True)
-                nodes = {key_of(stream): nodes_of(stream) for stream in streams}
-                logs = {replicas_of(key): nodes[key] for key in filter(is_shared, nodes)}
+                streams = self.nodes.replications[0].streams.fetch_infos(whole=True)
+                nodes = {get_stream_key(stream): get_nodes(stream) for stream in streams}
+                logs = {parse_replicas(key): nodes[key] for key in filter(is_shared, nodes)}
                 if not any(map(is_moving, streams)) and true(logs):
                     return logs
 

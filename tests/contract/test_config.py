@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.config.load import variable
+from pyesdb.config.load import to_variable
 from pyesdb.config.settings import list_to_tuple
 from pyesdb.engine.node.catalog.catalog import Catalog
 from tests.support.config.samples import ANYWHERE, stored, toml, word
@@ -32,7 +32,7 @@ def in_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Any:
 
 def in_variables(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Any:
     for name in ANYWHERE:
-        monkeypatch.setenv(variable(name), word(name))
+        monkeypatch.setenv(to_variable(name), word(name))
 
 
 def in_a_file_of_a_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Any:

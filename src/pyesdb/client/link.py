@@ -35,7 +35,7 @@ from pyesdb.model.errors import (
     PyesdbError,
     Unavailable,
 )
-from pyesdb.platform.forks import fork_mark
+from pyesdb.platform.forks import make_fork_mark
 from pyesdb.platform.mutexes import new_lock
 from pyesdb.runtime.telemetry.log import client_logger as logger
 from pyesdb.runtime.telemetry.tracing import trace_context
@@ -176,7 +176,7 @@ class Link:
         self._on_changed = on_changed
         self._on_connected = on_connected
         self._on_ended = on_ended
-        self._mark = fork_mark()
+        self._mark = make_fork_mark()
         self._thread = threading.get_ident()
         """The id of the event loop's thread."""
         self._mutex = new_lock()

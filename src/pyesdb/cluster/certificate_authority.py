@@ -43,7 +43,7 @@ class Authority(NamedTuple):
         key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
         return cls(key, _sign_authority(key, _build_subject(cluster), key_id, until))
 
-    def renewed(self, until: datetime) -> "Authority":
+    def renew(self, until: datetime) -> "Authority":
         """Return an authority that passes strict checks until the given time; this one if it does.
 
         The key, its id and the name stay the same, so each of the two certificates verifies
@@ -53,7 +53,7 @@ class Authority(NamedTuple):
         has_usage = any(each.oid == x509.KeyUsage.oid for each in certificate.extensions)
         if has_usage and certificate.not_valid_after_utc >= until:
             return self
-        renewed = _sign_authority(self.key, certificate.subject, self._key_id(), until)
+        renewed = _sign_authority(self.key, certificate.subject, self._to_key_id(), until)
         return Authority(self.key, renewed)
 
     def sign(
@@ -62,11 +62,13 @@ class Authority(NamedTuple):
         """Sign the certificate of a node, which is both a server and a client of other nodes."""
         purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-        issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(self._key_id())
+        issuer_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(
+            self._to_key_id()
+        )
         return (
             _begin_certificate(key, _build_subject(cluster, node), self.certificate.subject, until)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_key_usage(is_authority=False), critical=True)
+            .add_extension(_build_key_usage(is_authority=False), critical=True)
             .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
             .add_extension(x509.SubjectAlternativeName(to_alt_names(hosts)), critical=False)
             .add_extension(key_id, critical=False)
@@ -74,14 +76,14 @@ class Authority(NamedTuple):
             .sign(self.key, hashes.SHA256())
         )
 
-    def _key_id(self) -> x509.SubjectKeyIdentifier:
+    def _to_key_id(self) -> x509.SubjectKeyIdentifier:
         for extension in self.certificate.extensions:
             if isinstance(extension.value, x509.SubjectKeyIdentifier):
                 return extension.value
         return x509.SubjectKeyIdentifier.from_public_key(self.key.public_key())
 
 
-def new_key() -> Key:
+def generate_key() -> Key:
     """Generate a key of the type that nats-server, OpenSSL and browsers all accept."""
     return ec.generate_private_key(ec.SECP256R1())
 
@@ -166,7 +168,7 @@ def _sign_authority(
     return (
         _begin_certificate(key, name, name, max(until, to_datetime(now_us()) + LIFETIME))
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(_key_usage(is_authority=True), critical=True)
+        .add_extension(_build_key_usage(is_authority=True), critical=True)
         .add_extension(key_id, critical=False)
         .sign(key, hashes.SHA256())
     )
@@ -196,7 +198,7 @@ def _build_subject(cluster: str, node: str | None = None) -> x509.Name:
     )
 
 
-def _key_usage(*, is_authority: bool) -> x509.KeyUsage:
+def _build_key_usage(*, is_authority: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not is_authority,
         key_cert_sign=is_authority,

@@ -33,12 +33,12 @@ def check_tls(tls: Tls, host: str, *, is_alone: bool = False) -> ValidCertificat
     return check_for_nodes(tls.cert, tls.key, tls.ca, host, is_alone=is_alone)
 
 
-def certificate_problem(state: CertificateState | None) -> str:
+def describe_if_expired(state: CertificateState | None) -> str:
     """Return the problem message if a node's certificate has expired, or else ""."""
     return expiry_warning(state.expires) if state and has_expired(state.expires) else ""
 
 
-def certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str]:
+def list_certificate_warnings(states: Mapping[str, CertificateState]) -> Iterator[str]:
     """Yield the certificate warnings for `pyesdb cluster status`. `states` is keyed by node."""
     for node, state in states.items():
         if not has_expired(state.expires) and (warning := expiry_warning(state.expires)):
@@ -61,7 +61,7 @@ class CertificateCopy:
         self._source, self._host = source, host
         pem = folder / "certificate.pem"  # one file, so certificate and key change atomically
         self.tls = Tls(pem, pem, None if source.ca is None else folder / "authority.pem")
-        self._copied: dict[Path, str] = {}
+        self._copied_texts: dict[Path, str] = {}
         self._refused: dict[Path, str] | None = None
         self._retry_at = -inf
 
@@ -78,14 +78,14 @@ class CertificateCopy:
 
         `validate` raises an error if nats-server cannot read the new copy.
         """
-        texts, previous = self._read(), self._copied
+        texts, previous = self._read(), self._copied_texts
         if texts == previous or (texts == self._refused and time.monotonic() < self._retry_at):
             return False
         try:
             self.make()
             validate()
         except PyesdbError as error:
-            if self._copied != previous:
+            if self._copied_texts != previous:
                 self._write_copy(previous)
             if texts != self._refused:
                 logger.warning("nats-server keeps its previous certificate: %s", error)
@@ -95,7 +95,7 @@ class CertificateCopy:
 
     def delete(self) -> None:
         """Delete the copy, so that no private key remains in the directory of a stopped node."""
-        for file in self._copied:
+        for file in self._copied_texts:
             remove_file(file, missing_ok=True)
 
     def _read(self) -> dict[Path, str]:
@@ -109,7 +109,7 @@ class CertificateCopy:
     def _write_copy(self, texts: dict[Path, str]) -> None:
         for file, text in texts.items():
             write_private(file, text)
-        self._copied = texts
+        self._copied_texts = texts
 
 
 def _read_pem(file: Path) -> str:

@@ -79,7 +79,7 @@ class LocalNode:
         pids = [find_server_pid(file.parent) for file in self.data.glob(f"*/{PID}")]
         return [pid for pid in pids if pid is not None]
 
-    def last_log_line(self) -> str:
+    def read_last_log_line(self) -> str:
         """Return the last line of the node's log, or only its message if it is a JSON error."""
         lines = self.log.read_text("utf-8", "replace").strip().splitlines()
         if not lines:
@@ -138,7 +138,7 @@ class LocalCluster:
         while not all(node.ready for node in self.nodes):
             for node in self._wait():
                 raise Fault(
-                    f"Node {node.name} did not start: {node.last_log_line()} "
+                    f"Node {node.name} did not start: {node.read_last_log_line()} "
                     f"(the log is {node.log})."
                 )
 

@@ -193,19 +193,19 @@ def _running(
     recovery = LostLogRecovery(cluster, server, connection, replication, peers, database)
     catalog = CatalogWatch(node, peers)
     zones = ZoneRecorder(cluster, placement, node)
-    moving = LogMover(server, connection, replication, node)
+    mover = LogMover(server, connection, replication, node)
     node.confirm_elsewhere = peers.confirm
     leadership = LeadershipTransfer(server, connection, health.heartbeats)
     node.erasure = erasure = Erasure(node, server, replication, peers)
     erasure.check_members = membership.check_agreement
-    moving.is_running = health.heartbeats.is_reachable
-    server.knowledge.has_all_leaders = moving.has_all_leaders
+    mover.is_running = health.heartbeats.is_reachable
+    server.knowledge.has_all_leaders = mover.has_all_leaders
     growth = Growth(membership, server, node, overview, recovery)
     members = MemberAdmin(membership, server, placement, node, overview, growth)
     for name, task, every_s in (
         ("compare nodes", checks.report, EVERY_S),
         ("clock", partial(_watch_clock, checks, health, leadership), CLOCK_EVERY_S),
-        ("move logs", moving.move, MOVE_EVERY_S),
+        ("move logs", mover.move, MOVE_EVERY_S),
         ("zones", zones.check, ZONE_EVERY_S),
         ("lost logs", recovery.report, REPORT_EVERY_S),
     ):
@@ -264,7 +264,7 @@ def _warn_of_size(cluster: Cluster) -> None:
 
 def _check_settings(config: Config | None) -> None:
     """Refuse what a cluster does not support: any durability except fsync."""
-    durability = load(config, os.environ).effective("durability")
+    durability = load(config, os.environ).get_effective("durability")
     if durability.value != "fsync":
         raise InvalidConfig(
             f'{durability.origin}: a cluster has no durability "os", because it acknowledges '
@@ -376,18 +376,18 @@ def _check_identity(replication: Replication, database: str, base: Path) -> bool
     Returns False if the catalog's log is lost or does not answer. The node can then only read.
     """
     try:
-        facts = find_catalog(replication)
+        metadata = find_catalog(replication)
     except Unavailable as error:
         logger.warning("The cluster does not answer yet, so this node only reads: %s", error)
         return False
-    if facts is None:
+    if metadata is None:
         logger.error(
             "The logs of all stores are lost, so this node only reads: `pyesdb cluster recover` "
             "makes new ones."
         )
-    elif facts.get(DATABASE) != database:
+    elif metadata.get(DATABASE) != database:
         raise InvalidConfig(
             f"{base} belongs to another cluster of the same name: give an empty directory, into "
             "which this node will copy the stores from the other nodes."
         )
-    return facts is not None
+    return metadata is not None

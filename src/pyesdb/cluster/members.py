@@ -177,7 +177,7 @@ def check_members(members: Iterable[Member]) -> tuple[Member, ...]:
     return checked
 
 
-def even_size_warning(count: int) -> str:
+def describe_even_size(count: int) -> str:
     """Return the warning for a cluster with an even number of nodes; "" for an odd number."""
     if count % 2:
         return ""
@@ -192,7 +192,7 @@ def url_host(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def listen_host(host: str) -> str:
+def pick_listen_host(host: str) -> str:
     """Return the address to listen on: `host` itself, if it is an address of this machine.
 
     Otherwise the node listens on all addresses. That is the case behind NAT. It is also the case
@@ -280,14 +280,14 @@ def _check_name(kind: str, name: str) -> None:
 
 def _check_host(member: Member) -> None:
     try:
-        unspecified = ip_address(member.host).is_unspecified
+        is_unspecified = ip_address(member.host).is_unspecified
     except ValueError:
-        unspecified = False
+        is_unspecified = False
         if not _HOST.match(member.host):
             raise RequestError(
                 f"{member.host!r:.80} is not a host that the other nodes can connect to: {_FORM}"
             ) from None
-    if unspecified:
+    if is_unspecified:
         raise RequestError(
             f"{member.host} stands for all addresses of a machine, and the other nodes need the "
             f"specific address at which they can reach {member.name}"

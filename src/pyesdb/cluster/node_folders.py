@@ -25,7 +25,7 @@ from typing import NamedTuple
 import msgspec
 
 from pyesdb.cluster import certificate_authority as ca
-from pyesdb.cluster.members import Member, cluster_of, even_size_warning, parse_members, url_host
+from pyesdb.cluster.members import Member, cluster_of, describe_even_size, parse_members, url_host
 from pyesdb.cluster.private_files import DRAFT_PREFIX, write_private
 from pyesdb.config.serve_table import SERVE
 from pyesdb.config.text import decode_file
@@ -131,7 +131,7 @@ def write_folders(
         for name in (previous.names if previous else ())
         if name.lower() not in kept
     )
-    result.warnings.extend(filter(None, [even_size_warning(len(result.nodes))]))
+    result.warnings.extend(filter(None, [describe_even_size(len(result.nodes))]))
     return result
 
 
@@ -253,7 +253,7 @@ class _Run:
         for member in self._members:
             path = self._folder / member.name / SETTINGS
             if member.name not in new and path.exists():
-                self._update(path, _settings_text(path, self._record, member))
+                self._update(path, _render_settings(path, self._record, member))
                 if path in self._writes:
                     updated.append(member.name)
         return PlannedChange(nodes, updated, self._warnings, self.write)
@@ -269,7 +269,7 @@ class _Run:
         secret = self._plan_secret()
         cluster_of(record.cluster, self._members[0].name, self._members, secret)
         root = self._plan_authority()
-        reusable = {member: self._reusable_certificate(member, root) for member in members}
+        reusable = {member: self._reuse_certificate(member, root) for member in members}
         certificates = {member: signed for member, signed in reusable.items() if signed}
         if unsigned := [member for member in members if member not in certificates]:
             authority = self._renew_authority(root)
@@ -340,7 +340,7 @@ class _Run:
                 f"signed. {_UNCHANGED} Put the authority's key there."
             )
         authority = ca.Authority(key, root)
-        if path in self._writes or (renewed := authority.renewed(self._until)) is authority:
+        if path in self._writes or (renewed := authority.renew(self._until)) is authority:
             return authority
         self._writes[path] = ca.to_pem(renewed.certificate)
         self._warnings.append(
@@ -354,14 +354,14 @@ class _Run:
             if path.exists():
                 self._keys[path] = ca.read_key(path)
             else:
-                self._keys[path] = ca.new_key()
+                self._keys[path] = ca.generate_key()
                 self._writes[path] = ca.to_pem(self._keys[path])
         return self._keys[path]
 
-    def _hosts(self, member: Member) -> list[str]:
+    def _get_hosts(self, member: Member) -> list[str]:
         return [member.host, *self._record.names]
 
-    def _reusable_certificate(self, member: Member, root: ca.Certificate) -> ca.Certificate | None:
+    def _reuse_certificate(self, member: Member, root: ca.Certificate) -> ca.Certificate | None:
         """Return the node's certificate, or None if it needs a new one."""
         folder = self._folder / member.name
         key = self._plan_key(folder / NODE_KEY)
@@ -370,14 +370,16 @@ class _Run:
             certificate is not None
             and ca.is_signed_by(certificate, root)
             and ca.has_key(certificate, key)
-            and ca.has_hosts(certificate, self._hosts(member))
+            and ca.has_hosts(certificate, self._get_hosts(member))
         )
         return certificate if is_correct else None
 
     def _plan_certificate(self, member: Member, authority: ca.Authority) -> ca.Certificate:
         folder, cluster = self._folder / member.name, self._record.cluster
         key = self._plan_key(folder / NODE_KEY)
-        certificate = authority.sign(key, cluster, member.name, self._hosts(member), self._until)
+        certificate = authority.sign(
+            key, cluster, member.name, self._get_hosts(member), self._until
+        )
         self._writes[folder / NODE_CERTIFICATE] = ca.to_pem(certificate)
         return certificate
 
@@ -394,7 +396,7 @@ class _Run:
             )
         self._update(folder / AUTHORITY, ca.to_pem(root))
         # The settings file is last, so that a node cannot start from an incomplete folder.
-        self._update(folder / SETTINGS, _settings_text(folder / SETTINGS, self._record, member))
+        self._update(folder / SETTINGS, _render_settings(folder / SETTINGS, self._record, member))
         written = sorted(path.name for path in self._writes if path.parent == folder)
         expires = min(certificate.not_valid_after_utc, root.not_valid_after_utc)
         return NodeFolder(member.name, folder, expires, written, not (folder / SETTINGS).exists())
@@ -415,7 +417,7 @@ class _Run:
         ]
 
 
-def _settings_text(path: Path, record: _Record, member: Member) -> str:
+def _render_settings(path: Path, record: _Record, member: Member) -> str:
     """Return a node's settings with the current list of nodes. Other lines stay as they are."""
     text = _read_text(path)
     if text is None:

@@ -30,14 +30,14 @@ from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 T = TypeVar("T")
 _TIMEOUT_S = 15.0
-_SOON_S = 2.0
+_CATALOGS_S = 2.0
 _POLL_S = 0.05
 _SKIP_FACTOR = 3
 """After a failed request, skip the node for the request's duration times this factor."""
 SILENT = f"it does not answer: {Remedy.START_NODE}"
 
 
-def peer_token(cluster: Cluster) -> Secret:
+def to_peer_token(cluster: Cluster) -> Secret:
     """Derive the access token that nodes use with each other. It does not reveal the secret."""
     key = blake2b(cluster.secret.encode()).digest()
     return Secret(blake2b(cluster.name.encode(), key=key, person=b"pyesdb nodes").hexdigest())
@@ -49,9 +49,9 @@ class Peers:
     def __init__(self, cluster: Cluster, placement: Placement) -> None:
         self._cluster = cluster
         self._placement = placement
-        self._token = peer_token(cluster)
+        self._token = to_peer_token(cluster)
         self._open: dict[Member, SyncRemoteDatabase] = {}
-        self._connecting: dict[Member, threading.Lock] = {}
+        self._connect_locks: dict[Member, threading.Lock] = {}
         self._skip_until: dict[str, float] = {}
         """The time until which each disconnected node is skipped (monotonic seconds)."""
         self._closed = False
@@ -87,20 +87,20 @@ class Peers:
         """List replicas of another node. Raises the same errors as `ask`."""
         return self.ask(member, wanted)
 
-    def catalogs(self) -> dict[str, CopyState]:
+    def fetch_catalogs(self) -> dict[str, CopyState]:
         """Return the catalog state of each peer that has a usable one and replies in time."""
-        answers = gather_answers(self, self._cluster.others, ListCopies(SYSTEM), _SOON_S)
+        answers = gather_answers(self, self._cluster.others, ListCopies(SYSTEM), _CATALOGS_S)
         return {
             name: copy for name, copies in answers.items() for copy in copies if not copy.problem
         }
 
     def fetch(self, store_id: str, incarnation: int, path: Path) -> None:
         """Write a backup of another node's replica into a new file; raises Unavailable."""
-        self._fetch(self._nodes_with_replica(store_id, incarnation), store_id, path)
+        self._fetch(self._find_holders(store_id, incarnation), store_id, path)
 
     def confirm(self, store_id: str, incarnation: int, timeout_s: float) -> int | None:
         """See `node.cluster.replication.ConfirmElsewhere`."""
-        for member in self._nodes_with_replica(store_id, incarnation):
+        for member in self._find_holders(store_id, incarnation):
             try:
                 store = self.database(member).find(store_id, None, timeout_s)
                 if store.incarnation == incarnation:
@@ -112,7 +112,7 @@ class Peers:
 
     def fetch_removed(self, store_id: str, incarnation: int, least: int, path: Path) -> None:
         """Like `fetch`, but copy a trashed replica that has applied at least entry `least`."""
-        members = self._nodes_with_replica(store_id, incarnation, least, removed=True)
+        members = self._find_holders(store_id, incarnation, least, removed=True)
         self._fetch(members, store_id, path, incarnation)
 
     def _fetch(self, members: list[Member], store_id: str, path: Path, removed: int = 0) -> None:
@@ -152,10 +152,7 @@ class Peers:
     ) -> None:
         """Wait until `count` of the other nodes in `hosts` have a replica; raises Unavailable."""
         deadline = time.monotonic() + wait_s
-        while (
-            sum(peer.name in hosts for peer in self._nodes_with_replica(store_id, incarnation))
-            < count
-        ):
+        while sum(peer.name in hosts for peer in self._find_holders(store_id, incarnation)) < count:
             if time.monotonic() >= deadline:
                 raise Unavailable(
                     f"Store {store_id!r} exists, and the other nodes have no copy of it yet: they "
@@ -163,7 +160,7 @@ class Peers:
                 )
             time.sleep(_POLL_S)
 
-    def _nodes_with_replica(
+    def _find_holders(
         self, store_id: str, incarnation: int, least: int = 0, *, removed: bool = False
     ) -> list[Member]:
         """Return the other nodes that have a replica, with the most up-to-date replica first.
@@ -189,7 +186,7 @@ class Peers:
         `timeout_s` limits the wait while another thread is connecting to the same node. Raises
         Unavailable if the node does not answer, or the error with which it refuses the connection.
         """
-        connecting = self._connecting.setdefault(member, threading.Lock())
+        connecting = self._connect_locks.setdefault(member, threading.Lock())
         if not connecting.acquire(timeout=timeout_s):
             raise Unavailable(f"Node {member.name} does not answer: see its log.")
         try:
@@ -197,7 +194,7 @@ class Peers:
             if remote is None or remote.connection.link.end_error:
                 if remote is not None:  # the link gave up, but the cause may be gone by now
                     remote.close()
-                remote = open_server(self._peer_address(member), _TIMEOUT_S, read_only=False)
+                remote = open_server(self._to_address(member), _TIMEOUT_S, read_only=False)
                 self._open[member] = remote
                 if self._closed:
                     remote.close()
@@ -205,7 +202,7 @@ class Peers:
         finally:
             connecting.release()
 
-    def _peer_address(self, member: Member) -> Address:
+    def _to_address(self, member: Member) -> Address:
         """Return another node's address, including the access token of the nodes."""
         tls = self._cluster.tls
         return Address(
@@ -228,7 +225,7 @@ class Peers:
         last = len(hosts)
         order = {host: number for number, host in enumerate(hosts)}
         members = sorted(self._cluster.others, key=lambda peer: order.get(peer.name, last))
-        return [self._peer_address(member) for member in members]
+        return [self._to_address(member) for member in members]
 
     def list_addresses(self, incarnation: int) -> list[tuple[str, int]]:
         """Return the client addresses of a store's nodes, in the same order on every node."""

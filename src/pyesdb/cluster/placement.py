@@ -36,12 +36,12 @@ class Placement:
         self._recorded = self.rules
         self._guests: frozenset[str] = frozenset()
         self._rankings: dict[int, tuple[str, ...]] = {}
-        self._changing = threading.Lock()
+        self._lock = threading.Lock()
 
     def follow(self, rules: PlacementRules) -> None:
         """Place the stores by these rules from now on."""
         self.on_members(rules.members)
-        with self._changing:
+        with self._lock:
             if rules != self._recorded:
                 self._recorded = rules
                 self._combine_rules()
@@ -49,7 +49,7 @@ class Placement:
     def set_nodes(self, nodes: Iterable[str], replicas: int, guests: frozenset[str]) -> None:
         """Place the stores on these nodes from now on, but not on the `guests` among them."""
         setting = tuple(sorted(nodes)), replicas, guests
-        with self._changing:
+        with self._lock:
             if setting != (self.nodes, self.replicas, self._guests):
                 self.nodes, self.replicas, self._guests = setting
                 self._combine_rules()
@@ -68,7 +68,7 @@ class Placement:
             return self.nodes
         return self._rank_nodes(incarnation)[: self.replicas_of(incarnation)]
 
-    def own_rank(self, incarnation: int) -> int:
+    def get_own_rank(self, incarnation: int) -> int:
         """Return this node's index among a store's hosts. A non-host ranks last."""
         return (*self.hosts(incarnation), self.own).index(self.own)
 
@@ -105,7 +105,7 @@ class Placement:
         ranking = cache.get(incarnation)
         if ranking is None:
             ranked = sorted(
-                self.active_nodes, key=lambda node: _hash_weight(node, incarnation), reverse=True
+                self.active_nodes, key=lambda node: _compute_weight(node, incarnation), reverse=True
             )
             ranking = self._interleave_zones(ranked)
             if len(cache) >= _RANKINGS_MAX:
@@ -154,7 +154,7 @@ class Placement:
         """Whether any node has a zone."""
         return not self.rules.zones.keys().isdisjoint(self.nodes)
 
-    def log_hosts(
+    def pick_log_hosts(
         self, incarnation: int, count: int, order: Callable[[str], tuple[bool, ...]] | None = None
     ) -> tuple[str, ...]:
         """Choose the nodes for a log with `count` replicas. By default these are the store's nodes.
@@ -168,9 +168,10 @@ class Placement:
 
     def is_crowded(self, nodes: Collection[str], count: int) -> bool:
         """Whether `nodes` are more concentrated in one zone than `count` replicas need to be."""
-        return self._fullest_zone(nodes)[1] > self._fullest_zone(self.log_hosts(0, count))[1]
+        best = self.pick_log_hosts(0, count)
+        return self._find_top_zone(nodes)[1] > self._find_top_zone(best)[1]
 
-    def _fullest_zone(self, nodes: Iterable[str]) -> tuple[str, int]:
+    def _find_top_zone(self, nodes: Iterable[str]) -> tuple[str, int]:
         """Return the zone that contains the most of these nodes, and their number in that zone."""
         counts = Counter(sorted(map(self._format_zone, nodes)))
         return counts.most_common(1)[0] if counts else ("", 0)
@@ -182,27 +183,27 @@ class Placement:
         if not self.has_zones:
             return ()
         messages: list[str] = []
-        if without := [node for node in self.nodes if node not in self.rules.zones]:
+        if zoneless := [node for node in self.nodes if node not in self.rules.zones]:
             messages.append(
-                f"no zone is known for {', '.join(without)}, so each counts as a zone of its own: "
+                f"no zone is known for {', '.join(zoneless)}, so each counts as a zone of its own: "
                 f"{Remedy.GIVE_ZONES}"
             )
-        zone, most = self._fullest_zone(self.nodes)
+        zone, most = self._find_top_zone(self.nodes)
         if 2 * most > len(self.nodes):
             messages.append(
                 f"the cluster does not survive the loss of {zone}, which has {most} of its "
                 f"{len(self.nodes)} nodes: {Remedy.USE_THREE_ZONES}"
             )
         else:
-            messages += filter(None, map(self._zone_outage_warning, sorted(self.counts())))
+            messages += filter(None, map(self._explain_zone_risk, sorted(self.counts())))
         return tuple(messages)
 
-    def _zone_outage_warning(self, count: int) -> str:
+    def _explain_zone_risk(self, count: int) -> str:
         """Explain why stores with `count` replicas cannot survive a zone outage; "" if they can."""
         if count == 1:
             return "stores with one copy do not survive the loss of its zone"
-        hosts = self.log_hosts(0, count)
-        most = self._fullest_zone(hosts)[1]
+        hosts = self.pick_log_hosts(0, count)
+        most = self._find_top_zone(hosts)[1]
         if 2 * most < len(hosts):
             return ""
         return (
@@ -211,5 +212,5 @@ class Placement:
         )
 
 
-def _hash_weight(node: str, incarnation: int) -> bytes:
+def _compute_weight(node: str, incarnation: int) -> bytes:
     return blake2b(f"{node} {incarnation}".encode(), digest_size=8, person=b"pyesdb").digest()

@@ -107,7 +107,7 @@ class Remedy(StrEnum):
     FILL_ZONES = "the other zones need more nodes that are not drained"
 
 
-def replacement_advice(store_id: str, node: str) -> str:
+def advise_replacement(store_id: str, node: str) -> str:
     """Return the advice for replacing a node's replica of a store after saving that replica."""
     remedy = Remedy.SAVE_AND_REPLACE_ALL if store_id == SYSTEM else Remedy.SAVE_AND_REPLACE_COPY
     return remedy.format(node=node, store=store_id)

@@ -30,17 +30,17 @@ class KeySource:
     def __init__(
         self,
         lookup: Lookup,
-        where: str,
+        location: str,
         *,
         required: bool | None = None,
         configured: object = None,
         fault: Callable[[], str] = str,
     ) -> None:
         self._lookup = lookup
-        self._location = where
+        self._location = location
         self._required = required
         self._setting = lookup if configured is None else configured
-        self.fault = fault
+        self.find_fault = fault
         """Returns why the source is misconfigured (a typo, a missing directory), or ""."""
 
     def __eq__(self, other: object) -> bool:
@@ -98,7 +98,7 @@ class KeySource:
             ) from error
         return _parse_keys(value, f"The value from {self._location} for store {store_id!r}")
 
-    def private_paths(self) -> tuple[str, ...]:
+    def list_private_paths(self) -> tuple[str, ...]:
         """Return every spelling of the key files' location that may appear in a message."""
         location = self._location.removeprefix(_FILE)
         if location == self._location:
@@ -123,7 +123,7 @@ class KeySource:
         keys = self.keys(store_id)
         if keys:
             return keys[0]
-        if fault := self.fault():
+        if fault := self.find_fault():
             raise InvalidConfig(f"{fault}; store {store_id!r} was not created.")
         if store_id == SYSTEM:
             return None
@@ -168,7 +168,7 @@ def _split_keys(value: str | bytes | bytearray) -> Iterable[object]:
 Reader = tuple[Lookup, str, Callable[[], str]]
 
 
-def _placeholder_error(pattern: str, valid: str, name: str) -> str:
+def _check_placeholders(pattern: str, valid: str, name: str) -> str:
     for used in _PLACEHOLDER.findall(pattern):
         if used != valid:
             return (
@@ -177,7 +177,7 @@ def _placeholder_error(pattern: str, valid: str, name: str) -> str:
     return ""
 
 
-def _file_reader(pattern: object) -> Reader:
+def _make_file_reader(pattern: object) -> Reader:
     if not isinstance(pattern, (str, os.PathLike)) or not os.fspath(pattern):
         raise InvalidConfig('encryption.key_file must be a path such as "/keys/{store}.key".')
     setting = str(os.fspath(pattern))  # type: ignore[arg-type]  # pyright: ignore[reportUnknownArgumentType]
@@ -189,18 +189,18 @@ def _file_reader(pattern: object) -> Reader:
         except FileNotFoundError:
             return None
 
-    def fault() -> str:
-        if problem := _placeholder_error(setting, "{store}", "key_file"):
+    def find_fault() -> str:
+        if problem := _check_placeholders(setting, "{store}", "key_file"):
             return problem
         folder = os.path.dirname(path.partition("{store}")[0])
         if os.path.isdir(folder):
             return ""
         return f"encryption.key_file is {setting}, but there is no directory {folder}"
 
-    return lookup, f"{_FILE}{path}", fault
+    return lookup, f"{_FILE}{path}", find_fault
 
 
-def _variable_reader(pattern: object) -> Reader:
+def _make_variable_reader(pattern: object) -> Reader:
     if not isinstance(pattern, str) or not pattern:
         raise InvalidConfig('encryption.key_env must be a name such as "KEY_{STORE}".')
 
@@ -211,18 +211,18 @@ def _variable_reader(pattern: object) -> Reader:
     return (
         lookup,
         f"the variable {pattern}",
-        lambda: _placeholder_error(pattern, "{STORE}", "key_env"),
+        lambda: _check_placeholders(pattern, "{STORE}", "key_env"),
     )
 
 
-def _function_reader(function: object) -> Reader:
+def _make_function_reader(function: object) -> Reader:
     if not callable(function):
         raise InvalidConfig("encryption.key must be a function of the store id.")
     return function, "the function encryption.key", str
 
 
 _READERS: dict[str, Callable[[object], Reader]] = {
-    "key_file": _file_reader,
-    "key_env": _variable_reader,
-    "key": _function_reader,
+    "key_file": _make_file_reader,
+    "key_env": _make_variable_reader,
+    "key": _make_function_reader,
 }

@@ -13,7 +13,7 @@ from pyesdb.platform import IS_WINDOWS
 _WRAPPING = r"""\A(?:[\s\ufeff\u200b"'`\u2018\u2019\u201c\u201d<(\\=]|[A-Z_]+=)+"""
 """Matches stray leading characters left by copying or bad quoting."""
 _HOST = r"(?:[\w.-]+|\[[0-9a-f:.]+\])"
-_THIS_OR_IP = r"(?:localhost|\d{1,3}(?:\.\d{1,3}){3}|\[[0-9a-f:.]+\])"
+_LOCAL_OR_IP = r"(?:localhost|\d{1,3}(?:\.\d{1,3}){3}|\[[0-9a-f:.]+\])"
 _PORT = r"(?:80|\d{3,5})"
 """Matches a port. 80 is the only two-digit port, because others may be the minutes of a time."""
 _END = r"""(?:[,/?\s"'`]|\Z)"""
@@ -30,13 +30,13 @@ _LIKELY = "(?i)" + "|".join(
         r"pyesdb_[\w-]{43}\s*\Z",  # only the token
         rf"[0-9a-f]{{32,}}@{_HOST}{_END}",  # the secret of a cluster, and a host
         rf"{_RELATIVE}.*@{_HOST}:{_PORT}{_END}",
-        rf"{_SLASHES}(?:{_THIS_OR_IP}|\w[\w.-]*\.[a-z]+):{_PORT}{_END}",
+        rf"{_SLASHES}(?:{_LOCAL_OR_IP}|\w[\w.-]*\.[a-z]+):{_PORT}{_END}",
         rf"{_SLASHES}(?:[\w.-]+,)*{_HOST}:2115{_END}",
         rf"{_RELATIVE}.*[?&](?:tls|tls_ca|consistency|spread|path)=",
     )
 )
 _LIKELY_AS_URL = (
-    rf"(?i){_RELATIVE}(?:[^/]*@|(?:{_HOST}:{_PORT}|{_THIS_OR_IP}|(?:[\w-]+\.){{2,}}[a-z]+){_END})"
+    rf"(?i){_RELATIVE}(?:[^/]*@|(?:{_HOST}:{_PORT}|{_LOCAL_OR_IP}|(?:[\w-]+\.){{2,}}[a-z]+){_END})"
 )
 """Names that are valid for a directory, but most likely mean a host in PYESDB_URL."""
 _ON_A_DRIVE = r"(?i)[a-z]:[/\\](?!.*pyesdb_[\w-]{43})[^:]*\Z"

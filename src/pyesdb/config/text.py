@@ -60,7 +60,7 @@ _EXAMPLES = {"backup_to": '"/srv/backups"', "replicas": "3"}
 _PRINTED_UNITS = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
 
 
-def parse_duration(text: str, what: str) -> float:
+def parse_duration(text: str, name: str) -> float:
     """Parse "90", "30d", "1h 30min" or ISO 8601 ("PT15M") into seconds. Raises InvalidConfig.
 
     Months and years are not allowed, because their length varies.
@@ -75,7 +75,7 @@ def parse_duration(text: str, what: str) -> float:
         is_calendar = any(unit.startswith(("mo", "y")) for _, unit in parts)
         advice = " Months and years vary in length, so write days: 365d." if is_calendar else ""
         raise InvalidConfig(
-            f'{what} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
+            f'{name} must be a duration like "90" (seconds), "15min", "30d", "1h 30min" or '
             f'"PT15M", not {text!r:.60}.{advice}'
         )
     return sum(float(number) * _UNITS[unit] for number, unit in parts)
@@ -148,7 +148,7 @@ _BYTES = {
 _SIZE = compile_lazily(rf"({_NUMBER}) ?([a-z]*)")
 
 
-def parse_size(text: str, what: str) -> int:
+def parse_size(text: str, name: str) -> int:
     """Parse a size such as "1000000", "10MB" or "10MiB" into bytes. Raises InvalidConfig."""
     value = text.strip().lower()
     if _INT.fullmatch(value):
@@ -156,7 +156,7 @@ def parse_size(text: str, what: str) -> int:
     match = _SIZE.fullmatch(value)
     if match is None or match[2] not in _BYTES:
         raise InvalidConfig(
-            f'{what} must be a number of bytes like "1000000", "10MB" or "10MiB", not {text!r:.60}.'
+            f'{name} must be a number of bytes like "1000000", "10MB" or "10MiB", not {text!r:.60}.'
         )
     return int(Decimal(match[1]) * _BYTES[match[2]])
 
@@ -182,7 +182,7 @@ KINDS: dict[str, Kind] = {name: _infer_kind(name, hint) for name, hint in _HINTS
 """The text format of each setting, from its type in ServerSettings."""
 
 
-def choices(name: str) -> tuple[str, ...]:
+def list_choices(name: str) -> tuple[str, ...]:
     """Return a setting's allowed values, or () if it is not an enumeration or a flag."""
     hint = _HINTS[name]
     if hint is bool:

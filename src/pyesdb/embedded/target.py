@@ -96,13 +96,13 @@ def open_target(
         raise RequestError("read_only and exclusive cannot be combined.")
     loaded = load(config, os.environ)
     keys = _key_source(loaded)
-    server = {**loaded.server(), **_settings_from_arguments(durability, timeout)}
+    server = {**loaded.get_store_defaults(), **_settings_from_arguments(durability, timeout)}
     if taking_over or read_only:  # no store will be created with this setting
         server.pop("replicas", None)
     else:
-        for name in sorted(CLUSTER_SINCE.keys() & loaded.given.keys()):
-            check_cluster_setting(replication, name, *loaded.given[name])
-    max_stores: int | None = loaded.process("max_stores")
+        for name in sorted(CLUSTER_SINCE.keys() & loaded.explicit.keys()):
+            check_cluster_setting(replication, name, *loaded.explicit[name])
+    max_stores: int | None = loaded.get("max_stores")
     if location == ":memory:":
         server["durability"] = "os"
         node = open_memory(keys)
@@ -112,7 +112,7 @@ def open_target(
         if not exists:
             _reject_unexpanded_variable(location)
         check_local(base, exists=exists, allowed=_allows_any_file_system(loaded))
-        if exists and keys is not None and (fault := keys.fault()):
+        if exists and keys is not None and (fault := keys.find_fault()):
             warnings.warn(f"{fault}: encrypted stores cannot be opened.", UserWarning, stacklevel=4)
         node = open_node(
             base,
@@ -123,14 +123,14 @@ def open_target(
             replication=replication,
         )
     # The limit applies to the whole node, so the last open wins.
-    if "max_open_stores" in loaded.given:
-        node.open_stores.budget.stores = loaded.process("max_open_stores") or STORES_MAX
-    if "memory_budget_bytes" in loaded.given:
-        node.open_stores.budget.memory = loaded.process("memory_budget_bytes") or default_memory()
+    if "max_open_stores" in loaded.explicit:
+        node.open_stores.budget.stores = loaded.get("max_open_stores") or STORES_MAX
+    if "memory_budget_bytes" in loaded.explicit:
+        node.open_stores.budget.memory = loaded.get("memory_budget_bytes") or default_memory()
     if node.periods is not None:
-        node.periods.awake_max = loaded.process("max_awake_stores")
-        if "raft_group" in loaded.given:
-            node.periods.raft_group = loaded.process("raft_group")
+        node.periods.awake_max = loaded.get("max_awake_stores")
+        if "raft_group" in loaded.explicit:
+            node.periods.raft_group = loaded.get("raft_group")
     return OpenNode(node, keys, server, max_stores)
 
 
@@ -195,7 +195,7 @@ def _key_source(loaded: LoadedConfig) -> KeySource | None:
 
 
 def _allows_any_file_system(loaded: LoadedConfig) -> bool:
-    return loaded.process("file_system") == "any"
+    return loaded.get("file_system") == "any"
 
 
 def _settings_from_arguments(durability: object, timeout: object) -> dict[str, Any]:

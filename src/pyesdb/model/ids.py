@@ -14,7 +14,7 @@ from time import time_ns
 from typing import TypeGuard
 from uuid import UUID, SafeUUID
 
-from pyesdb.platform.forks import fork_mark
+from pyesdb.platform.forks import make_fork_mark
 
 _random: deque[bytes] = deque()
 """A pool of random bytes: one system call serves many ids. popleft is atomic."""
@@ -32,7 +32,7 @@ def _refill() -> bytes:
     return first
 
 
-_mark = fork_mark()
+_mark = make_fork_mark()
 
 
 def uuid7_bytes() -> bytes:

@@ -24,7 +24,7 @@ from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.operations.environment import ForeignCpuUsage, detect_file_system, system
 from pyesdb.platform.files import flush_data, remove_tree
 from pyesdb.platform.locks import lock_directory
-from pyesdb.platform.resources import cores, cpu
+from pyesdb.platform.resources import count_cores, get_cpu_name
 
 ROUNDS = 5
 SECONDS_MAX = 600
@@ -105,9 +105,9 @@ def measure(
         cases = _take_turns(_build_steps(stack, folder), base, seconds, on_progress)
     busy = others.cores()
     return Bench(
-        str(base), detect_file_system(base), cpu(), cores(), system(),
+        str(base), detect_file_system(base), get_cpu_name(), count_cores(), system(),
         platform.python_version(), pyesdb.__version__, busy, ROUNDS, seconds, cases,
-        verdict(cases, busy, cores()),
+        verdict(cases, busy, count_cores()),
     )  # fmt: skip
 
 

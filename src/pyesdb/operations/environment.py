@@ -25,8 +25,12 @@ from pyesdb.platform.files import (
     open_unnamed,
     write_at,
 )
-from pyesdb.platform.mounts import file_system
-from pyesdb.platform.resources import descriptor_limit, hard_descriptor_limit, total_cpu_s
+from pyesdb.platform.mounts import find_file_system
+from pyesdb.platform.resources import (
+    get_descriptor_limit,
+    get_hard_descriptor_limit,
+    read_total_cpu_s,
+)
 
 SAFE_SQLITE = (3, 51, 3)
 """The first SQLite without the defect that can lose commits when a write-ahead log restarts."""
@@ -75,7 +79,7 @@ def _check_sqlite_version() -> Finding:
 
 
 def _check_open_file_limit() -> Iterator[Finding]:
-    soft, hard = descriptor_limit(), hard_descriptor_limit()
+    soft, hard = get_descriptor_limit(), get_hard_descriptor_limit()
     if soft >= FILES_MIN:
         yield Finding("environment", "ok", f"a process may open {soft:,} files")
         return
@@ -113,7 +117,7 @@ def check_disk(base: Path) -> Iterator[Finding]:
 
 def detect_file_system(base: Path) -> str:
     """The type of the file system, if the system reports it."""
-    mount = file_system(base)
+    mount = find_file_system(base)
     return mount.kind if mount and mount.kind else "unknown file system"
 
 
@@ -223,12 +227,12 @@ class ForeignCpuUsage:
 
     def __init__(self) -> None:
         self._start = time.monotonic()
-        self._busy = total_cpu_s()
+        self._busy = read_total_cpu_s()
         self._own = _own_cpu_s()
 
     def cores(self) -> float | None:
         """Average since this object was created, or None. Child processes must have ended."""
-        busy = total_cpu_s()
+        busy = read_total_cpu_s()
         if busy is None or self._busy is None:
             return None
         foreign = busy - self._busy - (_own_cpu_s() - self._own)

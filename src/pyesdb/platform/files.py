@@ -61,7 +61,7 @@ Name = str | os.PathLike[str]
 
 flush_data: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 """Sync a file's content, without its times where the system can omit them."""
-_NAMES = frozenset({
+_SYSTEM_ENTRIES = frozenset({
     ".DS_Store", ".localized", ".fseventsd", ".Spotlight-V100", ".TemporaryItems", ".Trashes",
     ".DocumentRevisions-V100", ".VolumeIcon.icns", "Icon\r",  # macOS
     "lost+found", ".directory", ".Trash",  # Linux
@@ -105,7 +105,7 @@ def write_synced(path: Path, content: bytes, flags: int = CREATE_NEW) -> None:
         flush(file.fileno())
 
 
-def free_bytes(path: Name) -> int:
+def get_free_bytes(path: Name) -> int:
     """The space that this user may still use on the disk of a path."""
     if sys.platform == "win32":
         return shutil.disk_usage(path).free
@@ -217,7 +217,7 @@ def url_to_path(path: str) -> str:
     return path[1:] if sys.platform == "win32" and re.match("/[A-Za-z]:/", path) else path
 
 
-def state_directory() -> Path:
+def find_state_directory() -> Path:
     """The user's directory for the state of programs. Raises RuntimeError without a home.
 
     Windows ignores the modes of files, but protects this directory against other users.
@@ -228,11 +228,11 @@ def state_directory() -> Path:
     return Path(os.environ.get("XDG_STATE_HOME") or default).expanduser()
 
 
-def copy_permissions(model: Name, descriptor: int) -> None:
-    """Give an open file the permissions of `model`, if possible. On Windows, both inherit them."""
+def copy_permissions(source: Name, descriptor: int) -> None:
+    """Give an open file the permissions of `source`, if possible. On Windows, both inherit them."""
     if sys.platform != "win32":
         with suppress(OSError):  # no such file yet, or a file of another user
-            os.fchmod(descriptor, os.stat(model).st_mode & 0o666)
+            os.fchmod(descriptor, os.stat(source).st_mode & 0o666)
 
 
 def belongs_to_another_user(status: os.stat_result) -> bool:
@@ -252,4 +252,4 @@ def is_writable(path: Name) -> bool:
 
 def is_system_entry(name: str) -> bool:
     """Return True if an entry with this name does not count as content of its folder."""
-    return name in _NAMES or name.startswith(("._", ".Trash-"))
+    return name in _SYSTEM_ENTRIES or name.startswith(("._", ".Trash-"))

@@ -16,7 +16,7 @@ _WIPE_ON_FORK = 18
 
 
 class _PidForkMark:
-    """The fallback for `fork_mark`, which compares process ids."""
+    """The fallback for `make_fork_mark`, which compares process ids."""
 
     def __init__(self) -> None:
         self._pid = os.getpid()
@@ -41,7 +41,7 @@ def leak(inherited: object) -> None:
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
-def fork_mark() -> mmap.mmap | _PidForkMark:
+def make_fork_mark() -> mmap.mmap | _PidForkMark:
     """A mark that a fork clears: `mark[0]` is 0 in a child, until the child sets it to 1."""
     mark: mmap.mmap | _PidForkMark = _PidForkMark()
     with suppress(AttributeError, OSError, ValueError):

@@ -20,12 +20,12 @@ def find_port_holders(host: str, port: int) -> list[int]:
     """
     if not os.path.isdir("/proc/self"):
         return _find_pids_with_lsof(port)
-    sockets = _conflicting_sockets(host, port)
+    sockets = _find_conflicting_sockets(host, port)
     pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
     return sorted([pid for pid in pids if sockets & _list_open_files(pid)])
 
 
-def _conflicting_sockets(host: str, port: int) -> set[str]:
+def _find_conflicting_sockets(host: str, port: int) -> set[str]:
     """Return the listening sockets that conflict with an address, named as in /proc/PID/fd."""
     sockets: set[str] = set()
     for table in ("tcp", "tcp6"):
@@ -33,12 +33,12 @@ def _conflicting_sockets(host: str, port: int) -> set[str]:
             for line in Path("/proc/net", table).read_text().splitlines()[1:]:
                 fields = line.split()
                 (digits, number), state, inode = fields[1].split(":"), fields[3], fields[9]
-                if state == _LISTENING and int(number, 16) == port and _conflicts(host, digits):
+                if state == _LISTENING and int(number, 16) == port and _overlaps(host, digits):
                     sockets.add(f"socket:[{inode}]")
     return sockets
 
 
-def _conflicts(host: str, digits: str) -> bool:
+def _overlaps(host: str, digits: str) -> bool:
     """True if two listen addresses conflict. `digits` is hex: 32-bit words in native byte order."""
     words = [int(digits[start : start + 8], 16) for start in range(0, len(digits), 8)]
     other = ip_address(b"".join([word.to_bytes(4, sys.byteorder) for word in words]))

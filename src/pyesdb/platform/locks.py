@@ -98,7 +98,7 @@ def find_holder(descriptor: int, byte: int, *, exclusive_only: bool = False) -> 
     """The pid of another process that has locked a byte; 0 if its pid is unknown."""
     if sys.platform == "win32":
         return _find_pid_byte(descriptor)
-    kind, pid = _ask(
+    kind, pid = _find_conflict(
         descriptor, fcntl.F_GETLK, fcntl.F_RDLCK if exclusive_only else fcntl.F_WRLCK, byte
     )
     return None if kind == fcntl.F_UNLCK else pid
@@ -157,10 +157,10 @@ def unlock_ranges(descriptor: int) -> None:
 
 def is_byte_locked(descriptor: int, byte: int) -> bool:
     """Whether a byte is locked by any process, including SQLite in this process."""
-    return _ask(descriptor, fcntl.F_OFD_GETLK, fcntl.F_WRLCK, byte)[0] != fcntl.F_UNLCK
+    return _find_conflict(descriptor, fcntl.F_OFD_GETLK, fcntl.F_WRLCK, byte)[0] != fcntl.F_UNLCK
 
 
-def _ask(descriptor: int, command: int, kind: int, byte: int) -> tuple[int, int]:
+def _find_conflict(descriptor: int, command: int, kind: int, byte: int) -> tuple[int, int]:
     """The type and the pid of a lock that conflicts with a lock of this type."""
     flock = fcntl.fcntl(descriptor, command, _pack_flock(kind, byte, 1))
     if _IS_MACOS:

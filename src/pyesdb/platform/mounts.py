@@ -37,15 +37,15 @@ class FileSystem(NamedTuple):
     shared: bool
 
 
-def file_system(base: Path) -> FileSystem | None:
+def find_file_system(base: Path) -> FileSystem | None:
     """The file system that a path is on or would be created on; None if it is unknown."""
     if sys.platform == "win32":
         from pyesdb.platform import win32
 
         root = base.anchor
-        return FileSystem(win32.file_system_name(root), win32.is_network_drive(root))
+        return FileSystem(win32.get_file_system_name(root), win32.is_network_drive(root))
     if sys.platform == "darwin":
-        return _macos_file_system(base)
+        return _find_on_macos(base)
     try:
         mounts = Path("/proc/self/mounts").read_text("utf-8", "replace").splitlines()
     except OSError:
@@ -56,8 +56,8 @@ def file_system(base: Path) -> FileSystem | None:
         mount = _ESCAPE.sub(lambda code: chr(int(code[1], 8)), fields[1]) if len(fields) > 2 else ""
         if len(mount) >= len(longest_match) and base.is_relative_to(mount):
             longest_match, kind = mount, fields[2]
-    fuse = kind.startswith("fuse.") and kind not in FUSE_ON_THIS_MACHINE
-    return FileSystem(kind, fuse or kind in ALWAYS_REFUSED or kind in SHARED)
+    is_remote_fuse = kind.startswith("fuse.") and kind not in FUSE_ON_THIS_MACHINE
+    return FileSystem(kind, is_remote_fuse or kind in ALWAYS_REFUSED or kind in SHARED)
 
 
 _STATFS_BYTES, _FLAGS_AT, _KIND_AT, _KIND_BYTES = 4096, 64, 72, 16
@@ -65,7 +65,7 @@ _STATFS_BYTES, _FLAGS_AT, _KIND_AT, _KIND_BYTES = 4096, 64, 72, 16
 _MNT_LOCAL = 0x1000
 
 
-def _macos_file_system(base: Path) -> FileSystem | None:
+def _find_on_macos(base: Path) -> FileSystem | None:
     existing_path = next((path for path in (base, *base.parents) if path.exists()), None)
     library = ctypes.CDLL(None, use_errno=True)
     statfs = getattr(library, "statfs$INODE64", None) or getattr(library, "statfs", None)

@@ -40,10 +40,10 @@ def wait_interruptibly(wait: Callable[[float | None], object], timeout_s: float 
     if sys.platform != "win32":
         return bool(wait(timeout_s))
     deadline = time.monotonic() + (float("inf") if timeout_s is None else timeout_s)
-    while (left_s := deadline - time.monotonic()) > _SLICE_S:
+    while (remaining_s := deadline - time.monotonic()) > _SLICE_S:
         if wait(_SLICE_S):
             return True
-    return bool(wait(max(0.0, left_s)))
+    return bool(wait(max(0.0, remaining_s)))
 
 
 # -- for clusters, which do not run on Windows

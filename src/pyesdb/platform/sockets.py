@@ -110,7 +110,7 @@ def limit_unsent(connection: socket.socket, size: int) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, _NOTSENT_LOWAT, size)
 
 
-def queued_bytes(connection: socket.socket) -> int:
+def count_queued_bytes(connection: socket.socket) -> int:
     """The bytes in the kernel's send queue. Linux reports them; on other systems this is 0."""
     if sys.platform != "win32":
         with suppress(OSError):

@@ -35,20 +35,20 @@ class _MemoryStatus(ctypes.Structure):
     )
 
 
-def _range_arguments(first: int, count: int) -> tuple[object, ...]:
+def _to_range_arguments(first: int, count: int) -> tuple[object, ...]:
     """The last arguments of LockFileEx and UnlockFileEx."""
     high, low = divmod(count, 1 << 32)
     return 0, wintypes.DWORD(low), wintypes.DWORD(high), ctypes.byref(_Overlapped(offset=first))
 
 
-def _handle_of(descriptor: int) -> wintypes.HANDLE:
+def _to_handle(descriptor: int) -> wintypes.HANDLE:
     return wintypes.HANDLE(msvcrt.get_osfhandle(descriptor))
 
 
 def try_lock(descriptor: int, first: int, count: int, *, exclusive: bool = True) -> bool:
     """Lock a range of bytes. Returns False if it is locked, even by the same descriptor."""
     flags = _FAIL_IMMEDIATELY | (_EXCLUSIVE if exclusive else 0)
-    if _kernel.LockFileEx(_handle_of(descriptor), flags, *_range_arguments(first, count)):
+    if _kernel.LockFileEx(_to_handle(descriptor), flags, *_to_range_arguments(first, count)):
         return True
     if (code := ctypes.get_last_error()) != _ERROR_LOCK_VIOLATION:
         raise ctypes.WinError(code)
@@ -57,10 +57,10 @@ def try_lock(descriptor: int, first: int, count: int, *, exclusive: bool = True)
 
 def unlock(descriptor: int, first: int, count: int) -> None:
     """Unlock exactly the range that was locked. Does nothing if it is not locked."""
-    _kernel.UnlockFileEx(_handle_of(descriptor), *_range_arguments(first, count))
+    _kernel.UnlockFileEx(_to_handle(descriptor), *_to_range_arguments(first, count))
 
 
-def physical_memory() -> int:
+def get_physical_memory() -> int:
     """The machine's memory in bytes."""
     status = _MemoryStatus(length=ctypes.sizeof(_MemoryStatus))
     if not _kernel.GlobalMemoryStatusEx(ctypes.byref(status)):
@@ -73,7 +73,7 @@ def is_network_drive(root: str) -> bool:
     return _kernel.GetDriveTypeW(root) == _DRIVE_REMOTE
 
 
-def file_system_name(root: str) -> str:
+def get_file_system_name(root: str) -> str:
     """The type of a drive's file system, such as NTFS; "" if it is unknown."""
     name = ctypes.create_unicode_buffer(wintypes.MAX_PATH + 1)
     _kernel.GetVolumeInformationW(root, None, 0, None, None, None, name, len(name))

@@ -15,7 +15,7 @@ from typing import Literal, NamedTuple, TypeVar
 
 from pyesdb.platform.forks import leak
 from pyesdb.platform.mutexes import new_lock
-from pyesdb.platform.resources import descriptor_limit, memory_limit, return_free_memory
+from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit, return_free_memory
 from pyesdb.projections import sqlite
 from pyesdb.projections.declaration import Stoppable
 from pyesdb.projections.open_model import OpenModel
@@ -85,9 +85,9 @@ def files_max() -> int:
     They get a quarter of the memory, and a quarter of the descriptors, or up to half of a high
     limit. The rest is for the stores, the sockets and the application.
     """
-    limit = descriptor_limit()
+    limit = get_descriptor_limit()
     descriptors = max(limit // 4, limit // 2 - 1024)
-    return min(FILES_MAX, descriptors // FILE_DESCRIPTORS, memory_limit() // 4 // FILE_BYTES)
+    return min(FILES_MAX, descriptors // FILE_DESCRIPTORS, get_memory_limit() // 4 // FILE_BYTES)
 
 
 class ModelInUseError(Exception):

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from pyesdb.model.access import Secret, new_secret
-from pyesdb.platform.files import CREATE_NEW, remove_file, replace_file, state_directory
+from pyesdb.platform.files import CREATE_NEW, find_state_directory, remove_file, replace_file
 
 _NAMES = {"localhost": ("127.0.0.1", "::1")}
 
@@ -26,7 +26,7 @@ def is_loopback(host: str) -> bool:
 
 def _token_path(host: str, port: int) -> Path:
     """Return an address's token file. Raises RuntimeError if the user has no home directory."""
-    return state_directory() / "pyesdb" / f"{host.replace(':', '_')}-{port}.token"
+    return find_state_directory() / "pyesdb" / f"{host.replace(':', '_')}-{port}.token"
 
 
 @contextmanager

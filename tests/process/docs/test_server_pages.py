@@ -99,5 +99,5 @@ def test_the_documented_backup_settings_are_exactly_the_real_ones(tmp_path: Path
         text = (HOWTO / page).read_text("utf-8")
         (settings,) = re.findall(r"^```toml\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
         (tmp_path / "pyesdb.toml").write_text(settings)
-        shown.update(load(tmp_path / "pyesdb.toml", {}).given)
+        shown.update(load(tmp_path / "pyesdb.toml", {}).explicit)
     assert shown == {each.name for each in SERVER if each.name.startswith(("backup_", "restore_"))}

@@ -107,8 +107,8 @@ def _wait_for_repair(nodes: Nodes, *, of_logs: bool = True) -> None:
     end = time.monotonic() + 3 * START_S
     while problem := _problem(nodes, of_logs=of_logs):
         for name in nodes.ended():
-            if "The catalog of this node is too old" not in nodes.last_log_line(name):
-                raise Broken(f"node {name} has ended: {nodes.last_log_line(name)}")
+            if "The catalog of this node is too old" not in nodes.read_last_log_line(name):
+                raise Broken(f"node {name} has ended: {nodes.read_last_log_line(name)}")
             _start(nodes, name)
         if time.monotonic() > end:
             raise Broken(f"the nodes have not repaired themselves: {problem}")

@@ -21,7 +21,7 @@ def scrub_only(store: str) -> None:
     scrub_own = LogScrubber._scrub_own
 
     def scrub_if_wanted(self: LogScrubber, stream: dict[str, Any]) -> None:
-        if any(log.store_id == store for log in self._replication.streams.sizes([stream])):
+        if any(log.store_id == store for log in self._replication.streams.list_sizes([stream])):
             scrub_own(self, stream)
 
     LogScrubber._scrub_own = scrub_if_wanted

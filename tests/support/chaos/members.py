@@ -215,7 +215,7 @@ class Change:
             self._starting.remove(name)
             self.nodes.gets_ready(name)
         for name in self.nodes.ended().keys() - self._down - self._disturbed:
-            line = self.nodes.last_log_line(name)
+            line = self.nodes.read_last_log_line(name)
             if _TOO_OLD in line:  # it copies the catalog when it starts again
                 self.start([name])
             elif not (name in self._departing and _REMOVED in line):

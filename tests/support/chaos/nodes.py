@@ -335,7 +335,7 @@ class Nodes:
         """Wait for nodes that were launched."""
         for name in names:
             if not self.gets_ready(name):
-                raise Broken(f"node {name} did not start again: {self.last_log_line(name)}")
+                raise Broken(f"node {name} did not start again: {self.read_last_log_line(name)}")
 
     def gets_ready(self, name: str) -> bool:
         """Wait until a node that was launched is ready, or has ended."""
@@ -359,9 +359,9 @@ class Nodes:
         """Whether the process of a node has ended."""
         return self._node(name).process.poll() is not None
 
-    def last_log_line(self, name: str) -> str:
+    def read_last_log_line(self, name: str) -> str:
         """The last line that a node has logged."""
-        return self._node(name).last_log_line()
+        return self._node(name).read_last_log_line()
 
     def change_python(self, name: str, python: str) -> None:
         """From its next start on, a node runs with this interpreter."""

@@ -29,8 +29,10 @@ def take_over(nodes: Nodes, load: Load, random: Random) -> str:
         load.start(base)
         _wait(load, "writes to the directory", lambda: len(load.acknowledged()) >= WRITES)
         nodes.launch_all(taking_over=name)
-        if nodes.gets_ready(name) or IN_USE not in nodes.last_log_line(name):
-            raise Broken(f"{name} has not refused a directory in use: {nodes.last_log_line(name)}")
+        if nodes.gets_ready(name) or IN_USE not in nodes.read_last_log_line(name):
+            raise Broken(
+                f"{name} has not refused a directory in use: {nodes.read_last_log_line(name)}"
+            )
         load.stop()
         load.start_visitors([base, *[nodes.address(n) for n in range(len(nodes.names))]])
         killed = _kill_starting(nodes, load, random, name)
@@ -84,8 +86,8 @@ def _start(nodes: Nodes, name: str) -> int:
 
 
 def _check_refusal(nodes: Nodes, name: str) -> None:
-    if IN_USE not in nodes.last_log_line(name):
-        raise Broken(f"node {name} did not start: {nodes.last_log_line(name)}")
+    if IN_USE not in nodes.read_last_log_line(name):
+        raise Broken(f"node {name} did not start: {nodes.read_last_log_line(name)}")
 
 
 def _wait(load: Load, what: str, is_done: Callable[[], bool]) -> None:

@@ -62,7 +62,7 @@ def truncate(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def firsts(nodes: Nodes) -> dict[str, int]:
     """The first entry of each log."""
-    return {log.store_id: log.first for log in nodes.replications[0].streams.sizes()}
+    return {log.store_id: log.first for log in nodes.replications[0].streams.list_sizes()}
 
 
 def damage(path: Path) -> None:

@@ -24,7 +24,9 @@ def cut(nodes: Nodes, data_dir: Path, later: int = 0) -> int:
     fill(nodes, 1)
     until(lambda: are_equal(nodes, "shop"))
     logs = nodes.replications[0]
-    incarnation = next(log.incarnation for log in logs.streams.sizes() if log.store_id == "shop")
+    incarnation = next(
+        log.incarnation for log in logs.streams.list_sizes() if log.store_id == "shop"
+    )
     logs.delete(incarnation)
     logs.create("shop", incarnation, last)
     nodes.close()

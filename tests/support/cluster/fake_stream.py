@@ -68,7 +68,7 @@ class Store:
         async def ask(_: Question) -> dict[str, Progress]:
             return self.others
 
-        fakes: Any = server, SimpleNamespace(own_name="a", voters=lambda _: "a", ask=ask)
+        fakes: Any = server, SimpleNamespace(own_name="a", get_voters=lambda _: "a", ask=ask)
         check = StreamCheck(*fakes, Question("stream", "shop", 7), 0, lambda: None)
         made: Any = server, Pool()
         self.closed = asyncio.Event()

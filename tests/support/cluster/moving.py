@@ -12,13 +12,11 @@ from pyesdb.cluster.upkeep.moving_logs import LogMover
 def moving(placement: Placement, streams: Any) -> tuple[LogMover, Mock, Mock]:
     """The duty of node a, its node, and what it asks JetStream."""
     others = {f"{name}-1" for name in placement.nodes[1:]}
-    server = Mock(
-        server_name="a-1", group=Mock(connected_names=lambda: others, emptied=frozenset())
-    )
+    server = Mock(server_name="a-1", group=Mock(list_connected=lambda: others, emptied=frozenset()))
     server.cluster.node = "a"
     node, connection = Mock(), Mock()
     node.catalog.placement = lambda: placement.rules
     found = LogMover(
-        server, connection, Mock(placement=placement, streams=Mock(infos=streams)), node
+        server, connection, Mock(placement=placement, streams=Mock(fetch_infos=streams)), node
     )
     return found, node, connection.ask

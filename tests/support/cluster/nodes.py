@@ -195,7 +195,7 @@ class Nodes:
     def copies(self, member: Member, wanted: ListCopies) -> list[Any]:
         return list(self.database(member).administer(wanted))
 
-    def catalogs(self) -> dict[str, CopyState]:
+    def fetch_catalogs(self) -> dict[str, CopyState]:
         opened = zip(self.names, self.databases, strict=False)
         return {name: list_copies(node_of(one), ListCopies("$system"))[0] for name, one in opened}
 

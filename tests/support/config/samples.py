@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from pyesdb.config import text
-from pyesdb.config.settings import SETTINGS, available_settings
+from pyesdb.config.settings import SETTINGS, select_settings
 from pyesdb.model.errors import InvalidConfig
 
 WORDS: dict[text.Kind, tuple[str, ...]] = {
@@ -20,7 +20,7 @@ WORDS: dict[text.Kind, tuple[str, ...]] = {
 
 def word(name: str) -> str:
     """A text for a setting that is allowed and not its default."""
-    for found in (*reversed(text.choices(name)), *WORDS.get(text.KINDS[name], ())):
+    for found in (*reversed(text.list_choices(name)), *WORDS.get(text.KINDS[name], ())):
         try:
             if SETTINGS[name].check(text.parse(name, found)) != SETTINGS[name].default:
                 return found
@@ -41,5 +41,5 @@ def toml(name: str) -> str:
 
 
 NAMES = sorted(SETTINGS)
-ANYWHERE = list(available_settings(is_cluster=False))
+ANYWHERE = list(select_settings(is_cluster=False))
 """The settings of a store that need no cluster."""

@@ -301,7 +301,7 @@ class Process:
         (handler,) = [one for one in other.admin.handlers() if one.kind is type(request)]
         return handler.run(None, request)
 
-    def infos(self, *, whole: bool = False) -> list[StreamInfo]:
+    def fetch_infos(self, *, whole: bool = False) -> list[StreamInfo]:
         count = self.placement.log_replicas_min
         return self.world.servers.stream_infos(self.server.own, count, whole=whole)
 
@@ -313,7 +313,7 @@ class Process:
             self._create_logs()
 
     def _create_logs(self) -> None:
-        if self.server.group.missing_members():
+        if self.server.group.find_absent():
             raise Unavailable("A node does not run.")
         logs: dict[int, list[Server]] = {store: [] for store in (0, *STORES)}
         for log in logs.values():

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from pyesdb.cluster.logs.comparison import is_durable
-from pyesdb.engine.log.catalog_periods import CatalogLog, has_missed_close, period_of
+from pyesdb.engine.log.catalog_periods import CatalogLog, has_missed_close, to_period
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.store.writing.applier import Applier
@@ -94,7 +94,7 @@ class Node:
     @property
     def is_stuck(self) -> bool:
         """Whether its stream is deleted. `cluster.upkeep.catalog_watch` then ends the node."""
-        return period_of(self.log.end).stream not in self._world.streams
+        return to_period(self.log.end).stream not in self._world.streams
 
 
 class World:

@@ -55,7 +55,7 @@ def new_runtime(path: Path, incarnation: int, entries: Any, log: Any) -> StoreRu
         store_id="shop",
         incarnation=incarnation,
         path=path,
-        config=settings.effective(path, "shop", {}, {}, {}),
+        config=settings.resolve(path, "shop", {}, {}, {}),
         control=None,
         lock=None,
         copy_check=stubs,

@@ -15,14 +15,14 @@ from pyesdb.cluster.nats.connection import StreamMessage
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import Batch, State
 from pyesdb.engine.log.periods import LogRecord, Period, Progress
-from pyesdb.engine.log.sharing import shared_key
+from pyesdb.engine.log.sharing import build_shared_key
 from pyesdb.model.commands import Barrier, Entry, with_digest
 from pyesdb.model.errors import Corrupt, LeaderUnavailable, Unavailable
 from pyesdb.model.limits import POSITION_MAX
 from tests.support.replicated import short_logs
 from tests.support.replicated.short_logs import Disk, Stream, now_us, timestamp
 
-KEY = shared_key("1x1", 3)
+KEY = build_shared_key("1x1", 3)
 NAME = f"pyesdb-{KEY}"
 PERIOD = Period(KEY, 0)
 

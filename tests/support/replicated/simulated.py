@@ -318,7 +318,7 @@ class SimulatedCarrier:
         for message in messages:
             if message.seq > logs.index.messages:
                 logs.add(message.time, message.commands[0])
-        for log, progress in logs.unconfirmed_logs().items():
+        for log, progress in logs.list_unconfirmed().items():
             if progress.entry <= logs.index.last_entry(log.period):
                 log.decide(progress, State.OPEN)
         for job in jobs:

@@ -158,7 +158,7 @@ def of_configuration() -> Facts:
     yield from (("settings", name) for name in SETTINGS)
     yield from (("settings encryption", name) for name in (*keys._SOURCES, "required"))
     yield from (
-        ("variables", name) for name in (*load.OTHER_VARIABLES, *map(load.variable, SETTINGS))
+        ("variables", name) for name in (*load.OTHER_VARIABLES, *map(load.to_variable, SETTINGS))
     )
 
 

@@ -161,7 +161,7 @@ def test_added_nodes_get_folders_and_edited_settings_stay(shop: Path) -> None:
         *[f"{node}/{name}" for node in "de" for name in NODE_FILES],
     }
     loaded = load(settings, {})
-    assert (loaded.process("max_stores"), loaded.serve["zone"]) == (7, "rack-1")
+    assert (loaded.get("max_stores"), loaded.serve["zone"]) == (7, "rack-1")
     assert parse_members(loaded.serve["nodes"]) == parse_members(FIVE)
     assert "# by the door" in settings.read_text()
     check_node(shop / "e", ca=shop / "a" / "ca.pem")

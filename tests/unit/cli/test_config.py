@@ -11,7 +11,7 @@ import pytest
 import pyesdb
 from pyesdb.cli.options.settings import flag
 from pyesdb.config import serve_table
-from pyesdb.config.load import OTHER_VARIABLES, load, variable
+from pyesdb.config.load import OTHER_VARIABLES, load, to_variable
 from pyesdb.config.settings import BY_NAME, SETTINGS
 from pyesdb.config.text import format_duration, parse_duration, render_sample
 from tests.support.cli.fixtures import Shell, run_here
@@ -24,11 +24,11 @@ def test_the_sample_file_has_every_setting_commented_out(tmp_path: Path) -> None
     path = tmp_path / "pyesdb.toml"
     assert run_here("config", "example").out == render_sample()
     path.write_text(render_sample())
-    assert load(path, {}).given == {}
+    assert load(path, {}).explicit == {}
     path.write_text(re.sub("^#(?! )", "", render_sample(), flags=re.MULTILINE))
     found = load(path, {})
-    assert list(found.given) == list(SETTINGS)
-    for name, (value, _) in found.given.items():
+    assert list(found.explicit) == list(SETTINGS)
+    for name, (value, _) in found.explicit.items():
         assert SETTINGS[name].default in (value, None), name
 
 
@@ -43,7 +43,7 @@ def test_the_page_has_a_row_for_every_setting() -> None:
     assert rows == [*SETTINGS, *serve_table.KINDS, *OTHER_VARIABLES]
     text = PAGE.read_text("utf-8")
     for name, setting in SETTINGS.items():
-        assert f"`{variable(name)}`" in text
+        assert f"`{to_variable(name)}`" in text
         assert f" {setting.about} |" in text
         assert (f"`{flag(name)}`" in text) == (name in BY_NAME)
 

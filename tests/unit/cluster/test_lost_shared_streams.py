@@ -11,19 +11,19 @@ from msgspec.structs import replace
 
 from pyesdb.cluster.admin import lost_shared_streams
 from pyesdb.cluster.admin.lost_logs import has_same_end
-from pyesdb.cluster.admin.lost_shared_streams import SharedStreamRecovery, without_stream
+from pyesdb.cluster.admin.lost_shared_streams import SharedStreamRecovery, drop_lost_stream
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.contract import LogStatus, State
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import LogRecord, Period
-from pyesdb.engine.log.sharing import SharedList, shared_key
+from pyesdb.engine.log.sharing import SharedList, build_shared_key
 from pyesdb.engine.node.replicas import abandoned_streams
 from pyesdb.model.calls.administration import ListCopies
 from pyesdb.model.errors import Unavailable
 from pyesdb.model.results import CopyState
 from tests.support.cluster.peers import with_others
 
-KEY = shared_key("1", 3)
+KEY = build_shared_key("1", 3)
 STUCK = 1
 """Node c cannot report on this store."""
 
@@ -122,7 +122,7 @@ class World:
     def is_unusable(self, _: str) -> bool:
         return self.exists and self.is_damaged
 
-    def stream_names(self) -> list[str]:
+    def list_keys(self) -> list[str]:
         return [KEY] if self.exists else []
 
     def has_vanished(self, _: str) -> bool:
@@ -196,9 +196,9 @@ def test_a_stream_that_stays_without_a_leader_is_retired_but_not_deleted(
 def test_ended_periods_are_removed_from_the_record_only_if_a_replica_has_their_entries() -> None:
     later = Period("own", 7)
     record = LogRecord(3, (Period("older", 0), Period(KEY, 2), Period(KEY, 4), later), None)
-    assert without_stream(record, KEY, {"a": copy(6), "b": copy(3)}) is None
-    assert without_stream(record, KEY, {}) is None
-    rest = without_stream(record, KEY, {"a": copy(7), "b": copy(3)})
+    assert drop_lost_stream(record, KEY, {"a": copy(6), "b": copy(3)}) is None
+    assert drop_lost_stream(record, KEY, {}) is None
+    rest = drop_lost_stream(record, KEY, {"a": copy(7), "b": copy(3)})
     assert rest == replace(record, periods=(later,))
 
 

@@ -7,7 +7,13 @@ import socket
 import pytest
 
 from pyesdb import RequestError
-from pyesdb.cluster.members import Member, cluster_of, even_size_warning, listen_host, parse_members
+from pyesdb.cluster.members import (
+    Member,
+    cluster_of,
+    describe_even_size,
+    parse_members,
+    pick_listen_host,
+)
 
 SECRET = "0123456789abcdef"
 THREE = "b=10.0.0.2:2125:2126,a=10.0.0.1,c=[fd00::0001]:1:2"
@@ -42,8 +48,8 @@ def of(nodes: int, replicas: int | None = None) -> int:
 
 def test_an_even_number_of_nodes_gets_a_warning() -> None:
     assert len(parse_members("a=h,b=i,c=j,d=k")) == 4
-    assert "of 4 nodes survives no more failures than a cluster of 3" in even_size_warning(4)
-    assert [even_size_warning(count) for count in (1, 3, 5)] == [""] * 3
+    assert "of 4 nodes survives no more failures than a cluster of 3" in describe_even_size(4)
+    assert [describe_even_size(count) for count in (1, 3, 5)] == [""] * 3
 
 
 def test_a_store_has_three_replicas_by_default() -> None:
@@ -144,4 +150,4 @@ def test_a_node_listens_on_the_ip_version_by_which_the_others_reach_it(
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     monkeypatch.setattr(socket, "gethostname", lambda: "machine")
-    assert listen_host(host) == expected
+    assert pick_listen_host(host) == expected

@@ -12,7 +12,7 @@ from pyesdb.cluster.logs import new_streams
 from pyesdb.cluster.logs.new_streams import CREATING_MAX, LIFE_US, StreamCreator, parse_deadline
 from pyesdb.cluster.nats.connection import NO_SERVERS, StreamError
 from pyesdb.cluster.placement import Placement
-from pyesdb.engine.log.sharing import is_shared, replicas_of
+from pyesdb.engine.log.sharing import is_shared, parse_replicas
 from pyesdb.engine.node.cluster.replication import NewStream
 from pyesdb.model.errors import Unavailable
 
@@ -36,10 +36,10 @@ class JetStream:
 
 @pytest.mark.parametrize("shares", [False, True])
 def test_a_stream_key_encodes_the_kind_and_the_expiry_of_its_stream(shares: bool) -> None:
-    stream = new_streams.new_stream_key(5_000_000, 5, is_shared=shares)
+    stream = new_streams.choose_stream_key(5_000_000, 5, is_shared=shares)
     assert parse_deadline(stream.key) == stream.until == 5_000_000 + LIFE_US
     assert is_shared(stream.key) is shares
-    assert not shares or replicas_of(stream.key) == 5
+    assert not shares or parse_replicas(stream.key) == 5
     assert [parse_deadline(key) for key in ("7", "c3xab", "m")] == [None] * 3
 
 

@@ -13,7 +13,7 @@ from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.upkeep import replica_comparison
 from pyesdb.cluster.upkeep.replica_comparison import LEADER_S, ReplicaComparison
 from pyesdb.engine.log.periods import LogRecord, Period
-from pyesdb.engine.log.sharing import shared_key
+from pyesdb.engine.log.sharing import build_shared_key
 from tests.support.cluster.answers import to_info
 
 
@@ -29,7 +29,7 @@ class Setting:
         self.node.replica_keys.missing = set()
         self.logs = Mock()
         self.logs.streams = Mock(
-            infos=self._infos, record_of=lambda _: self.record, stream_of=lambda *_: "stream"
+            fetch_infos=self._infos, get_record=lambda _: self.record, to_name=lambda *_: "stream"
         )
         self.logs.shared = Mock(
             is_indexed_under=lambda *_: self.is_indexed,
@@ -49,7 +49,7 @@ class Setting:
         return self.comparison.is_finished
 
 
-@pytest.fixture(params=["own", shared_key("1x1", 3)])
+@pytest.fixture(params=["own", build_shared_key("1x1", 3)])
 def setting(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Setting:
     setting = Setting(Period(request.param, 2))
     monkeypatch.setattr(replica_comparison, "time", SimpleNamespace(monotonic=lambda: setting.now))

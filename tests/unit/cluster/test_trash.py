@@ -12,7 +12,7 @@ import pytest
 import pyesdb
 from pyesdb import NewEvent
 from pyesdb.cluster.placement import Placement
-from pyesdb.cluster.upkeep.trash import TrashScrubber, missing_replicas
+from pyesdb.cluster.upkeep.trash import TrashScrubber, find_missing_replicas
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.backups.backup import find_in_trash, write_trash_backup
 from pyesdb.model.results import CopyState
@@ -25,7 +25,7 @@ def test_a_replica_counts_as_missing_if_it_lacks_entries_that_another_node_has()
         "b": [CopyState("x", 1, 4, ""), CopyState("z", 3, 0, "", "it is damaged")],
         "c": [CopyState("x", 1, 6, "")],
     }
-    found = missing_replicas(Placement("abc", "a", 3), copies, {1: 5, 2: 0, 3: 2})
+    found = find_missing_replicas(Placement("abc", "a", 3), copies, {1: 5, 2: 0, 3: 2})
     assert found == {"a": set(), "b": {1, 2}, "c": {2}}
 
 

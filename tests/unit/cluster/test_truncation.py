@@ -3,7 +3,7 @@
 import pytest
 
 from pyesdb.cluster.logs.streams import LogSize
-from pyesdb.cluster.upkeep.truncation import FULL_BYTES, STUCK_BYTES, first_needed_entry
+from pyesdb.cluster.upkeep.truncation import FULL_BYTES, STUCK_BYTES, find_first_needed
 
 
 @pytest.mark.parametrize(
@@ -28,4 +28,4 @@ def test_truncation_removes_only_entries_that_a_majority_has(
     """`entries`: of the nodes that run; None: it has no copy that can be used."""
     log = LogSize("shop", 7, first=1, last=100, bytes=size, began=0, leader="a")
     applied = {node: {} if entry is None else {7: entry} for node, entry in entries.items()}
-    assert first_needed_entry(log, ("a", "b", "c"), applied) == first
+    assert find_first_needed(log, ("a", "b", "c"), applied) == first

@@ -9,9 +9,15 @@ from typing import Any
 import pytest
 
 import pyesdb
-from pyesdb.config.load import ENCRYPTION, OTHER_VARIABLES, load, unknown_variables, variable
+from pyesdb.config.load import (
+    ENCRYPTION,
+    OTHER_VARIABLES,
+    find_unknown_variables,
+    load,
+    to_variable,
+)
 from pyesdb.config.settings import SETTINGS
-from pyesdb.config.text import KINDS, choices, parse_duration
+from pyesdb.config.text import KINDS, list_choices, parse_duration
 from tests.support.config.samples import NAMES, stored, toml, word
 
 
@@ -22,47 +28,47 @@ def file(tmp_path: Path) -> Path:
 
 def test_the_table_and_the_types_name_the_same_settings() -> None:
     assert set(KINDS) == set(SETTINGS) == set(pyesdb.ServerSettings.__annotations__)
-    assert choices("durability") == ("fsync", "os")
+    assert list_choices("durability") == ("fsync", "os")
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_each_setting_can_come_from_a_file(name: str, file: Path) -> None:
     file.write_text(toml(name))
     for path in (file, str(file)):
-        assert load(path, {}).given == {name: (stored(name), str(file))}
-    assert load(None, {"PYESDB_CONFIG": str(file)}).given == {name: (stored(name), str(file))}
+        assert load(path, {}).explicit == {name: (stored(name), str(file))}
+    assert load(None, {"PYESDB_CONFIG": str(file)}).explicit == {name: (stored(name), str(file))}
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_each_setting_can_come_from_a_mapping(name: str) -> None:
-    assert load({name: stored(name)}, {}).given == {name: (stored(name), "config=")}
+    assert load({name: stored(name)}, {}).explicit == {name: (stored(name), "config=")}
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_each_setting_can_come_from_a_variable(name: str) -> None:
-    assert variable(name) == f"PYESDB_{name.upper()}"
-    found = load(None, {variable(name): word(name)})
-    assert found.given == {name: (stored(name), variable(name))}
-    assert load(None, {variable(name): ""}).given == {}, "an empty variable says nothing"
+    assert to_variable(name) == f"PYESDB_{name.upper()}"
+    found = load(None, {to_variable(name): word(name)})
+    assert found.explicit == {name: (stored(name), to_variable(name))}
+    assert load(None, {to_variable(name): ""}).explicit == {}, "an empty variable says nothing"
 
 
 def test_later_layers_win(file: Path) -> None:
     file.write_text("max_events = 1\nmax_streams = 1\nmax_count = 1\n")
     variables = {"PYESDB_MAX_STREAMS": "2", "PYESDB_MAX_COUNT": "2", "PYESDB_MAX_EVENTS": ""}
     found = load(file, variables)
-    assert {name: found.effective(name).value for name in ("max_events", "max_count")} == {
+    assert {name: found.get_effective(name).value for name in ("max_events", "max_count")} == {
         "max_events": 1,
         "max_count": 2,
     }
     found = load({"max_count": 3}, {**variables, "PYESDB_CONFIG": str(file)})
-    assert found.effective("max_count") == (3, "config=")
-    assert found.effective("max_streams") == (2, "PYESDB_MAX_STREAMS")
-    assert found.effective("max_events") == (None, "default"), "a mapping stands for the file"
+    assert found.get_effective("max_count") == (3, "config=")
+    assert found.get_effective("max_streams") == (2, "PYESDB_MAX_STREAMS")
+    assert found.get_effective("max_events") == (None, "default"), "a mapping stands for the file"
 
 
 def test_lists_are_json_or_words() -> None:
     for text in ('["eu", "gold"]', "eu,gold", " eu , gold ,"):
-        assert load(None, {"PYESDB_TAGS": text}).given["tags"].value == ["eu", "gold"]
+        assert load(None, {"PYESDB_TAGS": text}).explicit["tags"].value == ["eu", "gold"]
     with pytest.raises(pyesdb.InvalidConfig, match="PYESDB_TAGS: tags must be a JSON list"):
         load(None, {"PYESDB_TAGS": '["eu"'})
     with pytest.raises(pyesdb.InvalidConfig, match="PYESDB_TAGS"):
@@ -81,8 +87,8 @@ def test_lists_are_json_or_words() -> None:
 def test_durations_are_parsed(text: str, seconds: float) -> None:
     assert parse_duration(text, "max_age") == seconds
     if seconds >= 600:
-        assert load({"dedup_window": text}, {}).given["dedup_window"].value == seconds
-    assert load({"max_age": timedelta(seconds=seconds)}, {}).given["max_age"].value == seconds
+        assert load({"dedup_window": text}, {}).explicit["dedup_window"].value == seconds
+    assert load({"max_age": timedelta(seconds=seconds)}, {}).explicit["max_age"].value == seconds
 
 
 @pytest.mark.parametrize(
@@ -173,20 +179,20 @@ def test_a_bad_variable_is_refused_by_name(name: str, text: str) -> None:
 def test_the_encryption_table_is_separate_from_the_settings(file: Path) -> None:
     file.write_text('[encryption]\nkey_file = "/keys/{store}"\n')
     found = load(file, {})
-    assert (found.given, found.encryption) == ({}, {"key_file": "/keys/{store}"})
+    assert (found.explicit, found.encryption) == ({}, {"key_file": "/keys/{store}"})
     assert ENCRYPTION not in SETTINGS
 
 
 def test_unknown_variables_are_reported() -> None:
     variables = {
         **dict.fromkeys(OTHER_VARIABLES, "x"),
-        **{variable(name): "x" for name in SETTINGS},
+        **{to_variable(name): "x" for name in SETTINGS},
         "PYESDB_MAX_EVENT": "5",
         "PYESDB_COLOUR": "red",
         "HOME": "x",
     }
-    assert unknown_variables(variables) == {
+    assert find_unknown_variables(variables) == {
         "PYESDB_COLOUR": "",
         "PYESDB_MAX_EVENT": "PYESDB_MAX_EVENTS",
     }
-    assert load(None, {"PYESDB_COLOUR": "red"}).given == {}
+    assert load(None, {"PYESDB_COLOUR": "red"}).explicit == {}

@@ -162,5 +162,5 @@ def test_the_file_system_is_detected_on_macos(
 
     monkeypatch.setattr(sys, "platform", "darwin")
     monkeypatch.setattr(mounts.ctypes, "CDLL", Library)
-    found = mounts.file_system(tmp_path / "not" / "there")
+    found = mounts.find_file_system(tmp_path / "not" / "there")
     assert found == mounts.FileSystem(kind, not local)

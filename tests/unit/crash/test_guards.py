@@ -23,7 +23,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.errors import MovedError
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.writing.applier import Applier
-from pyesdb.platform.processes import command_of
+from pyesdb.platform.processes import describe_command
 from tests.support.crash.faults import applier_of, grouped, queue_of
 from tests.support.stress.interrupts import at_step, interrupt
 from tests.support.stress.tools import contents
@@ -453,7 +453,7 @@ def command_line(*arguments: str) -> str:
         try:
             assert process.stdout is not None
             process.stdout.readline()
-            return command_of(process.pid)
+            return describe_command(process.pid)
         finally:
             process.kill()
 

@@ -96,7 +96,7 @@ def test_commits_continue_if_no_extra_thread_can_start(
 def test_a_low_descriptor_limit_allows_fewer_threads(
     monkeypatch: pytest.MonkeyPatch, limit: int, threads: int
 ) -> None:
-    monkeypatch.setattr(slow_disk, "descriptor_limit", lambda: limit)
+    monkeypatch.setattr(slow_disk, "get_descriptor_limit", lambda: limit)
     assert slow_disk.thread_count() == threads
 
 

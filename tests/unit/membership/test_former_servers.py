@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyesdb.cluster.nats.replies import StreamInfo
-from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
+from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, find_removable
 from pyesdb.cluster.upkeep.moving_logs import pick_drained_server
 from tests.support.cluster.answers import to_info
 
@@ -31,7 +31,7 @@ def removable(
 ) -> list[str]:
     state = GroupState("a", frozenset(listed), frozenset(emptied))
     knowledge = NodeKnowledge(lambda: agree, lambda: leaders, lambda: named)
-    return [server.name for server in removable_servers(servers, state, knowledge)]
+    return [server.name for server in find_removable(servers, state, knowledge)]
 
 
 def test_the_server_of_an_unlisted_node_is_removed_only_after_the_node_is_drained() -> None:

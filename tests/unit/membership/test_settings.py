@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from pyesdb import Corrupt
-from pyesdb.cluster.members import Member, even_size_warning
+from pyesdb.cluster.members import Member, describe_even_size
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import read_saved, write_saved
-from pyesdb.cluster.membership.view import MemberView, at_start
+from pyesdb.cluster.membership.view import MemberView, merge_at_start
 from pyesdb.engine.node.directory import MEMBERS_FILE
 from pyesdb.model.members import MemberList
 from tests.support.membership import nodes
@@ -37,7 +37,7 @@ def test_a_new_list_of_nodes_takes_effect_when_all_remaining_members_have_it(
     restart(world, "d", "abcde")
     world.settle()
     assert world.names() == "abce"
-    assert world["a"].describe().warnings == (even_size_warning(4),)
+    assert world["a"].describe().warnings == (describe_even_size(4),)
 
 
 def test_a_new_node_list_does_not_take_effect_while_a_member_is_down(make_world: MakeWorld) -> None:
@@ -70,7 +70,7 @@ def test_an_unchanged_settings_file_does_not_undo_an_addition_or_a_removal(
     world.settle()
     restart(world, "abce")
     assert world.names() == "abce"
-    assert world["a"].describe().warnings == (even_size_warning(4),)
+    assert world["a"].describe().warnings == (describe_even_size(4),)
 
 
 @pytest.mark.parametrize("restarted", ["", "abc"])
@@ -164,7 +164,7 @@ def test_a_node_records_its_new_address(
 
 
 def view_after(option: tuple[Member, ...], *lists: MemberList) -> MemberView:
-    view = MemberView("a", at_start(None, option, is_new=False))
+    view = MemberView("a", merge_at_start(None, option, is_new=False))
     view.set_database("database")
     for members in lists:
         view.learn(members)
@@ -181,18 +181,18 @@ def test_the_newer_of_two_addresses_is_used() -> None:
     assert view_after(option, FIRST).resolve_members()[2].host == "private-name"
     view = view_after(THREE, FIRST, MOVED)
     assert view.resolve_members()[2].host == "recorded"
-    restarted = MemberView("a", at_start(view.saved, THREE, is_new=False))
+    restarted = MemberView("a", merge_at_start(view.saved, THREE, is_new=False))
     assert restarted.resolve_members()[2].host == "recorded"
-    edited = MemberView("a", at_start(view.saved, option, is_new=False))
+    edited = MemberView("a", merge_at_start(view.saved, option, is_new=False))
     assert edited.resolve_members()[2].host == "private-name"
-    longer = MemberView("a", at_start(view.saved, (*THREE, address_of("d")), is_new=False))
+    longer = MemberView("a", merge_at_start(view.saved, (*THREE, address_of("d")), is_new=False))
     assert longer.resolve_members()[2].host == "recorded"
 
 
 def test_an_older_list_or_a_list_of_another_database_is_ignored() -> None:
     foreign = MemberList("shop", "another", 9, FIRST.nodes[1:])
     assert view_after(THREE, MOVED, FIRST, foreign).saved.members == MOVED
-    view = MemberView("a", at_start(None, THREE, is_new=True))
+    view = MemberView("a", merge_at_start(None, THREE, is_new=True))
     view.learn(foreign)
     view.set_database("database")
     view.learn(FIRST)
@@ -205,7 +205,7 @@ def test_an_emptied_directory_forgets_that_it_was_removed() -> None:
     view.bind()
     view.learn(changes.drop_leaving(changes.mark_leaving(four, "a"), "a"))
     assert view.is_removed
-    assert not MemberView("a", at_start(view.saved, THREE, is_new=True)).is_removed
+    assert not MemberView("a", merge_at_start(view.saved, THREE, is_new=True)).is_removed
 
 
 def test_the_saved_member_list_round_trips_through_its_file(tmp_path: Path) -> None:

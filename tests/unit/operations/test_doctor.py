@@ -250,7 +250,7 @@ def test_doctor_reports_a_large_wal(data: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_every_variable_that_pyesdb_reads_is_known() -> None:
-    environ = dict.fromkeys([*load.OTHER_VARIABLES, *map(load.variable, SETTINGS)], "x")
+    environ = dict.fromkeys([*load.OTHER_VARIABLES, *map(load.to_variable, SETTINGS)], "x")
     findings = environment.check_environment(environ)
     assert [one for one in findings if one.area == "settings"] == []
 

@@ -82,7 +82,7 @@ def test_a_store_that_is_removed_during_its_turn_is_closed_afterwards(workers: W
 def test_the_least_recently_used_file_is_closed(
     workers: Workers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(model_cache, "descriptor_limit", lambda: 32)
+    monkeypatch.setattr(model_cache, "get_descriptor_limit", lambda: 32)
     worker, opened = file_per_store(workers)
     worker.start("ab")
     worker.finish(worker.append("a", 1))
@@ -104,8 +104,8 @@ def test_the_least_recently_used_file_is_closed(
 def test_the_number_of_open_files_depends_on_the_limits_of_the_process(
     monkeypatch: pytest.MonkeyPatch, descriptors: int, memory: int, files: int
 ) -> None:
-    monkeypatch.setattr(model_cache, "descriptor_limit", lambda: descriptors)
-    monkeypatch.setattr(model_cache, "memory_limit", lambda: memory)
+    monkeypatch.setattr(model_cache, "get_descriptor_limit", lambda: descriptors)
+    monkeypatch.setattr(model_cache, "get_memory_limit", lambda: memory)
     assert model_cache.files_max() == files
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from pyesdb.engine.log.catalog_periods import period_of
+from pyesdb.engine.log.catalog_periods import to_period
 from pyesdb.model.calls.outcomes import Appended
 from tests.support.replicated.catalog import World
 
@@ -31,7 +31,7 @@ def test_all_catalogs_keep_one_history_while_periods_end(tmp_path: Path, seed: i
     assert log.end.entry
     candidates = f"c{log.end.entry}x"
     left = [name for name in world.streams if not name.startswith(candidates)]
-    assert left == [period_of(log.end).stream]
+    assert left == [to_period(log.end).stream]
 
     for node in world.nodes:
         node.stop()

@@ -163,7 +163,7 @@ def test_a_stuck_store_delays_no_other_and_buffers_no_entries(
         for _ in range(10):
             stream.step()
     assert (len(stuck.file), len(other.file)) == (0, 4)
-    assert len(node.logs.index._newest.batches) == 1
+    assert len(node.logs.index._newest_cache.batches) == 1
     stuck.error = None
     stream.settle()
     assert node.fetches

@@ -195,7 +195,7 @@ def test_a_period_does_not_end_before_the_call_that_opened_it_is_stored(
     while not second.periods.records.of(STORE).current:
         cluster.step()
     second.sleeping.run()
-    assert log_of(second.store)._closing is None
+    assert log_of(second.store)._close_batch is None
     log.deliver = deliver
     cluster.settle()
     assert isinstance(writing.answer, Appended)

@@ -14,7 +14,7 @@ from pyesdb.cluster.upkeep import rotation, sleeping
 from pyesdb.cluster.upkeep.unused_streams import unused_streams
 from pyesdb.engine.log import sharing
 from pyesdb.engine.log.periods import LogRecord
-from pyesdb.engine.log.sharing import SharedList, is_shared, replicas_of
+from pyesdb.engine.log.sharing import SharedList, is_shared, parse_replicas
 from pyesdb.engine.node.cluster.periods import log_of
 from pyesdb.model import commands as c
 from pyesdb.model.calls.outcomes import Appended
@@ -195,7 +195,7 @@ def test_a_store_leaves_a_stream_of_the_wrong_kind_or_replica_count(
     cluster.raft_groups, cluster.replicas, cluster.count = {1: "own", 2: "shared"}, {2: 5}, 3
     cluster.upkeep_until(lambda: records.stores_in(first) == {3})
     own, larger, same = write(cluster, *STORES)
-    assert (is_shared(own), replicas_of(larger), same) == (False, 5, first)
+    assert (is_shared(own), parse_replicas(larger), same) == (False, 5, first)
     cluster.raft_groups = {1: "shared"}
     cluster.upkeep_until(lambda: own not in cluster.streams)
     assert write(cluster, 1) == [first]
@@ -260,7 +260,7 @@ def test_a_stuck_store_keeps_a_retired_stream_while_the_other_stores_move_on(
     monkeypatch.setattr(sleeping, "CLOSED_MAX", 1)
     monkeypatch.setattr(sleeping, "CLOSE_RETRY_S", 3600.0)
     key, node = write(cluster, *STORES)[0], cluster.nodes[0]
-    stuck = min(STORES, key=node.sleeping._replication.placement.own_rank)
+    stuck = min(STORES, key=node.sleeping._replication.placement.get_own_rank)
     log_of(node.stores[stuck]).close()
     node.records.retire([key], nothing)
     for _ in range(8):

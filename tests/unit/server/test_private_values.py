@@ -41,7 +41,7 @@ def reworded(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(pyesdb.PyesdbError, "__init__", create_reworded)
     for module in (locking, group_commit):
-        monkeypatch.setattr(module, "command_of", lambda _: f"python3 export --store {OTHER}")
+        monkeypatch.setattr(module, "describe_command", lambda _: f"python3 export --store {OTHER}")
 
 
 @pytest.fixture

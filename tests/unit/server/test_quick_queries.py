@@ -135,7 +135,7 @@ def test_queries_move_to_threads_for_a_cold_disk_but_not_for_a_busy_interpreter(
     monkeypatch.setattr(queries, "perf_counter", lambda: now[0])
     monkeypatch.setattr(queries, "answer", slow)
     monkeypatch.setattr(queries, "SLOW_S", 0.001)
-    monkeypatch.setattr(queries, "blocks_read", count(step=int(is_disk_cold)).__next__)
+    monkeypatch.setattr(queries, "count_blocks_read", count(step=int(is_disk_cold)).__next__)
     assert [store.version("s") for _ in range(20)] == [2] * 20
     assert len(on_threads) == (7 if is_disk_cold else 0)
 

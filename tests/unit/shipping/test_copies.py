@@ -56,7 +56,7 @@ def test_the_original_directory_can_erase_backups_without_a_shipper_until_a_rebo
         site.write(store_id, f"needle-{store_id}")
     site.shipper.close()
     assert site.purge("a")
-    monkeypatch.setattr(report, "boot_id", lambda: "a cloned machine")
+    monkeypatch.setattr(report, "get_boot_id", lambda: "a cloned machine")
     assert not site.purge("b")
     assert b"needle-b" in bucket_content(site.bucket)
     operations.ship(site.db, site.url)
@@ -91,7 +91,7 @@ def test_after_a_reboot_or_on_a_snapshot_the_status_warns_until_a_change_is_over
 ) -> None:
     site.write("acme", "a")
     site.shipper.close()
-    monkeypatch.setattr(report, "boot_id", lambda: "another boot")
+    monkeypatch.setattr(report, "get_boot_id", lambda: "another boot")
     site.write("acme", "b", ship=False)
     assert "is the original's" in Shell(site.data)("backup", "status").err
     site.clock.move(hours=25)

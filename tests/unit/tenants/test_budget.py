@@ -164,8 +164,8 @@ def test_the_memory_limit_of_a_container_is_detected(
     for name, text in {"proc/self/cgroup": groups, **files}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    machine = resources.memory_limit(tmp_path / "no control groups")
-    assert resources.memory_limit(tmp_path) == (expected or machine)
+    machine = resources.get_memory_limit(tmp_path / "no control groups")
+    assert resources.get_memory_limit(tmp_path) == (expected or machine)
 
 
 @pytest.mark.slow

@@ -304,9 +304,9 @@ def _poll(
 
 
 def _warn_of_even_size(members: MemberList) -> None:
-    from pyesdb.cluster.members import even_size_warning
+    from pyesdb.cluster.members import describe_even_size
 
-    if warning := even_size_warning(len(members.nodes)):
+    if warning := describe_even_size(len(members.nodes)):
         warn(warning)
 
 

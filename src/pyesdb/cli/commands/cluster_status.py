@@ -18,7 +18,7 @@ from pyesdb.cli.output.documents import (
     VerifiedCopy,
 )
 from pyesdb.cli.output.progress import progress
-from pyesdb.cluster.remedies import Remedy, replacement_advice
+from pyesdb.cluster.remedies import Remedy, advise_replacement
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import ClusterState
 
@@ -194,7 +194,7 @@ def _problem_lines(report: ClusterStatus, limit: int) -> Iterable[str]:
 
 def _get_remedy(store_id: str, copy: ClusterCopy) -> str:
     """Return the remedy for a replica. Nodes of earlier releases do not report one."""
-    return copy.remedy or (replacement_advice(store_id, copy.node) if copy.equal is False else "")
+    return copy.remedy or (advise_replacement(store_id, copy.node) if copy.equal is False else "")
 
 
 def _replica_notes(report: ClusterStatus) -> Iterable[str]:
@@ -271,4 +271,4 @@ def _show(result: VerifiedCopy, remedy: str) -> None:
     if result.problems and result.store != SYSTEM:
         click.echo(f"  node {result.node} now replaces it with the copy of another node")
     elif result.problems or result.equal is False:
-        click.echo(f"  what to do: {remedy or replacement_advice(result.store, result.node)}")
+        click.echo(f"  what to do: {remedy or advise_replacement(result.store, result.node)}")

@@ -10,7 +10,7 @@ from pyesdb.cli.options.settings import NO_DATABASE, common_options, current, da
 from pyesdb.cli.output import show as output
 from pyesdb.cli.output import text
 from pyesdb.cli.output.documents import Setting, Settings
-from pyesdb.config.load import load, unknown_variables
+from pyesdb.config.load import find_unknown_variables, load
 from pyesdb.config.serve_table import SERVE
 from pyesdb.config.settings import SETTINGS
 from pyesdb.config.text import render_sample
@@ -43,12 +43,12 @@ def show() -> None:
         )
     else:
         loaded = load(settings.config, os.environ)
-        rows = {name: tuple(loaded.effective(name)) for name in SETTINGS}
+        rows = {name: tuple(loaded.get_effective(name)) for name in SETTINGS}
         file = settings.config or os.environ.get("PYESDB_CONFIG")
         rows |= {f"{SERVE}.{name}": (value, file) for name, value in loaded.serve.items()}
         head = {
             "encryption": loaded.encryption is not None,
-            "unknown_variables": unknown_variables(os.environ),
+            "unknown_variables": find_unknown_variables(os.environ),
         }
     _print_settings(head, rows)
 

@@ -243,7 +243,7 @@ def read_setting_options(*, clearing: bool = False) -> dict[str, Any]:
 
 
 def _setting_option(setting: Setting) -> Callable[[F], F]:
-    choices = text.choices(setting.name)
+    choices = text.list_choices(setting.name)
     return click.option(
         flag(setting.name),
         setting.name,

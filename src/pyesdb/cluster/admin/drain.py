@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.streams import LogSize, key_of, nodes_of
+from pyesdb.cluster.logs.streams import LogSize, get_nodes, get_stream_key
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.lifecycle.nodes import set_drained
@@ -26,16 +26,16 @@ def check_enough_nodes(
     """Raise RequestError if, without these nodes, too few would be left for some store or log."""
     drained = node.catalog.placement().drained | placement.rules.drained
     remaining = {member.name for member in cluster.members}.difference(drained, names)
-    rest = f"without node {' and '.join(sorted(names))} only {len(remaining)} nodes are left"
+    cause = f"without node {' and '.join(sorted(names))} only {len(remaining)} nodes are left"
     replicas = max(cluster.replicas, placement.log_replicas_min)
     if len(remaining) < replicas:
         raise RequestError(
-            f"Some stores or their logs have {replicas} copies, and {rest}: add nodes first."
+            f"Some stores or their logs have {replicas} copies, and {cause}: add nodes first."
         )
     for record in node.catalog.records().values():
         if record.exists and (count := node.config_of(record).replicas) > len(remaining):
             raise RequestError(
-                f"Store {record.store_id!r} has {count} copies, and {rest}: add nodes first, or "
+                f"Store {record.store_id!r} has {count} copies, and {cause}: add nodes first, or "
                 "lower its setting replicas."
             )
 
@@ -95,6 +95,6 @@ def _count_shared_streams(node: Node, replication: Replication, name: str) -> in
     """Count the shared streams that have a replica on a node, or do not answer."""
     keys = set(node.periods.records.shared_streams() if node.periods else ())
     with suppress(Unavailable):
-        streams = replication.streams.infos() if keys else []
-        keys -= {key_of(stream) for stream in streams if name not in nodes_of(stream)}
+        streams = replication.streams.fetch_infos() if keys else []
+        keys -= {get_stream_key(stream) for stream in streams if name not in get_nodes(stream)}
     return len(keys)

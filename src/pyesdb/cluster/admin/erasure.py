@@ -139,8 +139,8 @@ class Erasure:
         others = self._server.cluster.others
         self._peers.stop_skipping()
         answers = gather_answers(self._peers, others, DescribeServer(), _ANSWER_S)
-        if away := [member.name for member in others if member.name not in answers]:
-            raise Unavailable(f"No answer from node {' and '.join(away)}.")
+        if silent := [member.name for member in others if member.name not in answers]:
+            raise Unavailable(f"No answer from node {' and '.join(silent)}.")
 
     def _drain_streams(self, streams: set[str]) -> None:
         """Retire shared streams, and wait while their stores leave.
@@ -233,28 +233,28 @@ class Erasure:
 
         def delete_unrecorded() -> bool:
             """Delete the unrecorded streams that a recovery left, which may contain any store."""
-            written = [name.rpartition("-")[2] for name in leftovers.written_streams(server)]
+            written = [name.rpartition("-")[2] for name in leftovers.list_written_streams(server)]
             for key in unused_streams(self._node, written, were_recorded=True):
                 old_streams.add(key)
                 streams.delete_stream(key)
             return True
 
         _wait(delete_unrecorded, "")
-        _wait(lambda: old_streams.isdisjoint(streams.stream_names()), "A stream is not deleted yet")
-        left: dict[int, Path] | None = None  # the leftovers that every search has found
+        _wait(lambda: old_streams.isdisjoint(streams.list_keys()), "A stream is not deleted yet")
+        stale: dict[int, Path] | None = None  # the leftovers that every search has found
 
         def are_gone() -> bool:
-            nonlocal left
-            names = {streams.stream_of(0, Period(key, 0)) for key in streams.stream_names()}
+            nonlocal stale
+            names = {streams.to_name(0, Period(key, 0)) for key in streams.list_keys()}
             if (files := leftovers.find_files(server, names)) is not None:
-                left = {key: path for key, path in files.items() if left is None or key in left}
-            return left == {}
+                stale = {key: path for key, path in files.items() if stale is None or key in stale}
+            return stale == {}
 
         try:
             _wait(are_gone, "Its log server has files of a deleted stream")
         except Unavailable as error:
-            if left:
-                raise Unavailable(f"{error}, such as {min(left.values())}") from None
+            if stale:
+                raise Unavailable(f"{error}, such as {min(stale.values())}") from None
             raise
 
     def _wait_for_drafts(self) -> None:

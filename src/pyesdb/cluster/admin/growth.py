@@ -57,7 +57,7 @@ class Growth:
         if members and members.find(sender):
             self._asked_at[sender] = time.monotonic()
 
-    def running_nodes(self) -> set[str]:
+    def list_running(self) -> set[str]:
         """Return the listed nodes that have asked for the list recently."""
         since = time.monotonic() - RUNNING_S
         return {name for name, at in self._asked_at.copy().items() if at > since}
@@ -66,11 +66,11 @@ class Growth:
         """Begin or finish the growth, if it is due. Raises PyesdbError."""
         members = self._membership.saved.members
         joining = members.names("joining") if members else frozenset[str]()
-        is_due = joining and joining <= self.running_nodes() and not self._server.cluster.others
+        is_due = joining and joining <= self.list_running() and not self._server.cluster.others
         if members and is_due and self._is_ready(members):
-            grown = changes.mark_active(members, joining, "joining")
+            new_members = changes.mark_active(members, joining, "joining")
             generation = self._server.data.generation + 1
-            self._server.begin_generation(generation, lambda: self._commit(grown, generation))
+            self._server.begin_generation(generation, lambda: self._commit(new_members, generation))
         if self._membership.saved.new_generation:
             self._server.wait_until_formed(FORMING_S)
             if self._recovery.plan().all_anew:  # only an operator may give up the new logs
@@ -110,7 +110,7 @@ class Growth:
             if store.problem or any(copy.problem for copy in store.copies):
                 raise Unavailable(f"Store {store.store_id} has a problem.")
 
-    def _commit(self, grown: MemberList, generation: int) -> None:
+    def _commit(self, new_members: MemberList, generation: int) -> None:
         """Sync all replicas, and save the new list. The nats-server must be stopped."""
         request, before = ListCopies(durable=True, removed=True), None
         # entries that arrived before the stop may still be applied
@@ -122,4 +122,4 @@ class Growth:
                 f"The cluster cannot grow yet, because of store {failed[0].store_id}: "
                 f"{failed[0].problem}"
             )
-        self._membership.grow(grown, generation)
+        self._membership.grow(new_members, generation)

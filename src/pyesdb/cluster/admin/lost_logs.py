@@ -112,7 +112,7 @@ class LostLogRecovery:
 
     def report(self) -> None:
         """Log an error if all nodes are running but their log servers still have no majority."""
-        lost = not self._server.group.missing_members() and not self._server.group.has_majority()
+        lost = not self._server.group.find_absent() and not self._server.group.has_majority()
         if lost and self._was_lost:  # wait for a second check, in case of an election
             logger.error(
                 "The log servers have no majority, though all nodes run, so nothing can be stored: "
@@ -124,7 +124,7 @@ class LostLogRecovery:
         """Return the handlers for recovery requests from operators and other nodes."""
         return (
             Handler(DescribeLogs, lambda _, request: self.get_generation(request.database)),
-            Handler(ListLogServers, lambda _, __: self._server.group.remote_servers()),
+            Handler(ListLogServers, lambda _, __: self._server.group.list_remote_servers()),
             Handler(PlanRecovery, lambda _, __: self.plan()),
             Handler(RecoverLogs, lambda _, __: self.recover()),
             Handler(SetCopyAside, lambda _, request: self._set_replica_aside(request)),
@@ -143,7 +143,7 @@ class LostLogRecovery:
 
     def _plan(self) -> tuple[LogRecovery, dict[int, _Records]]:
         """Return the plan, and the records of the lost logs, by incarnation."""
-        if missing := self._server.group.missing_members():
+        if missing := self._server.group.find_absent():
             names = " and ".join([member.name for member in missing])
             raise Unavailable(
                 f"No connection to {names}, and the logs may be stored there: start all nodes "
@@ -151,7 +151,7 @@ class LostLogRecovery:
                 "directory."
             )
         records = self._read_log_records()
-        existing = self._existing_logs()
+        existing = self._find_existing_logs()
         return self._build_plan(records, existing or set(), all_anew=existing is None)
 
     def recover(self) -> LogRecovery:
@@ -162,7 +162,7 @@ class LostLogRecovery:
             if plan.logs and plan.all_anew:
                 self._server.begin_generation(generation + 1)  # a no-op for a second operator
                 self._server.wait_until_formed(FORMING_S)
-                records, existing = self._read_log_records(), self._existing_logs()
+                records, existing = self._read_log_records(), self._find_existing_logs()
                 if existing is None:
                     raise Unavailable(
                         "The new log servers have no majority at the moment: try again."
@@ -178,7 +178,7 @@ class LostLogRecovery:
                 self._create_log(log)
             return plan
 
-    def _unusable_streams(self) -> set[str]:
+    def _find_unusable_streams(self) -> set[str]:
         """The shared streams that have lost a message, as far as this node knows."""
         periods = self._node.periods
         keys = periods.records.shared_streams() if periods else ()
@@ -186,7 +186,7 @@ class LostLogRecovery:
 
     def _delete_unusable_streams(self) -> bool:
         """Make all nodes abandon the unusable streams, and delete them. False if there is none."""
-        keys = self._unusable_streams()
+        keys = self._find_unusable_streams()
         for key in keys:
             request = AbandonSharedStream(key, ())
             abandon_shared_stream(self._node, request)
@@ -208,7 +208,7 @@ class LostLogRecovery:
                 (member,) = [peer for peer in self._cluster.others if peer.name == log.node]
                 result = self._peers.database(member).administer(RecoverLogs())
                 return replace(result, all_anew=plan.all_anew)
-            old_streams = set(filter(is_shared, self._replication.streams.written_streams()))
+            old_streams = set(filter(is_shared, self._replication.streams.list_written_streams()))
             self._create_log(log)
         assert self._node.periods is not None
         records = self._node.periods.records
@@ -264,9 +264,9 @@ class LostLogRecovery:
 
     def _create_log(self, log: NewLog) -> None:
         self._set_diverged_aside(log)
-        facts = {DATABASE: self._node.database} if log.store_id == SYSTEM else {}
-        period = self._replication.streams.record_of(log.incarnation).current or FIRST
-        self._replication.create(log.store_id, log.incarnation, log.entry, facts, period)
+        metadata = {DATABASE: self._node.database} if log.store_id == SYSTEM else {}
+        period = self._replication.streams.get_record(log.incarnation).current or FIRST
+        self._replication.create(log.store_id, log.incarnation, log.entry, metadata, period)
         logger.warning("Store %s has a new log, after entry %d.", log.store_id, log.entry)
 
     def _request_set_aside(self, name: str, request: SetCopyAside) -> None:
@@ -282,11 +282,11 @@ class LostLogRecovery:
         catalog = self._node.catalog
         stores = [*catalog.records().values(), *catalog.trash()]
         return {
-            store: self._replication.streams.record_of(store)
+            store: self._replication.streams.get_record(store)
             for store in {0, *[s.incarnation for s in stores]}
         }
 
-    def _existing_logs(self) -> set[int] | None:
+    def _find_existing_logs(self) -> set[int] | None:
         """Return the incarnations whose open periods have streams; None without a majority."""
         streams, began = self._replication.streams, time.monotonic()
         while True:
@@ -294,7 +294,7 @@ class LostLogRecovery:
             if self._server.group.has_majority():
                 patience_s = _MOVING_S
                 try:  # a log that does not answer is not lost
-                    logs = streams.sizes(streams.infos(whole=True))
+                    logs = streams.list_sizes(streams.fetch_infos(whole=True))
                 except Unavailable:
                     logs = None
                 if logs is not None and all(log.leader for log in logs):
@@ -312,7 +312,7 @@ class LostLogRecovery:
         """
         if record is None:  # the store is new, or only another node's catalog lists it
             return not self._has_periods
-        if record != self._replication.streams.record_of(log.incarnation):
+        if record != self._replication.streams.get_record(log.incarnation):
             return False
         if record.last == log.entry:
             return record.contradicts(log.entry, chain)
@@ -323,7 +323,7 @@ class LostLogRecovery:
     def _build_plan(
         self, records: Mapping[int, LogRecord], existing: set[int], *, all_anew: bool
     ) -> tuple[LogRecovery, dict[int, _Records]]:
-        unusable = self._unusable_streams()
+        unusable = self._find_unusable_streams()
         existing = existing - {
             store
             for store, log in records.items()

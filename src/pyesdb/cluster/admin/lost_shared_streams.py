@@ -46,7 +46,7 @@ LEADERLESS_ROUNDS = 20
 _ASK_S = 5.0
 
 
-def without_stream(
+def drop_lost_stream(
     record: LogRecord, key: str, copies: Mapping[str, CopyState]
 ) -> LogRecord | None:
     """Return a record that begins after its last period in a lost stream.
@@ -57,8 +57,11 @@ def without_stream(
     index = max(index for index, period in enumerate(record.periods) if period.stream == key)
     if record.periods[index] == record.current:
         return build_sleep_record(record, copies)
-    rest, best = replace(record, periods=record.periods[index + 1 :]), choose_history("", 0, copies)
-    return rest if best.node and best.entry >= rest.first else None
+    later, best = (
+        replace(record, periods=record.periods[index + 1 :]),
+        choose_history("", 0, copies),
+    )
+    return later if best.node and best.entry >= later.first else None
 
 
 class SharedStreamRecovery:
@@ -117,7 +120,7 @@ class SharedStreamRecovery:
             or logs.shared.is_unusable(key)
             or logs.shared.status(key).state is not State.OPEN
         }
-        existing = logs.streams.stream_names() if suspects else []
+        existing = logs.streams.list_keys() if suspects else []
         return set(filter(logs.streams.has_vanished, suspects.difference(existing)))
 
     def _find_leaderless_streams(self) -> list[str]:
@@ -174,7 +177,7 @@ class SharedStreamRecovery:
                 # A ruined store must not block the others, but a missing key may return.
                 lacks_key = any(copy.cause == CopyState.NO_KEY for copy in copies)
                 is_stuck = not lacks_key and all(copy.problem for copy in copies)
-                last = self._last_readable_entry(store, key, loss.parts)
+                last = self._find_last_readable(store, key, loss.parts)
                 if not is_stuck and all(copy.entry < last for copy in copies):
                     hint = " Give all nodes its key, or purge the store." if lacks_key else ""
                     raise Unavailable(
@@ -184,10 +187,10 @@ class SharedStreamRecovery:
         self._replication.streams.delete_stream(key)
         self._records.abandoned.add(key)
 
-    def _last_readable_entry(self, store: int, key: str, parts: PartIndex) -> int:
+    def _find_last_readable(self, store: int, key: str, parts: PartIndex) -> int:
         """Return a lower bound for the store's last log entry, from the readable parts."""
         record = self._records.of(store)
-        ends = record.ended_periods()
+        ends = record.get_period_ends()
         entries = [
             min(parts.last_entry((store, period.after)), ends.get(period, POSITION_MAX))
             for period in record.periods
@@ -220,7 +223,7 @@ class SharedStreamRecovery:
         changes: dict[int, LogRecord] = {}
         for store in set(stores).intersection(*answers.values()):
             copies = {name: copy for name, answer in answers.items() if (copy := answer.get(store))}
-            if (record := without_stream(records[store], key, copies)) is not None:
+            if (record := drop_lost_stream(records[store], key, copies)) is not None:
                 changes[store] = record
         return len(write_records(self._records, changes, until))
 

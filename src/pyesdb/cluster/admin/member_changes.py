@@ -25,7 +25,7 @@ from pyesdb.cluster.logs.confirmation import is_majority
 from pyesdb.cluster.members import Member, check_node_name, parse_nodes
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.watch import Membership
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.node.catalog.nodes import NodeRecord
@@ -73,8 +73,8 @@ class MemberAdmin:
         """Keeps changes apart from `growth`, which changes the list without the catalog."""
         self._has_recorded_address = False
         self._check_at = 0.0
-        self._logged: set[str] = set()
-        self._settled: tuple[str, float] | None = None
+        self._logged_messages: set[str] = set()
+        self._stable: tuple[str, float] | None = None
         """The last members without a change in progress, and when this node last saw them."""
         overview.add_members = self._add_to_status
 
@@ -102,16 +102,16 @@ class MemberAdmin:
 
     def _add_to_status(self, state: ClusterState) -> ClusterState:
         group = self._server.group
-        seen = Observations(
-            self._connected_nodes(),
+        observations = Observations(
+            self._list_connected(),
             group.size(),
             group.count_former_servers(),
-            self._growth.running_nodes(),
+            self._growth.list_running(),
             self._growth.obstacle,
             to_datetime(now_us()),
         )
         with self._membership.lock_view() as view:
-            return add_member_status(state, view, seen)
+            return add_member_status(state, view, observations)
 
     def add(self, nodes: Sequence[Member]) -> MemberList:
         """Record nodes as joining. Raises RequestError, ConflictError and Unavailable."""
@@ -141,7 +141,7 @@ class MemberAdmin:
         record = self._node.catalog.nodes().get(check_node_name(name))
         if record is not None and record.drained:
             return
-        if name in self._connected_nodes():
+        if name in self._list_connected():
             raise ConflictError(
                 f"Node {name} is not a member, but it is running. Nothing was changed. Stop the "
                 "node and its nats-server, and try again."
@@ -157,7 +157,7 @@ class MemberAdmin:
     def _check_removal(self, names: Collection[str]) -> None:
         members = self.describe()
         changes.mark_leaving(members, names)
-        connected = {self._cluster.node, *self._connected_nodes()}
+        connected = {self._cluster.node, *self._list_connected()}
         if connected & members.names("joining").intersection(names):
             self._check_group(members.names().difference(names))
         if not (active := members.names("active").intersection(names)):
@@ -168,15 +168,15 @@ class MemberAdmin:
         changes.check_majority(members, active, running)
         check_replicas_remain(state.stores, active - running)
 
-    def _connected_nodes(self) -> set[str]:
-        return set(map(node_of, self._server.group.connected_names()))
+    def _list_connected(self) -> set[str]:
+        return set(map(to_node_name, self._server.group.list_connected()))
 
     def _check_group(self, remaining: Collection[str]) -> None:
         """Raise ConflictError unless the servers of `remaining` can remove the other servers.
 
         A removed node stops first, and its server counts toward the majority until it is removed.
         """
-        running = {self._cluster.node, *self._connected_nodes()}.intersection(remaining)
+        running = {self._cluster.node, *self._list_connected()}.intersection(remaining)
         if 2 * len(running) <= (size := self._server.group.size()):
             raise ConflictError(
                 f"Only {len(running)} of the {size} log servers would run, which is no majority. "
@@ -193,7 +193,7 @@ class MemberAdmin:
             )
         self.record_first_list()
         if self._membership.saved.members is None:
-            reason = next(iter(self._membership.differences()), "some nodes are not running")
+            reason = next(iter(self._membership.list_differences()), "some nodes are not running")
             raise Unavailable(
                 "The catalog records the members once all nodes run with the same --nodes, but "
                 f"{reason}. Nothing was changed."
@@ -221,10 +221,10 @@ class MemberAdmin:
             self._change(lambda members: members)
         self._bind()
         with self._membership.lock_view() as view:
-            own, request = view.own, view.agreed_request()
+            own, request = view.own, view.find_agreed_request()
             may_become_active = view.may_become_active()
-            able = {own.name, *[other.node.name for other in view.heard() if other.has_catalog]}
-            is_first = min(able & members.names("active"), default="") == own.name
+            ready = {other.node.name for other in view.list_announcements() if other.has_catalog}
+            is_first = min({own.name, *ready} & members.names("active"), default="") == own.name
             wanted = [member for member in view.saved.option if member.name in request.add]
             if view.is_removed:
                 return
@@ -236,7 +236,7 @@ class MemberAdmin:
             if is_first:
                 self._advance_removal(members)
         elif not members.names("joining"):
-            self._follow_request(wanted[: changes.max_joining(members)], request.remove)
+            self._follow_request(wanted[: changes.get_join_limit(members)], request.remove)
 
     def _bind(self) -> None:
         members, added = self._membership.saved.members, self._membership.saved.added
@@ -281,15 +281,15 @@ class MemberAdmin:
     def _advance_removal(self, members: MemberList) -> None:
         drains = self._node.catalog.nodes()
         leaving = members.names("leaving")
-        if undone := [name for name in leaving if not (name in drains and drains[name].drained)]:
-            self._change(lambda members: changes.mark_active(members, undone, "leaving"), drains)
-        elif node_of(self._server.group.leader()) in leaving:  # avoids an election when it stops
+        if undrained := [name for name in leaving if not (name in drains and drains[name].drained)]:
+            self._change(lambda members: changes.mark_active(members, undrained, "leaving"), drains)
+        elif to_node_name(self._server.group.leader()) in leaving:  # avoid an election at its stop
             self._server.group.step_down(self._server.server_name)
         elif (began := time.monotonic()) >= self._check_at:
             state = self._overview.describe_replicas("*")
             self._check_at = time.monotonic() + _CHECK_FACTOR * (time.monotonic() - began)
             if may_leave(state, leaving, max(drains[name].position for name in leaving)):
-                name = min(leaving, key=lambda name: (name in self._connected_nodes(), name))
+                name = min(leaving, key=lambda name: (name in self._list_connected(), name))
                 with suppress(ConflictError):  # the previous node's server has yet to be removed
                     self._check_group(members.names() - {name})
                     self._change(lambda members: changes.drop_leaving(members, [name]), drains)
@@ -325,12 +325,11 @@ class MemberAdmin:
         if members.names("joining", "leaving"):
             return
         names = _describe(members)
-        if self._settled is not None and self._settled[0] != names:
+        if self._stable is not None and self._stable[0] != names:
+            previous, since = self._stable
             text = "Changed the members of the cluster from %s to %s"
-            log_done(
-                logger, self._settled[1], text, self._settled[0], names, nodes=len(members.nodes)
-            )
-        self._settled = names, time.monotonic()
+            log_done(logger, since, text, previous, names, nodes=len(members.nodes))
+        self._stable = names, time.monotonic()
 
     def _log_guest(self) -> None:
         with self._membership.lock_view() as view:
@@ -344,8 +343,8 @@ class MemberAdmin:
             )
 
     def _log_once(self, message: str) -> None:
-        if message not in self._logged:
-            self._logged.add(message)
+        if message not in self._logged_messages:
+            self._logged_messages.add(message)
             logger.warning("%s", message)
 
     def try_record_first_list(self) -> None:

@@ -53,7 +53,7 @@ class ShortLogRepair:
 
     def run(self) -> None:
         """Try to replace each short stream. Raises Unavailable if the catalog is unreachable."""
-        placement, checks = self._replication.placement, self._replication.short_logs()
+        placement, checks = self._replication.placement, self._replication.list_short_logs()
         self._deleted = {check: facts for check, facts in self._deleted.items() if check in checks}
         self._reported = {check: text for check, text in self._reported.items() if check in checks}
         for check in sorted(checks, key=lambda check: check.question.incarnation):
@@ -89,10 +89,10 @@ class ShortLogRepair:
         incarnation = check.question.incarnation
         if incarnation:
             self._node.system.catch_up(_CATALOG_S)
-        period = self._replication.streams.record_of(incarnation).current
+        period = self._replication.streams.get_record(incarnation).current
         if period is None or any(replica.closed for replica in check.replicas.values()):
             return None
-        is_same = self._replication.streams.stream_of(incarnation, period) == check.question.stream
+        is_same = self._replication.streams.to_name(incarnation, period) == check.question.stream
         return period if is_same else None
 
     def _replace(self, check: StreamCheck, period: Period, last: int) -> None:
@@ -102,7 +102,7 @@ class ShortLogRepair:
             if replica is None or replica.applier.newest != last:
                 raise Unavailable("This node cannot write its copy.")
             replica.sync()
-            facts = logs.streams.metadata(store.incarnation, period)
+            facts = logs.streams.fetch_metadata(store.incarnation, period)
             is_replaced = logs.streams.fetch_start_offset(store.incarnation, period) >= last
             if is_replaced or not self._is_mine(check):  # the stream may be confirmed by now
                 return

@@ -17,16 +17,16 @@ from pyesdb.api.backend import DatabaseBackend
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.admin.drain import count_stores_left, drain
 from pyesdb.cluster.admin.upgrade import upgrade
-from pyesdb.cluster.certificates import certificate_problem, certificate_warnings
+from pyesdb.cluster.certificates import describe_if_expired, list_certificate_warnings
 from pyesdb.cluster.logs.comparison import compare_replicas
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import LogSize
-from pyesdb.cluster.members import Cluster, Member, even_size_warning, url_host
+from pyesdb.cluster.members import Cluster, Member, describe_even_size, url_host
 from pyesdb.cluster.membership.view import MemberView
 from pyesdb.cluster.peers import SILENT, Peers, ask_each, gather_answers
 from pyesdb.cluster.remedies import Remedy
 from pyesdb.cluster.upkeep.checks import CLOCK_S, find_duplicates
-from pyesdb.cluster.upkeep.trash import missing_replicas
+from pyesdb.cluster.upkeep.trash import find_missing_replicas
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.log.periods import Period
 from pyesdb.engine.log.sharing import is_shared
@@ -95,9 +95,9 @@ class ClusterAdmin:
         self._replication = replication
         self._peers = peers
         self._database = database
-        self._began = now_us()
+        self._started_at = now_us()
         self._reports: dict[str, _NodeReport] = {}
-        self._missed: dict[str, int] = {}
+        self._failed_at: dict[str, int] = {}
         """When each node last failed to list its workers (us)."""
         self.own_certificate: Callable[[], CertificateState | None] = lambda: None
         """Returns the state of the certificate that this node's server uses."""
@@ -129,7 +129,7 @@ class ClusterAdmin:
         node, placement = node_of(self._database), self._replication.placement
         drain(node, self._cluster, placement, request.node, drained=request.drained)
 
-    def statistics(
+    def collect_statistics(
         self, own: list[StoreFigures], visible: Callable[[str], bool]
     ) -> list[StoreFigures]:
         """Merge the statistics of visible stores from this node (`own`) and the other nodes."""
@@ -142,13 +142,13 @@ class ClusterAdmin:
                         by_id.setdefault(statistics.store_id, statistics)
         return [by_id[store_id] for store_id in sorted(by_id)]
 
-    def samples(self, first_reads_s: float) -> list[StoreSample]:
+    def collect_samples(self, first_reads_s: float) -> list[StoreSample]:
         """Collect store samples from the other reachable nodes."""
         request = ListSamples(first_reads_s)
         answers = gather_answers(self._peers, self._cluster.others, request, COPIES_S)
         return [sample for answer in answers.values() for sample in answer]
 
-    def workers(self, request: ListNodeWorkers) -> dict[str, NodeWorkers | None]:
+    def collect_workers(self, request: ListNodeWorkers) -> dict[str, NodeWorkers | None]:
         """Return the workers of each node, or None if it does not answer.
 
         Pages wait for this, so a node that has failed is skipped until it answers a poll again.
@@ -157,21 +157,21 @@ class ClusterAdmin:
         asked = [
             peer
             for peer in others
-            if peer.name not in self._missed
-            or (peer.name in reports and reports[peer.name].answered > self._missed[peer.name])
+            if peer.name not in self._failed_at
+            or (peer.name in reports and reports[peer.name].answered > self._failed_at[peer.name])
         ]
         answers = gather_answers(self._peers, asked, request, ASK_S)
-        self._missed |= {peer.name: now_us() for peer in asked if peer.name not in answers}
+        self._failed_at |= {peer.name: now_us() for peer in asked if peer.name not in answers}
         own = backend_of(self._database).administer(request)
         return {self._cluster.node: own} | {peer.name: answers.get(peer.name) for peer in others}
 
     def _verify_copy(self, context: RequestContext, request: VerifyCopy) -> VerifyResult:
-        backend = self._backend(request.node)
+        backend = self._get_backend(request.node)
         if request.store_id == SYSTEM:
             return backend.administer(VerifyCatalog(), context.on_progress)
         return backend.find(request.store_id, None, None).run(Verify(), context.on_progress)
 
-    def _backend(self, node: str) -> DatabaseBackend:
+    def _get_backend(self, node: str) -> DatabaseBackend:
         for member in self._cluster.others:
             if member.name == node:
                 return self._peers.database(member)
@@ -197,13 +197,13 @@ class ClusterAdmin:
         logs: dict[int, LogSize] = {}
         remedy = Remedy.RECOVER if len(running) == len(reports) else Remedy.START_ALL
         problem, missing = "", f"it has no log. If that lasts, {remedy}"
-        before = self._ready_stores()
+        before = self._list_ready_stores()
         periods = {
-            incarnation: self._replication.streams.record_of(incarnation).current
+            incarnation: self._replication.streams.get_record(incarnation).current
             for incarnation in before
         }
         try:  # query the logs first, so that each replica should contain at least these entries
-            logs = {log.incarnation: log for log in self._replication.streams.sizes()}
+            logs = {log.incarnation: log for log in self._replication.streams.list_sizes()}
         except Unavailable:
             missing = ""
             problem = (
@@ -221,18 +221,18 @@ class ClusterAdmin:
             stores = self._describe_stores(pattern, copies, logs, missing)
             trash = self._find_missing_trash(in_trash := self._list_trash(running))
         if not problem:  # the list of logs may lack stores that were created or removed meanwhile
-            changed = (before ^ self._ready_stores()) - logs.keys()
+            changed = (before ^ self._list_ready_stores()) - logs.keys()
             stores = tuple([store for store in stores if store.incarnation not in changed])
         stores = tuple([_set_stream(store, periods.get(store.incarnation)) for store in stores])
-        nodes = [self._node(member, reports.get(member.name)) for member in members]
+        nodes = [self._describe_node(member, reports.get(member.name)) for member in members]
         placement = self._replication.placement
         own = node_of(self._database)
         uncopied = set[int]().union(*trash.values())
         remaining = count_stores_left(own, self._replication, copies, logs, before, uncopied)
-        certificates = self._certificates_by_node(reports)
+        certificates = self._collect_certificates(reports)
         duplicates = find_duplicates(self._cluster, running, self._peers)
         for index, node in enumerate(nodes):
-            fault = duplicates.get(node.name) or certificate_problem(certificates.get(node.name))
+            fault = duplicates.get(node.name) or describe_if_expired(certificates.get(node.name))
             if isinstance(error := copies.get(node.name), PyesdbError):
                 fault = fault or f"its copies are not known: {error}"
             elif trash.get(node.name):
@@ -240,11 +240,11 @@ class ClusterAdmin:
             left, zone = remaining.get(node.name), placement.rules.zones.get(node.name, "")
             nodes[index] = replace(node, problem=node.problem or fault, left=left, zone=zone)
         warnings = (
-            *stream_problems(stores),
-            *self._sharing_warnings(reports, copies, in_trash),
+            *describe_stream_problems(stores),
+            *self._list_sharing_warnings(reports, copies, in_trash),
             *placement.warnings(),
-            *self._replica_count_warnings(),
-            *certificate_warnings(certificates),
+            *self._describe_replica_shortages(),
+            *list_certificate_warnings(certificates),
         )
         census = take_census(own.periods, own.catalog)
         assert census is not None
@@ -253,7 +253,7 @@ class ClusterAdmin:
             self._cluster.name, tuple(nodes), stores, problem, warnings, machine, awake, sharing
         )
 
-    def _sharing_warnings(
+    def _list_sharing_warnings(
         self,
         reports: Mapping[str, _NodeReport | PyesdbError],
         copies: Mapping[str, list[CopyState] | PyesdbError],
@@ -266,9 +266,9 @@ class ClusterAdmin:
         }
         answers = [answer for answer in copies.values() if isinstance(answer, list)]
         return [
-            *held_stream_warnings(periods.records, chain.from_iterable(answers)),
-            *trash_warnings(periods.records, in_trash),
-            *raft_group_warnings(defaults | {self._cluster.node: periods.raft_group}),
+            *describe_held_streams(periods.records, chain.from_iterable(answers)),
+            *check_trash(periods.records, in_trash),
+            *compare_raft_groups(defaults | {self._cluster.node: periods.raft_group}),
         ]
 
     def _describe_sleeping_logs(
@@ -277,7 +277,7 @@ class ClusterAdmin:
         """Describe the logs that had no open period, or whose period has ended since."""
         sizes: dict[int, LogSize] = {}
         for incarnation, period in periods.items():
-            record, size = self._replication.streams.record_of(incarnation), logs.get(incarnation)
+            record, size = self._replication.streams.get_record(incarnation), logs.get(incarnation)
             if (period is None or period != record.current) and not (size and size.is_asleep):
                 last = record.closed
                 sizes[incarnation] = LogSize(
@@ -285,7 +285,7 @@ class ClusterAdmin:
                 )
         return sizes
 
-    def _certificates_by_node(
+    def _collect_certificates(
         self, reports: Mapping[str, _NodeReport | PyesdbError]
     ) -> dict[str, CertificateState]:
         """Return the certificate of each node that has reported one, by node name."""
@@ -297,12 +297,12 @@ class ClusterAdmin:
         states[self._cluster.node] = self.own_certificate()
         return {name: state for name, state in sorted(states.items()) if state is not None}
 
-    def _ready_stores(self) -> set[int]:
+    def _list_ready_stores(self) -> set[int]:
         """Return the incarnations of the stores that the catalog marks as ready."""
         records = node_of(self._database).catalog.records().values()
         return {record.incarnation for record in records if record.ready}
 
-    def _replica_count_warnings(self) -> list[str]:
+    def _describe_replica_shortages(self) -> list[str]:
         """Return a warning for each store that has fewer replicas than its setting requests."""
         placement = self._replication.placement
         return [
@@ -330,8 +330,8 @@ class ClusterAdmin:
     def _find_missing_trash(self, copies: Mapping[str, list[CopyState]]) -> dict[str, set[int]]:
         """Return the removed stores that each node has yet to copy from another node."""
         removed = {copy.incarnation for replicas in copies.values() for copy in replicas}
-        ends = {store: self._replication.streams.record_of(store).closed for store in removed}
-        return missing_replicas(self._replication.placement, copies, ends)
+        ends = {store: self._replication.streams.get_record(store).closed for store in removed}
+        return find_missing_replicas(self._replication.placement, copies, ends)
 
     def _describe_trash_backlog(self, node: str, incarnations: set[int]) -> str:
         """Name a removed store that a node has yet to copy; an encrypted one, if there is any."""
@@ -404,14 +404,14 @@ class ClusterAdmin:
         self._reports[member.name] = report
         return report
 
-    def _node(self, member: Member, answer: _NodeReport | PyesdbError | None) -> NodeState:
+    def _describe_node(self, member: Member, answer: _NodeReport | PyesdbError | None) -> NodeState:
         address = f"{url_host(member.host)}:{member.port}"
         if answer is None:  # the member is this node
-            own = self._backend(member.name).administer(DescribeServer())
+            own = self._get_backend(member.name).administer(DescribeServer())
             return NodeState(member.name, address, None, own.version, 0.0, "", machine=own.machine)
         if isinstance(answer, PyesdbError):
             report = self._reports.get(member.name)
-            since = to_datetime(report.answered if report else self._began)
+            since = to_datetime(report.answered if report else self._started_at)
             version, machine = (report.version, report.machine) if report else ("", None)
             reason = SILENT if isinstance(answer, Unavailable) else str(answer)
             return NodeState(member.name, address, since, version, 0.0, reason, machine=machine)
@@ -435,7 +435,7 @@ def _set_stream(store: ReplicatedStore, period: Period | None) -> ReplicatedStor
     return replace(store, shared_stream=period.stream)
 
 
-def stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:
+def describe_stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:
     """Yield one warning per shared stream and problem, with the number of affected stores."""
     counts = Counter((store.shared_stream, store.problem) for store in stores)
     for (stream, problem), count in sorted(counts.items()):
@@ -443,7 +443,7 @@ def stream_problems(stores: Iterable[ReplicatedStore]) -> Iterator[str]:
             yield f"each store in shared stream {stream} ({count:,} in all): {problem}"
 
 
-def held_stream_warnings(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator[str]:
+def describe_held_streams(records: LogRecords, replicas: Iterable[CopyState]) -> Iterator[str]:
     """Yield a warning for each retired stream whose deletion is blocked by failed replicas."""
     failed = {replica.incarnation: replica.store_id for replica in replicas if replica.problem}
     for stream in sorted(records.shared_streams().difference(records.listed.streams)):
@@ -459,7 +459,7 @@ def held_stream_warnings(records: LogRecords, replicas: Iterable[CopyState]) -> 
             )
 
 
-def trash_warnings(records: LogRecords, trash: Mapping[str, list[CopyState]]) -> Iterator[str]:
+def check_trash(records: LogRecords, trash: Mapping[str, list[CopyState]]) -> Iterator[str]:
     """Warn about removed stores that keep a retired stream, or whose key only some nodes have.
 
     `trash` has the replicas in the trash, by node.
@@ -483,7 +483,7 @@ def trash_warnings(records: LogRecords, trash: Mapping[str, list[CopyState]]) ->
             yield f"node {min(keyless)} lacks the key of store {store_id}, which is in the trash"
 
 
-def raft_group_warnings(defaults: Mapping[str, str]) -> Iterator[str]:
+def compare_raft_groups(defaults: Mapping[str, str]) -> Iterator[str]:
     """Warn if the nodes' `raft_group` differs, because they would end each other's periods.
 
     `defaults` maps each node to its `raft_group`, or to "" if its release lacks the setting.
@@ -513,12 +513,12 @@ def add_member_status(state: ClusterState, view: MemberView, seen: Observations)
     """Return the status with joining and leaving nodes, and with warnings about the members."""
     members, request = view.saved.members, view.saved.request
     nodes = {node.name: node for node in state.nodes}
-    warnings = view.differences(seen.connected, with_joining=False)
+    warnings = view.list_differences(seen.connected, with_joining=False)
     for listed in members.nodes if members else ():
         node = nodes.get(listed.name)
         if listed.state == "joining":
             is_running = listed.name in view.running() or listed.name in seen.asking
-            nodes[listed.name] = _joining_node(listed, node, seen, is_running=is_running)
+            nodes[listed.name] = _describe_joining(listed, node, seen, is_running=is_running)
         elif node is not None and listed.state == "leaving":
             problem = "it is being removed, and leaves when the other nodes have all its stores"
             nodes[listed.name] = replace(node, state="leaving", problem=problem)
@@ -538,7 +538,7 @@ def add_member_status(state: ClusterState, view: MemberView, seen: Observations)
             f"for them: {Remedy.SAME_NODES}. {Remedy.USE_COMMANDS}"
         )
     if not (members and members.names("joining", "leaving")):
-        warnings += filter(None, [even_size_warning(len(view.listed))])
+        warnings += filter(None, [describe_even_size(len(view.listed))])
     problem = state.problem
     if seen.former_servers:
         note = (
@@ -555,11 +555,11 @@ def add_member_status(state: ClusterState, view: MemberView, seen: Observations)
         problem=problem,
         warnings=(*warnings, *state.warnings),
         former_servers=seen.former_servers,
-        guests=view.unlisted(seen.connected),
+        guests=view.list_unlisted(seen.connected),
     )
 
 
-def _joining_node(
+def _describe_joining(
     listed: ListedNode, node: NodeState | None, seen: Observations, *, is_running: bool
 ) -> NodeState:
     if not is_running:

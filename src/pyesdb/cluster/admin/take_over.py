@@ -137,7 +137,7 @@ class TakeOver:
             )
         records = [record for record in node.catalog.records().values() if record.exists]
         for record in [*records, *node.catalog.trash()]:
-            path = self._path(record)
+            path = self._locate_file(record)
             if not path.exists():
                 if record.exists:
                     broken.append(record.store_id)
@@ -151,19 +151,19 @@ class TakeOver:
             stores.append(PlannedLog(record.store_id, record.incarnation, file))
         if keyless:
             raise InvalidTarget(
-                f"{self._base} has encrypted stores whose keys this node lacks: {_join(keyless)}. "
-                "Give all nodes these keys, or remove the stores with --purge, then start this "
-                "node again."
+                f"{self._base} has encrypted stores whose keys this node lacks: "
+                f"{_join_ids(keyless)}. Give all nodes these keys, or remove the stores with "
+                "--purge, then start this node again."
             )
         if broken:
             raise InvalidTarget(
-                f"{self._base} has stores that are damaged or missing: {_join(broken)}. Restore "
-                "them from a backup, or remove them (with --purge if they are in the trash), then "
-                "start this node again."
+                f"{self._base} has stores that are damaged or missing: {_join_ids(broken)}. "
+                "Restore them from a backup, or remove them (with --purge if they are in the "
+                "trash), then start this node again."
             )
         return stores
 
-    def _path(self, record: Record) -> Path:
+    def _locate_file(self, record: Record) -> Path:
         node = self._database.node
         if record.exists:
             return node.layout.file(record.store_id)
@@ -174,7 +174,7 @@ class TakeOver:
         node = self._database.node
         records = [record for record in node.catalog.records().values() if record.exists]
         for record in [*records, *node.catalog.trash()]:
-            path = self._path(record)
+            path = self._locate_file(record)
             if (check := read_check(path)) is None:
                 continue
             with map_errors(path):
@@ -196,7 +196,7 @@ class TakeOver:
         if ids:
             logger.warning(
                 'durability="os" was changed to "fsync", which a cluster always has: %s',
-                _join(ids),
+                _join_ids(ids),
             )
 
 
@@ -339,6 +339,6 @@ def _sync_and_read_state(path: Path, keys: Keys | None = None) -> State:
     return commit.last_state(path, keys)
 
 
-def _join(ids: list[str]) -> str:
+def _join_ids(ids: list[str]) -> str:
     more = f" and {len(ids) - _NAMED_MAX:,} more" if len(ids) > _NAMED_MAX else ""
     return ", ".join(ids[:_NAMED_MAX]) + more

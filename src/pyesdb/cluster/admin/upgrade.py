@@ -36,8 +36,8 @@ def upgrade(cluster: Cluster, peers: Peers, database: Database) -> ClusterUpgrad
     node.system.catch_up(_TIMEOUT_S)
     before = node.machine()
     newest = max(before, *[state.machine for state in states.values()])
-    if old := [name for name, state in states.items() if state.machine < newest]:
-        lags = [f"node {name} supports only {states[name].machine}" for name in old]
+    if outdated := [name for name, state in states.items() if state.machine < newest]:
+        lags = [f"node {name} supports only {states[name].machine}" for name in outdated]
         raise ConflictError(
             f"Other nodes support machine version {newest}, but {' and '.join(lags)}. Nothing was "
             "changed. Install the new release on the older nodes, and try again when all nodes run "

@@ -85,7 +85,7 @@ class VanishedStreamWatch:
             store: p for store, p in periods.items() if p.stream in self._records.abandoned
         }
         stuck = {store: p for store, p in periods.items() if p != FIRST and self._is_stuck(store)}
-        listed = self._replication.streams.stream_names() if stuck else []
+        listed = self._replication.streams.list_keys() if stuck else []
         return abandoned | {
             store: period
             for store, period in stuck.items()

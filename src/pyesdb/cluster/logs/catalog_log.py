@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable
 from uuid import uuid4
 
-from pyesdb.cluster.logs.presence import Presence, other_nodes
+from pyesdb.cluster.logs.presence import Presence, ask_others
 from pyesdb.cluster.logs.replication import BEGINS, MACHINE, Replication
 from pyesdb.cluster.logs.streams import LogSize
 from pyesdb.cluster.members import Cluster
@@ -31,9 +31,9 @@ _PATIENCE_S = 10.0
 """After this time, a waiting node logs what it is waiting for."""
 
 
-def catalog_streams(replication: Replication) -> list[str]:
+def list_catalog_streams(replication: Replication) -> list[str]:
     """Return the `Period.stream` of each catalog stream. Raises Unavailable."""
-    keys = replication.streams.stream_names()
+    keys = replication.streams.list_keys()
     return [*(FIRST.stream for key in keys if key == "0"), *filter(SUCCESSOR.fullmatch, keys)]
 
 
@@ -42,11 +42,11 @@ def find_catalog(replication: Replication) -> dict[str, str] | None:
     streams = [FIRST.stream]
     while streams:
         try:
-            return replication.streams.metadata(0, Period(streams[0], 0))
+            return replication.streams.fetch_metadata(0, Period(streams[0], 0))
         except StreamError as error:
             if error.number != NO_STREAM:
                 raise
-        streams = [stream for stream in catalog_streams(replication) if stream != streams[0]]
+        streams = [stream for stream in list_catalog_streams(replication) if stream != streams[0]]
     return None
 
 
@@ -55,7 +55,7 @@ def find_leftover_logs(replication: Replication) -> list[LogSize]:
 
     Raises Unavailable if a log does not answer.
     """
-    logs = replication.streams.sizes(replication.streams.infos(whole=True))
+    logs = replication.streams.list_sizes(replication.streams.fetch_infos(whole=True))
     # check the catalog last: a catalog created in the meantime may have logs with the same names
     return logs if find_catalog(replication) is None else []
 
@@ -78,8 +78,8 @@ def _make_catalog(replication: Replication, cluster: Cluster, others: list[Prese
             )
         delete_logs(replication, leftovers)
     machine = min([MACHINE_VERSION, *[other.machine for other in others]])
-    facts = {DATABASE: str(uuid4()), BEGINS: str(random_start_position()), MACHINE: str(machine)}
-    return replication.create(SYSTEM, 0, 1, facts)[DATABASE]  # each node writes entry 1 itself
+    metadata = {DATABASE: str(uuid4()), BEGINS: str(random_start_position()), MACHINE: str(machine)}
+    return replication.create(SYSTEM, 0, 1, metadata)[DATABASE]  # each node writes entry 1 itself
 
 
 def find_or_make_catalog(
@@ -96,7 +96,7 @@ def find_or_make_catalog(
         try:
             if (metadata := find_catalog(replication)) is not None:
                 return metadata[DATABASE]
-            others = other_nodes(connection, cluster, deadline - time.monotonic())
+            others = ask_others(connection, cluster, deadline - time.monotonic())
             owners = [other.node for other in others if other.has_stores or other.takes_over]
             if not owners:
                 return _make_catalog(replication, cluster, others)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from pyesdb.cluster.remedies import Remedy, replacement_advice, strip_advice
+from pyesdb.cluster.remedies import Remedy, advise_replacement, strip_advice
 from pyesdb.engine.log.periods import LogRecord
 from pyesdb.model.errors import Corrupt, NewerFormat, StoreFailed
 from pyesdb.model.names import SYSTEM
@@ -36,13 +36,13 @@ def compare_replicas(
     `problem` is reported if `log` is None. `hosts` are all nodes of the store, running or not.
     """
     last = log.last if log else max([replica.entry for replica in copies.values()], default=0)
-    statuses = [_replica_status(node, copies, last) for node in nodes]
+    statuses = [_describe_replica(node, copies, last) for node in nodes]
     is_complete = {status.node for status in statuses}.issuperset(hosts)
-    is_set_back = is_complete and log is not None and _all_end_before_log(copies.values(), log)
+    lacks_entries = is_complete and log is not None and _all_end_before_log(copies.values(), log)
     for index, status in enumerate(statuses):
         if status.problem and status.node in copies:
             remedy = _choose_remedy(status, statuses, copies, hosts)
-            if is_set_back and remedy in ("", Remedy.RESTART_NODE.format(node=status.node)):
+            if lacks_entries and remedy in ("", Remedy.RESTART_NODE.format(node=status.node)):
                 remedy = Remedy.ACCEPT_LOSS.value
             statuses[index] = replace(status, remedy=remedy)
     return ReplicatedStore(
@@ -95,7 +95,7 @@ def _find_problem(log: LogSize) -> str:
     return ""
 
 
-def _replica_status(node: str, copies: Mapping[str, CopyState], last: int) -> NodeCopy:
+def _describe_replica(node: str, copies: Mapping[str, CopyState], last: int) -> NodeCopy:
     replica = copies.get(node)
     if replica is None:
         return NodeCopy(node, 0, last, None, "there is no copy yet")
@@ -159,7 +159,7 @@ def _choose_history_remedy(node: str, copies: Mapping[str, CopyState], silent: i
         return Remedy.KEEP_COPY.value
     if best.cause != CopyState.MISFIT:
         is_kept = own.cause != CopyState.MISFIT and node not in choice.differing
-        return "" if is_kept else replacement_advice(own.store_id, node)
+        return "" if is_kept else advise_replacement(own.store_id, node)
     if not choice.differing or own.store_id == SYSTEM:  # a node cannot start without its catalog
         return Remedy.NEW_LOGS.value
     nodes = " and ".join([f"node {name}" for name in sorted(choice.differing)])

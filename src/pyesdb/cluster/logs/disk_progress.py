@@ -26,7 +26,7 @@ STALLED_S = 8.0
 """A replica counts as unreadable while a read of its file has taken this long."""
 _ANSWER_S = 0.15
 """How long an answer waits for the files."""
-_KEPT_S = 10.0
+_ABANDONED_S = 10.0
 """A read is dropped if its roll call has not asked for it for this long."""
 
 
@@ -62,8 +62,8 @@ class DiskProgress:
         `roll` is `Roll.id`. Nodes of 0.2.0 send none, and cannot collect a result later.
         """
         self._drop_abandoned()
-        kept = self._reads if roll else {}
-        reads = self._begin_reads(kept, roll, stores)
+        pending = self._reads if roll else {}
+        reads = self._begin_reads(pending, roll, stores)
         if results := [read.result for read in reads]:
             await asyncio.wait(results, timeout=_ANSWER_S)
             if not roll:
@@ -71,7 +71,7 @@ class DiskProgress:
         answer, is_stalled = dict[int, Progress | None](), self._find_stalled()
         for read in reads:
             if read.result.done():
-                kept.pop((roll, read.incarnation), None)
+                pending.pop((roll, read.incarnation), None)
                 if not read.result.cancelled() and (progress := read.result.result()) is not None:
                     answer[read.incarnation] = progress
             elif not roll:
@@ -81,20 +81,20 @@ class DiskProgress:
         return answer
 
     def _begin_reads(
-        self, kept: dict[tuple[str, int], _Read], roll: str, stores: Mapping[int, str]
+        self, pending: dict[tuple[str, int], _Read], roll: str, stores: Mapping[int, str]
     ) -> list[_Read]:
         """Find or begin the reads. The order is random, so retries of 0.2.0 cover every store."""
         reads, is_stalled = list[_Read](), self._find_stalled()
         for incarnation in random.sample(list(stores), len(stores)):
             if self.read is None or is_stalled(incarnation):
                 continue
-            if (read := kept.get((roll, incarnation))) is None:
+            if (read := pending.get((roll, incarnation))) is None:
                 read = _Read(incarnation)
                 try:
                     job = self._pool.submit(self._run, self.read, stores[incarnation], read)
                 except RuntimeError:  # the node is closing
                     break
-                read.result, kept[roll, incarnation] = asyncio.wrap_future(job), read
+                read.result, pending[roll, incarnation] = asyncio.wrap_future(job), read
             read.asked_at = time.monotonic()
             reads.append(read)
         return reads
@@ -119,6 +119,6 @@ class DiskProgress:
         return lambda incarnation: incarnation in stalled or len(stalled) >= THREADS
 
     def _drop_abandoned(self) -> None:
-        limit = time.monotonic() - _KEPT_S
+        limit = time.monotonic() - _ABANDONED_S
         for key in [key for key, read in self._reads.items() if read.asked_at < limit]:
             self._reads.pop(key).result.cancel()

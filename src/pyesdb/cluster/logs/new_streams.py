@@ -1,6 +1,6 @@
 """Creates the streams in which periods begin.
 
-Invariants of the keys that `new_stream_key` chooses:
+Invariants of the keys that `choose_stream_key` chooses:
 - Each key is used in one create request only. A late repeat could recreate a deleted stream.
 - A key contains the time until which the catalog may record the stream. After that time, any
   node may delete a stream that is not recorded (`upkeep.unused_streams`).
@@ -22,7 +22,7 @@ from pyesdb.cluster.nats.configuration import build_placement
 from pyesdb.cluster.nats.connection import API_S, NO_SERVERS, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamConfig, StreamInfo, to_reply
 from pyesdb.cluster.placement import Placement
-from pyesdb.engine.log.sharing import shared_key
+from pyesdb.engine.log.sharing import build_shared_key
 from pyesdb.engine.node.cluster.replication import NewStream
 from pyesdb.model.errors import Unavailable
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -54,11 +54,11 @@ def parse_deadline(key: str) -> int | None:
     return match and int(match[1], 16) * 1_000_000
 
 
-def new_stream_key(now: int, replicas: int, *, is_shared: bool) -> NewStream:
+def choose_stream_key(now: int, replicas: int, *, is_shared: bool) -> NewStream:
     """Choose the key of a stream, given the catalog's time (us)."""
     seconds = (now + LIFE_US) // 1_000_000
     unique = f"{seconds:x}x{secrets.token_hex(8)}"
-    key = shared_key(unique, replicas) if is_shared else f"s{unique}"
+    key = build_shared_key(unique, replicas) if is_shared else f"s{unique}"
     return NewStream(key, seconds * 1_000_000)
 
 
@@ -90,7 +90,7 @@ class _Refusals(NamedTuple):
 
 
 class StreamCreator:
-    """Creates NATS streams. All methods except `config` run on the connection's thread."""
+    """Creates NATS streams. All methods except `build_config` run on the connection's thread."""
 
     def __init__(
         self, connection: NatsConnection, placement: Placement, streams: StreamManager
@@ -102,14 +102,14 @@ class StreamCreator:
         """Whether a node's heartbeats arrive."""
         self._refusals: dict[int, _Refusals] = {}
         """The current series of refusals, by the number of replicas that was requested."""
-        self._turns = asyncio.Semaphore(CREATING_MAX)
-        self._deleting: set[asyncio.Task[None]] = set()
+        self._create_slots = asyncio.Semaphore(CREATING_MAX)
+        self._deletions: set[asyncio.Task[None]] = set()
 
     async def create(self, now: Callable[[], int], replicas: int, *, is_shared: bool) -> NewStream:
         """Create an empty stream. `now()` is the catalog's time (us). Raises Unavailable."""
-        async with self._turns:
-            stream = new_stream_key(now(), replicas, is_shared=is_shared)
-            config = self.config(stream.key, replicas, 1 + secrets.randbelow(1000))
+        async with self._create_slots:
+            stream = choose_stream_key(now(), replicas, is_shared=is_shared)
+            config = self.build_config(stream.key, replicas, 1 + secrets.randbelow(1000))
             request = asyncio.ensure_future(self._create_placed(config))
             await asyncio.wait([request], timeout=STUCK_S)
         try:
@@ -127,8 +127,8 @@ class StreamCreator:
                 await self._streams.request_deletion(key)
 
         task = asyncio.create_task(delete())
-        self._deleting.add(task)
-        task.add_done_callback(self._deleting.discard)
+        self._deletions.add(task)
+        task.add_done_callback(self._deletions.discard)
 
     async def is_empty(self, key: str) -> bool:
         """Whether a stream exists, has a leader and has no message."""
@@ -140,7 +140,7 @@ class StreamCreator:
             return False
         return has_majority(info) and not info.state.last_seq
 
-    def config(self, key: str, replicas: int, placed_as: int) -> NewStreamConfig:
+    def build_config(self, key: str, replicas: int, placed_as: int) -> NewStreamConfig:
         """Return a new stream's settings. With zones, it is placed like the store `placed_as`."""
         prefix = self._streams.prefix
         config: NewStreamConfig = {
@@ -157,7 +157,7 @@ class StreamCreator:
             "republish": {"src": f"{prefix}.log.{key}", "dest": f"{prefix}.new.{key}"},
         }
         if self._placement.has_zones:
-            hosts = self._placement.log_hosts(placed_as, replicas)
+            hosts = self._placement.pick_log_hosts(placed_as, replicas)
             config["placement"] = build_placement(hosts, self._placement.nodes)
         return config
 

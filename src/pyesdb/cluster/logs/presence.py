@@ -64,10 +64,10 @@ def serve_presence(
 
 def find_store_holders(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[str]:
     """Return the other nodes that have stores. Raises Unavailable unless all answer in time."""
-    return [peer.node for peer in other_nodes(connection, cluster, timeout_s) if peer.has_stores]
+    return [peer.node for peer in ask_others(connection, cluster, timeout_s) if peer.has_stores]
 
 
-def other_nodes(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
+def ask_others(connection: NatsConnection, cluster: Cluster, timeout_s: float) -> list[Presence]:
     """Collect the reports of all other nodes, sorted by name."""
     deadline = time.monotonic() + timeout_s
     while True:

@@ -95,16 +95,16 @@ class EntryReceiver:
             if len(self._unrecorded) >= _UNRECORDED_MAX:
                 self._unrecorded.clear()
             self._unrecorded[name] = message
-        elif period == self._streams.record_of(incarnation).current:
+        elif period == self._streams.get_record(incarnation).current:
             self.last_entries[incarnation] = period.after + message
             self.report_entry(incarnation)
 
     def on_records_changed(self, incarnations: Iterable[int]) -> None:
         """Correct the last entries of logs whose periods have changed."""
         for incarnation in incarnations:
-            if self._streams.record_of(incarnation).last is not None:
+            if self._streams.get_record(incarnation).last is not None:
                 self.last_entries.pop(incarnation, None)
-            name = self._streams.stream_of(incarnation, self._streams.newest_period(incarnation))
+            name = self._streams.to_name(incarnation, self._streams.get_newest_period(incarnation))
             if name in self._unrecorded:
                 self._report_message(name, self._unrecorded.pop(name))
             else:

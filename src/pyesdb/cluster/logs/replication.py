@@ -19,7 +19,7 @@ from pyesdb.cluster.logs.stream_log import StreamLog
 from pyesdb.cluster.logs.streams import StreamManager, ask_leader
 from pyesdb.cluster.nats.connection import API_S, NO_STREAM, NatsConnection, StreamError
 from pyesdb.cluster.placement import Placement
-from pyesdb.engine.log.catalog_periods import SUCCESSOR, preceding_close
+from pyesdb.engine.log.catalog_periods import SUCCESSOR, parse_preceding_close
 from pyesdb.engine.log.contract import Log, State
 from pyesdb.engine.log.encoding import PLAIN, BatchCodec
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period, Progress
@@ -51,7 +51,7 @@ class CopySource(Protocol):
         """Wait until `count` of the other nodes in `hosts` have a replica; raises Unavailable."""
         ...
 
-    def catalogs(self) -> dict[str, CopyState]:
+    def fetch_catalogs(self) -> dict[str, CopyState]:
         """Return the catalog state of each peer that has a usable one and replies in time."""
         ...
 
@@ -121,8 +121,8 @@ class Replication:
 
         An existing log is left unchanged. Returns the metadata that the log was created with.
         """
-        name, key = self.streams.stream_of(incarnation, period), period.stream or str(incarnation)
-        config = self._new_streams.config(
+        name, key = self.streams.to_name(incarnation, period), period.stream or str(incarnation)
+        config = self._new_streams.build_config(
             key, self.placement.log_replicas(incarnation), incarnation
         )
         config["description"] = f"the log of store {store_id}"
@@ -141,7 +141,7 @@ class Replication:
 
     def first_entry(self, incarnation: int, record: LogRecord | None = None) -> int:
         """See `Replication`."""
-        record = record or self.streams.record_of(incarnation)
+        record = record or self.streams.get_record(incarnation)
         for period in record.periods:
             if period != record.current and self.shared.is_unusable(period.stream):
                 continue
@@ -154,7 +154,7 @@ class Replication:
 
     def last_entry(self, incarnation: int) -> int:
         """See `Replication`."""
-        record = self.streams.record_of(incarnation)
+        record = self.streams.get_record(incarnation)
         if record.last is not None:
             return record.last
         if is_shared(record.periods[-1].stream):
@@ -163,10 +163,10 @@ class Replication:
 
     def fetch_last_entry(self, incarnation: int) -> int:
         """See `Replication`."""
-        period = self.streams.record_of(incarnation).current
+        period = self.streams.get_record(incarnation).current
         if period is None or is_shared(period.stream):
             return self.last_entry(incarnation)
-        request = ask_leader(self._connection, self.streams.stream_of(incarnation, period))
+        request = ask_leader(self._connection, self.streams.to_name(incarnation, period))
         return period.after + self._connection.call(request, 2 * API_S).state.last_seq
 
     def report_entries(self, on_entry: Callable[[int], None]) -> None:
@@ -193,7 +193,7 @@ class Replication:
         """Make the other nodes repeat the roll calls that missed this node. Raises Unavailable."""
         self._connection.call(self._roll_call.announce_return(), 3 * API_S)
 
-    def short_logs(self) -> list[StreamCheck]:
+    def list_short_logs(self) -> list[StreamCheck]:
         """Return the checks of the streams that lack entries which this node has applied."""
         logs = [log for log in list(self._receiver.logs.values()) if isinstance(log, StreamLog)]
         return [log.check for log in logs if log.status.state is State.SHORT]
@@ -205,26 +205,24 @@ class Replication:
         later stream, or none at all because the logs are lost.
         """
         with suppress(StreamError):
-            names = self.streams.stream_names()
+            names = self.streams.list_keys()
             keys = [key for key in names if key == "0" or SUCCESSOR.fullmatch(key)]
-            if keys and max(map(preceding_close, keys)) < after:
+            if keys and max(map(parse_preceding_close, keys)) < after:
                 return []
-        return [copy.closed for copy in self._peers.catalogs().values()]
+        return [copy.closed for copy in self._peers.fetch_catalogs().values()]
 
     def catalog_begins(self) -> int:
         """See `Replication`."""
-        return int(self.streams.metadata(0).get(BEGINS, 0))
+        return int(self.streams.fetch_metadata(0).get(BEGINS, 0))
 
     def first_machine_version(self) -> int:
         """See `Replication`."""
-        return int(self.streams.metadata(0).get(MACHINE, 0))
+        return int(self.streams.fetch_metadata(0).get(MACHINE, 0))
 
     def stale_since(self, incarnation: int) -> int | None:
         """See `Replication`. The settings of a store are in the catalog's log."""
-        periods = {owner: self.streams.record_of(owner).current for owner in (0, incarnation)}
-        names = [
-            self.streams.stream_of(owner, period) for owner, period in periods.items() if period
-        ]
+        periods = {owner: self.streams.get_record(owner).current for owner in (0, incarnation)}
+        names = [self.streams.to_name(owner, period) for owner, period in periods.items() if period]
         outages = [self._receiver.outages.get(name) for name in names]
         times = [outage.since for outage in outages if outage and outage.is_long]
         period = periods[incarnation]
@@ -302,11 +300,11 @@ class Replication:
         """See `Replication`."""
         if is_shared(period.stream):
             return self.shared.log(store_id, incarnation, period, codec)
-        name = self.streams.stream_of(incarnation, period)
+        name = self.streams.to_name(incarnation, period)
         subject = f"{self.streams.prefix}.log.{period.stream or incarnation}"
 
         def recorded_end() -> int | None:
-            return self.streams.record_of(incarnation).ended_periods().get(period)
+            return self.streams.get_record(incarnation).get_period_ends().get(period)
 
         question = Question(name, store_id, incarnation)
         check = StreamCheck(self._connection, self._roll_call, question, period.after, recorded_end)
@@ -321,7 +319,7 @@ class Replication:
 
     def delete(self, incarnation: int) -> None:
         """See `Replication`."""
-        for period in self.streams.record_of(incarnation).periods:
+        for period in self.streams.get_record(incarnation).periods:
             if not is_shared(period.stream):
                 self.streams.delete_stream(period.stream or str(incarnation))
 

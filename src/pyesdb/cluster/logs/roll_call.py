@@ -91,7 +91,7 @@ class RollCall:
         self._placement = placement
         self._prefix = prefix
         self._describe = describe
-        self._answering: set[asyncio.Task[None]] = set()
+        self._answer_tasks: set[asyncio.Task[None]] = set()
         self.is_running: Callable[[str], bool] = lambda _: False
         """Whether a node's heartbeats arrive."""
 
@@ -105,7 +105,7 @@ class RollCall:
         """The names of the other nodes. Non-voters are asked too, as they may have a replica."""
         return [node for node in self._placement.nodes if node != self.own_name]
 
-    def voters(self, incarnation: int) -> Sequence[str]:
+    def get_voters(self, incarnation: int) -> Sequence[str]:
         """Return a log's voters; a majority must confirm it. Drained nodes may be switched off."""
         return self._placement.hosts(incarnation) if incarnation else self._placement.active_nodes
 
@@ -119,13 +119,13 @@ class RollCall:
         roll, nodes = Roll(), self.others
         while nodes:
             notices = dict.fromkeys(nodes, Returned(self.own_name))
-            await self.gather(roll, _RETURNED, notices, None, self.voters(0))
+            await self.gather(roll, _RETURNED, notices, None, self.get_voters(0))
             nodes = sorted(roll.silent)
 
     async def ask(self, question: Question) -> dict[str, Progress]:
         """Return the progress of each peer that can report it."""
         roll, answers = Roll(), dict[str, Progress]()
-        question, voters = replace(question, roll=roll.id), self.voters(question.incarnation)
+        question, voters = replace(question, roll=roll.id), self.get_voters(question.incarnation)
         while True:
             questions = {node: question for node in self.others if node not in answers}
             replies = await self.gather(
@@ -204,8 +204,8 @@ class RollCall:
 
         async def on_question(message: Msg) -> None:
             task = asyncio.create_task(answer(message))
-            self._answering.add(task)
-            task.add_done_callback(self._answering.discard)
+            self._answer_tasks.add(task)
+            task.add_done_callback(self._answer_tasks.discard)
 
         await self._connection.subscribe(self._build_subject(topic, self.own_name), on_question)
 

@@ -85,7 +85,7 @@ class SharedStreamCheck:
         self._logs = logs
         self._roll_call = roll_call
         self._recorded_end = recorded_end
-        self._doubts: dict[PeriodKey, _UnconfirmedPeriod] = {}
+        self._pending: dict[PeriodKey, _UnconfirmedPeriod] = {}
         self._roll = Roll()
         self._incomplete = WeakKeyDictionary[PartLog, PeriodCheck]()
         """The logs that were confirmed without an answer of every node."""
@@ -96,23 +96,23 @@ class SharedStreamCheck:
 
     def has_lost_entries(self) -> bool:
         """Whether the stream lacks entries of a replica that must be kept. Thread-safe."""
-        return any(doubt.is_lost for doubt in list(self._doubts.values()))
+        return any(pending.is_lost for pending in list(self._pending.values()))
 
     def unconfirmed_since(self, period: PeriodKey) -> int | None:
         """Return when a period began to wait for confirmation (us), or None. Thread-safe."""
-        doubt = self._doubts.get(period)
-        return doubt.since if doubt else None
+        pending = self._pending.get(period)
+        return pending.since if pending else None
 
     def reset_verdicts(self) -> None:
         """Reset all verdicts, because the stream's leader may have changed."""
-        for doubt in self._doubts.values():
-            doubt.has_verdict, doubt.short_since, doubt.is_lost = False, None, False
+        for pending in self._pending.values():
+            pending.has_verdict, pending.short_since, pending.is_lost = False, None, False
 
     def begin_roll(self) -> None:
         """Forget the answers so far, because the stream must be confirmed again."""
         self._roll = Roll()
-        for doubt in self._doubts.values():
-            doubt.answers = {}
+        for pending in self._pending.values():
+            pending.answers = {}
 
     def hold_for_roll_call(self, node: str) -> None:
         """Hold the logs whose roll calls must be repeated, because a node has returned."""
@@ -130,7 +130,7 @@ class SharedStreamCheck:
             for node in missing:
                 self._record_witness(node)
             if missing and (log := self._logs.started.get(period)) and not log.is_held:
-                self._unconfirmed_period(period).check.missing, is_warned = missing, True
+                self._track_period(period).check.missing, is_warned = missing, True
         return is_warned
 
     def _record_witness(self, node: str) -> None:
@@ -142,22 +142,22 @@ class SharedStreamCheck:
         if stream_log.is_lasting(first):
             self._awaited_until[node] = now + _WITNESS_S
 
-    def _unconfirmed_period(self, period: PeriodKey) -> _UnconfirmedPeriod:
-        if period not in self._doubts:
+    def _track_period(self, period: PeriodKey) -> _UnconfirmedPeriod:
+        if period not in self._pending:
             end = partial(self._recorded_end, period)
-            self._doubts[period] = _UnconfirmedPeriod(PeriodCheck(self._roll_call, *period, end))
-        return self._doubts[period]
+            self._pending[period] = _UnconfirmedPeriod(PeriodCheck(self._roll_call, *period, end))
+        return self._pending[period]
 
     async def run(self, info: StreamInfo, catch_up: Callable[[], Awaitable[StreamInfo]]) -> None:
         """Ask once, and judge the held logs for which no answer is outstanding. Raises Unavailable.
 
         `catch_up` indexes all messages of the leader that `info` is from, and returns newer info.
         """
-        held, own = self._logs.unconfirmed_logs(), self._roll_call.own_name
+        held, own = self._logs.list_unconfirmed(), self._roll_call.own_name
         periods = {log.period for log in held}
-        self._doubts = {key: doubt for key, doubt in self._doubts.items() if key in periods}
+        self._pending = {key: pending for key, pending in self._pending.items() if key in periods}
         if has_first_leader(info):  # a first leader cannot have lost committed entries
-            for log in [log for log in held if log.period not in self._doubts]:
+            for log in [log for log in held if log.period not in self._pending]:
                 if not await find_missing(self._get_extent(log.period), {own: held[log]}):
                     log.decide(held.pop(log), State.OPEN)
         if not held:
@@ -165,14 +165,15 @@ class SharedStreamCheck:
         complete, is_outdated = await self._collect_progress(list(held)), False
         held = {log: held[log] for log in complete}
         for log, progress in held.items():
-            period, doubt = log.period, self._doubts[log.period]
-            check, answers, doubt.answers = doubt.check, doubt.answers, {}
+            period, pending = log.period, self._pending[log.period]
+            check, answers, pending.answers = pending.check, pending.answers, {}
             needed = check.record_answers(answers, progress)
             is_outdated |= bool(check.missing) or needed > self._logs.index.last_entry(period)
         if is_outdated:
             info = await catch_up()
         for log, progress in held.items():
-            verdict = await self._doubts[log.period].check.judge(self._get_extent(log.period), info)
+            check = self._pending[log.period].check
+            verdict = await check.judge(self._get_extent(log.period), info)
             self._apply_verdict(log, progress, verdict, info)
 
     async def _collect_progress(self, logs: list[PartLog]) -> list[PartLog]:
@@ -180,16 +181,18 @@ class SharedStreamCheck:
 
         Only a retry waits for nodes without heartbeats, which a store may need for its majority.
         """
-        is_repeated = all(self._unconfirmed_period(log.period).has_verdict for log in logs)
+        is_repeated = all(self._track_period(log.period).has_verdict for log in logs)
         roll, questions = self._roll, dict[str, SharedQuestion]()
         for log in logs:
-            doubt = self._unconfirmed_period(log.period)
-            doubt.check.is_suspect = doubt.short_since is not None
+            pending = self._track_period(log.period)
+            pending.check.is_suspect = pending.short_since is not None
             for node in self._roll_call.others:
-                if node not in doubt.answers:
+                if node not in pending.answers:
                     question = questions.setdefault(node, SharedQuestion(self._key, [], roll.id))
-                    question.periods.append((log.period, log.store_id, doubt.check.warning()))
-        voters = () if is_repeated else self._roll_call.voters(0)
+                    question.periods.append(
+                        (log.period, log.store_id, pending.check.build_warning())
+                    )
+        voters = () if is_repeated else self._roll_call.get_voters(0)
         replies = await self._roll_call.gather(roll, TOPIC, questions, Report | Answer, voters)
         witnesses = [
             node for node, until in self._awaited_until.items() if time.monotonic() < until
@@ -200,7 +203,7 @@ class SharedStreamCheck:
             report = reply if isinstance(reply, Report) else _to_report(questions[node], reply)
             outstanding.update(report.reading)
             for period, progress in report.known:
-                self._doubts[period].answers[node] = progress
+                self._pending[period].answers[node] = progress
         return [log for log in logs if log.period not in outstanding]
 
     def _get_extent(self, period: PeriodKey) -> Extent:
@@ -214,25 +217,25 @@ class SharedStreamCheck:
     def _apply_verdict(
         self, log: PartLog, own: Progress, verdict: Verdict, info: StreamInfo
     ) -> None:
-        doubt, state, error = self._doubts[log.period], State.UNCONFIRMED, None
+        pending, state, error = self._pending[log.period], State.UNCONFIRMED, None
         short_since, is_lost = None, False
         self._incomplete.pop(log, None)
         if verdict is Verdict.CONFIRMED:
             state = State.OPEN
-            if not doubt.check.replicas.keys() >= set(self._roll_call.others):
-                self._incomplete[log] = doubt.check
+            if not pending.check.replicas.keys() >= set(self._roll_call.others):
+                self._incomplete[log] = pending.check
         elif verdict is Verdict.DIVERGED:
-            state, error = State.DIVERGED, stream_log.diverged_error(self._key, own.entry)
+            state, error = State.DIVERGED, stream_log.build_diverged_error(self._key, own.entry)
         elif verdict is Verdict.SHORT and has_majority(info):
-            short_since = time.monotonic() if doubt.short_since is None else doubt.short_since
+            short_since = time.monotonic() if pending.short_since is None else pending.short_since
             if stream_log.is_lasting(short_since):
-                state = doubt.check.short_state(own.entry)
-                is_lost = state is not State.BEHIND and bool(doubt.check.missing)
+                state = pending.check.to_short_state(own.entry)
+                is_lost = state is not State.BEHIND and bool(pending.check.missing)
             if state is State.SHORT:
-                error = stream_log.short_log_error(self._key, own.entry)
-        doubt.has_verdict, doubt.short_since, doubt.is_lost = True, short_since, is_lost
+                error = stream_log.build_short_log_error(self._key, own.entry)
+        pending.has_verdict, pending.short_since, pending.is_lost = True, short_since, is_lost
         if state not in (State.UNCONFIRMED, State.SHORT):
-            del self._doubts[log.period]
+            del self._pending[log.period]
         log.decide(own, state, error)
 
 

@@ -86,7 +86,7 @@ class SharedStream(StreamLink[Flight]):
         self._may_send = asyncio.Event()
         self._has_new_log = asyncio.Event()
         self._has_grown = asyncio.Event()
-        self._judging: asyncio.Task[None] | None = None
+        self._check_task: asyncio.Task[None] | None = None
         self._fetches: set[asyncio.Task[None]] = set()
         self._fetch_slots = asyncio.Semaphore(_FETCHES_MAX)
         self._is_malformed = False
@@ -210,8 +210,8 @@ class SharedStream(StreamLink[Flight]):
         self._may_send.clear()
         self.indexed_since = None
         self.logs.hold()
-        if self._judging is not None:
-            self._judging.cancel()
+        if self._check_task is not None:
+            self._check_task.cancel()
 
     def _reconfirm(self) -> None:
         self._hold_logs()
@@ -243,7 +243,7 @@ class SharedStream(StreamLink[Flight]):
             self._gap, self._unreadable = 0, {}
             self.check.reset_verdicts()
         self._resume(info)
-        self._judging = start_task(self._check_held_logs(info))
+        self._check_task = start_task(self._check_held_logs(info))
         return True
 
     async def _leader_matches_index(self) -> bool:
@@ -309,8 +309,8 @@ class SharedStream(StreamLink[Flight]):
         for position, location in enumerate(locations):
             if index.get_batch(location) is None:
                 following = locations[position : position + _SPAN_MAX]
-                near = [n for n, _ in following if n < location.message + _SPAN_MAX]
-                await self._refill_cache(index, location, near[-1])
+                nearby = [n for n, _ in following if n < location.message + _SPAN_MAX]
+                await self._refill_cache(index, location, nearby[-1])
             if (batch := index.get_batch(location)) is None:
                 raise Unavailable("A message of the shared stream cannot be read.")
             self._unreadable.pop(location.message, None)
@@ -330,9 +330,9 @@ class SharedStream(StreamLink[Flight]):
         async with self._fetch_slots:
             for location in locations:
                 if index.get_batch(location) is None and not log.is_held:
-                    near = [n for n, _ in locations if n < location.message + _SPAN_MAX]
+                    nearby = [n for n, _ in locations if n < location.message + _SPAN_MAX]
                     with suppress(Unavailable):
-                        await self._refill_cache(index, location, near[-1])
+                        await self._refill_cache(index, location, nearby[-1])
                 if (batch := index.get_batch(location)) is None:
                     break
                 self._unreadable.pop(location.message, None)
@@ -487,7 +487,7 @@ class SharedStreams:
 
     def _recorded_end(self, key: str, period: PeriodKey) -> int | None:
         records, (incarnation, after) = self._records, period
-        ends = records.of(incarnation).ended_periods() if records else {}
+        ends = records.of(incarnation).get_period_ends() if records else {}
         return next((end for p, end in ends.items() if (p.stream, p.after) == (key, after)), None)
 
     async def _answer_roll_call(self, question: SharedQuestion) -> Report | Answer:

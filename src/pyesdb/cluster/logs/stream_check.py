@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from pyesdb.cluster.logs.confirmation import Extent, Verdict, clamp_to_period, find_missing, judge
 from pyesdb.cluster.logs.roll_call import UNKNOWN, Question, RollCall
 from pyesdb.cluster.logs.streams import ask_leader, get_leader_term, has_first_leader
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.connection import NO_MESSAGE, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.engine.log.contract import State
@@ -58,12 +58,12 @@ class PeriodCheck:
         """
         return node not in self.replicas and last_entry <= self._confirmed_entry
 
-    def warning(self) -> dict[str, Progress]:
+    def build_warning(self) -> dict[str, Progress]:
         """Return `Question.missing`: this node's progress, if the stream seems to have lost it."""
         name = self._roll_call.own_name
         return {name: self.missing[name]} if self.is_suspect and name in self.missing else {}
 
-    def short_state(self, applied: int) -> State:
+    def to_short_state(self, applied: int) -> State:
         """The state of this node's replica, if the verdict remains SHORT."""
         if any(replica.closed > applied for replica in self.missing.values()):
             return State.BEHIND  # the period has ended, and another node has all its entries
@@ -76,9 +76,9 @@ class PeriodCheck:
             node: clamp_to_period(replica, self.after, self._end)
             for node, replica in (answers | {self._roll_call.own_name: own}).items()
         }
-        return max(self._end or 0, *[replica.entry for replica in self._known_replicas().values()])
+        return max(self._end or 0, *[replica.entry for replica in self._merge_replicas().values()])
 
-    def _known_replicas(self) -> dict[str, Progress]:
+    def _merge_replicas(self) -> dict[str, Progress]:
         return {**self.missing, **self.replicas}  # a node that stops still has its entries
 
     async def judge(self, extent: Extent, info: StreamInfo) -> Verdict:
@@ -90,8 +90,8 @@ class PeriodCheck:
                 self._times[entry] = await extent.time_of(entry)
             return self._times[entry]
 
-        missing = await find_missing(extent._replace(time_of=time_of), self._known_replicas())
-        voters = self._roll_call.voters(self._incarnation)
+        missing = await find_missing(extent._replace(time_of=time_of), self._merge_replicas())
+        voters = self._roll_call.get_voters(self._incarnation)
         verdict = judge(name, voters, self.replicas, missing)
         if verdict is Verdict.CONFIRMED and (end or 0) > extent.last:
             verdict = Verdict.SHORT
@@ -110,7 +110,7 @@ class PeriodCheck:
             self._times.get(replica.entry) and replica.clock not in (0, *self._times.values())
             for replica in self.replicas.values()
         )
-        leader = node_of(info.group.leader) or self._roll_call.own_name
+        leader = to_node_name(info.group.leader) or self._roll_call.own_name
         return unexplained and leader not in self.replicas and UNKNOWN not in self.replicas.values()
 
 
@@ -135,7 +135,7 @@ class StreamCheck(PeriodCheck):
         is_trusted = has_first_leader(info) and not self.missing  # the stream lost no entries
         if is_trusted and not await find_missing(extent, {self._roll_call.own_name: own}):
             return Verdict.CONFIRMED
-        answers = await self._roll_call.ask(replace(self.question, missing=self.warning()))
+        answers = await self._roll_call.ask(replace(self.question, missing=self.build_warning()))
         if self.record_answers(answers, own) > extent.last:
             newer = await ask_leader(self._connection, self.question.stream)
             if get_leader_term(newer) != get_leader_term(info):

@@ -452,7 +452,7 @@ class StreamLog(StreamLink[Batch]):
         self._must_notify = False
         """Whether `deliver` must be called although there is no new entry."""
         self._reminder: asyncio.TimerHandle | None = None
-        self._delivering = False
+        self._is_delivering = False
         self._deliverer = 0
         """The id of the thread that is calling `deliver`, or 0."""
         self._idle = threading.Event()
@@ -527,7 +527,7 @@ class StreamLog(StreamLink[Batch]):
         if verdict is Verdict.CONFIRMED:
             self._resume(info)
         elif verdict is Verdict.DIVERGED:
-            self._fail(diverged_error(self.stream, self._next - 1), State.DIVERGED)
+            self._fail(build_diverged_error(self.stream, self._next - 1), State.DIVERGED)
         elif verdict is Verdict.SHORT and has_majority(info):
             self._short_since = time.monotonic() if short_since is None else short_since
             self._on_missing_entries(self._short_since)
@@ -537,11 +537,13 @@ class StreamLog(StreamLink[Batch]):
         return is_final or self.status.state is State.BEHIND
 
     def _on_missing_entries(self, since: float) -> None:
-        state = self.check.short_state(self._next - 1) if is_lasting(since) else State.UNCONFIRMED
+        state = (
+            self.check.to_short_state(self._next - 1) if is_lasting(since) else State.UNCONFIRMED
+        )
         if state is not State.SHORT:
             self._set_state(state)
         elif self.status.state is not State.SHORT:
-            self._set_state(State.SHORT, short_log_error(self.stream, self._next - 1))
+            self._set_state(State.SHORT, build_short_log_error(self.stream, self._next - 1))
 
     def answer(self, question: Question) -> Progress | None:
         """Answer another node's roll call; None if this log is not started."""
@@ -568,17 +570,17 @@ class StreamLog(StreamLink[Batch]):
     def _dispatch(self) -> None:
         """Deliver the ready entries on a pool thread, unless a delivery is in progress."""
         deliver = self._deliver
-        if self._delivering or deliver is None or not (self._ready or self._must_notify):
+        if self._is_delivering or deliver is None or not (self._ready or self._must_notify):
             return
         # Cap the delivery's size, or entries awaiting redelivery would pile up.
         messages, self._ready = self._ready[:_WAITING_MAX], self._ready[_WAITING_MAX:]
         self._must_notify = False
-        self._delivering = True
+        self._is_delivering = True
         self._idle.clear()
         try:
             self._pool.submit(self._run_delivery, deliver, messages)
         except RuntimeError:  # the node is closing
-            self._delivering = False
+            self._is_delivering = False
             self._idle.set()
 
     def _notify(self) -> None:
@@ -624,7 +626,7 @@ class StreamLog(StreamLink[Batch]):
 
     def _on_delivered(self, deliver: Deliver, undelivered: list[c.StreamMessage]) -> None:
         """Finish a delivery and start the next, which first retries the `undelivered` entries."""
-        self._delivering = False
+        self._is_delivering = False
         if self._deliver is deliver:
             self._ready[:0] = undelivered
         self._dispatch()
@@ -648,7 +650,7 @@ def _log_task_error(task: asyncio.Task[None]) -> None:
         logger.error("Following a log: %r", error, exc_info=error)
 
 
-def short_log_error(stream: str, applied: int) -> StoreFailed:
+def build_short_log_error(stream: str, applied: int) -> StoreFailed:
     """Return the error for a log that has lost entries.
 
     The error is not `Corrupt`, because that would make the node replace its replica, which may be
@@ -659,7 +661,7 @@ def short_log_error(stream: str, applied: int) -> StoreFailed:
     )
 
 
-def diverged_error(stream: str, applied: int) -> StoreFailed:
+def build_diverged_error(stream: str, applied: int) -> StoreFailed:
     """Return the error for a replica that contradicts its log."""
     return StoreFailed(
         f"The log {stream} has a different entry {applied} than the one that this node applied: "

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 from nats.aio.msg import Msg
 
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.connection import (
     API_S,
     LEADER_S,
@@ -32,7 +32,7 @@ from pyesdb.cluster.nats.replies import (
 from pyesdb.cluster.placement import Placement
 from pyesdb.engine.log.parts import PartIndex
 from pyesdb.engine.log.periods import FIRST, LogRecord, Period
-from pyesdb.engine.log.sharing import is_shared, replicas_of
+from pyesdb.engine.log.sharing import is_shared, parse_replicas
 from pyesdb.engine.node.cluster.log_records import ONLY_FIRST, LogRecords
 from pyesdb.model.errors import LeaderUnavailable, Unavailable
 from pyesdb.runtime.telemetry.clock import now_us
@@ -104,15 +104,15 @@ class StreamManager:
         self.full_servers = FullServerTracker(connection)
         self.records: LogRecords | None = None
 
-    def record_of(self, incarnation: int) -> LogRecord:
+    def get_record(self, incarnation: int) -> LogRecord:
         """The periods of a store's log. Until the catalog is open, only first periods are known."""
         return self.records.of(incarnation) if self.records else ONLY_FIRST
 
-    def newest_period(self, incarnation: int) -> Period:
+    def get_newest_period(self, incarnation: int) -> Period:
         """Return a log's newest recorded period, or FIRST if it has none."""
-        return (FIRST, *self.record_of(incarnation).periods)[-1]
+        return (FIRST, *self.get_record(incarnation).periods)[-1]
 
-    def stream_of(self, incarnation: int, period: Period = FIRST) -> str:
+    def to_name(self, incarnation: int, period: Period = FIRST) -> str:
         """Return the name of a period's stream."""
         return f"{self.prefix}-{period.stream or incarnation}"
 
@@ -122,22 +122,22 @@ class StreamManager:
         if prefix != self.prefix:
             return None
         if key.isdecimal():
-            return (int(key), FIRST) if FIRST in self.record_of(int(key)).periods else None
+            return (int(key), FIRST) if FIRST in self.get_record(int(key)).periods else None
         return self.records.owner(key) if self.records else None
 
-    def metadata(self, incarnation: int, period: Period | None = None) -> dict[str, str]:
+    def fetch_metadata(self, incarnation: int, period: Period | None = None) -> dict[str, str]:
         """Return the metadata of a period's stream, by default of the newest period.
 
         Raises StreamError if the stream does not exist.
         """
         info = self._ask(
-            "INFO", self.stream_of(incarnation, period or self.newest_period(incarnation))
+            "INFO", self.to_name(incarnation, period or self.get_newest_period(incarnation))
         )
         return to_reply(info["config"], StreamConfig).metadata
 
     def fetch_start_offset(self, incarnation: int, period: Period) -> int:
         """Return the number of a period's first retained entry, minus 1. Raises Unavailable."""
-        request = ask_leader(self._connection, self.stream_of(incarnation, period))
+        request = ask_leader(self._connection, self.to_name(incarnation, period))
         info = self._connection.call(request, 2 * API_S)
         if is_shared(period.stream):  # it is never truncated
             return period.after
@@ -154,7 +154,7 @@ class StreamManager:
             return isinstance(error, StreamError) and error.number == NO_STREAM
         return False
 
-    def stream_names(self) -> list[str]:
+    def list_keys(self) -> list[str]:
         """Return the keys of all streams, including those that the catalog has not recorded."""
         names: list[str] = []
         while True:
@@ -165,15 +165,15 @@ class StreamManager:
             if not page.streams or len(names) >= page.total:
                 return [name.rpartition("-")[2] for name in names]
 
-    def written_streams(self) -> list[str]:
+    def list_written_streams(self) -> list[str]:
         """Return the keys of all streams with messages, recorded or not. Raises Unavailable."""
         return [
-            key_of(stream)
+            get_stream_key(stream)
             for stream in self._connection.call(self.request_infos(whole=True), 4 * API_S)
             if stream.config.name.startswith(f"{self.prefix}-") and stream.state.last_seq
         ]
 
-    def infos(self, *, whole: bool = False) -> list[StreamInfo]:
+    def fetch_infos(self, *, whole: bool = False) -> list[StreamInfo]:
         """Return JetStream's info for each recorded or listed stream; raises Unavailable.
 
         A log that does not answer is omitted. If `whole` is true, such a log raises Unavailable
@@ -183,7 +183,7 @@ class StreamManager:
         shared = self.records.shared_streams() if self.records else ()
         streams: list[StreamInfo] = []
         for stream in existing:
-            if key_of(stream) in shared:
+            if get_stream_key(stream) in shared:
                 streams.append(stream)
             elif owner := self.parse_owner(stream.config.name):
                 streams.append(replace(stream, incarnation=owner[0]))
@@ -204,14 +204,14 @@ class StreamManager:
             if offset >= page.total:
                 return streams
 
-    def sizes(self, streams: Iterable[StreamInfo] | None = None) -> list[LogSize]:
+    def list_sizes(self, streams: Iterable[StreamInfo] | None = None) -> list[LogSize]:
         """Describe the open periods in `streams`, or in all streams. Raises Unavailable."""
         sizes: list[LogSize] = []
-        for stream in self.infos() if streams is None else streams:
-            size, key, records = self.size_of(stream), key_of(stream), self.records
+        for stream in self.fetch_infos() if streams is None else streams:
+            size, key, records = self.describe(stream), get_stream_key(stream), self.records
             stores = records.stores_in(key) if records and size.is_shared else [size.incarnation]
             for incarnation in stores:
-                period = self.record_of(incarnation).current
+                period = self.get_record(incarnation).current
                 if period is None or key != (period.stream or str(incarnation)):
                     continue
                 first, last = period.after + size.first, period.after + size.last
@@ -223,31 +223,31 @@ class StreamManager:
                 )
         return sizes
 
-    def size_of(self, stream: StreamInfo) -> LogSize:
+    def describe(self, stream: StreamInfo) -> LogSize:
         """Return a stream's size, with message numbers as bounds. If shared, incarnation is -1."""
         config, state, group = stream.config, stream.state, stream.cluster
-        nodes, shares = nodes_of(stream), is_shared(key_of(stream))
+        nodes, is_shared_stream = get_nodes(stream), is_shared(get_stream_key(stream))
         return LogSize(
             config.metadata.get("store", ""),
-            -1 if shares else incarnation_of(stream),
+            -1 if is_shared_stream else get_incarnation(stream),
             state.first_seq,
             state.last_seq,
             state.bytes,
             to_epoch_us(state.first_ts) if state.messages else now_us(),
             # in a single-node cluster, a log has no Raft group
-            node_of(group.leader) if group else self._placement.own,
+            to_node_name(group.leader) if group else self._placement.own,
             nodes,
-            max(0, wanted_replicas(stream, self._placement) - config.num_replicas),
+            max(0, count_wanted_replicas(stream, self._placement) - config.num_replicas),
             self._placement.is_crowded(nodes, config.num_replicas),
             is_moving(stream),
             self.full_servers.nodes() & (nodes or {self._placement.own}),
-            lagging_nodes(stream),
-            is_shared=shares,
+            find_lagging_nodes(stream),
+            is_shared=is_shared_stream,
         )
 
     def is_full(self, stream: StreamInfo) -> bool:
         """True if at least half of a log's servers are full, so the others have no majority."""
-        nodes = nodes_of(stream) or {self._placement.own}
+        nodes = get_nodes(stream) or {self._placement.own}
         return 2 * len(self.full_servers.nodes() & nodes) >= len(nodes)
 
     def read_numbers(self, key: str, first: int) -> list[int]:
@@ -274,11 +274,11 @@ class StreamManager:
 
     def truncate(self, incarnation: int, first: int) -> None:
         """Remove the entries before number `first` from an open period in a store's own stream."""
-        period = self.record_of(incarnation).current
+        period = self.get_record(incarnation).current
         if period is None or is_shared(period.stream):  # the store may share a stream by now
             return
         if first > period.after + 1:  # 0 would remove all messages
-            self._ask("PURGE", self.stream_of(incarnation, period), {"seq": first - period.after})
+            self._ask("PURGE", self.to_name(incarnation, period), {"seq": first - period.after})
 
     def delete_stream(self, key: str) -> None:
         """Delete a stream, if it is still there. Raises Unavailable."""
@@ -330,7 +330,7 @@ class FullServerTracker:
 
     def start(self, node: str, is_full: Callable[[], bool]) -> None:
         """Start sending and receiving until the connection is closed. `is_full` must not block."""
-        self._connection.call(self._connection.subscribe(_SUBJECT, self._receive), API_S)
+        self._connection.call(self._connection.subscribe(_SUBJECT, self._on_announcement), API_S)
         self._connection.start(self._announce(node, is_full))
 
     def nodes(self) -> frozenset[str]:
@@ -338,7 +338,7 @@ class FullServerTracker:
         since = time.monotonic() - VALID_S
         return frozenset([node for node, at in self._announced_at.copy().items() if at > since])
 
-    async def _receive(self, message: Msg) -> None:
+    async def _on_announcement(self, message: Msg) -> None:
         self._announced_at[message.data.decode(errors="replace")] = time.monotonic()
 
     async def _announce(self, node: str, is_full: Callable[[], bool]) -> None:
@@ -349,21 +349,21 @@ class FullServerTracker:
             await asyncio.sleep(EVERY_S)
 
 
-def key_of(stream: StreamInfo) -> str:
+def get_stream_key(stream: StreamInfo) -> str:
     """Return a stream's name without the prefix that all logs have."""
     return stream.config.name.rpartition("-")[2]
 
 
-def incarnation_of(stream: StreamInfo) -> int:
+def get_incarnation(stream: StreamInfo) -> int:
     """Return the incarnation of the store that owns a stream. A shared stream has no owner."""
-    return int(key_of(stream)) if stream.incarnation is None else stream.incarnation
+    return int(get_stream_key(stream)) if stream.incarnation is None else stream.incarnation
 
 
-def wanted_replicas(stream: StreamInfo, placement: Placement) -> int:
+def count_wanted_replicas(stream: StreamInfo, placement: Placement) -> int:
     """Return how many replicas a stream should have."""
-    if is_shared(key := key_of(stream)):
-        return placement.count_shared_replicas(replicas_of(key))
-    return placement.log_replicas(incarnation_of(stream))
+    if is_shared(key := get_stream_key(stream)):
+        return placement.count_shared_replicas(parse_replicas(key))
+    return placement.log_replicas(get_incarnation(stream))
 
 
 def is_moving(stream: StreamInfo) -> bool:
@@ -371,16 +371,16 @@ def is_moving(stream: StreamInfo) -> bool:
     return stream.group.desired is not None
 
 
-def nodes_of(stream: StreamInfo) -> frozenset[str]:
+def get_nodes(stream: StreamInfo) -> frozenset[str]:
     """Return the nodes whose servers hold a replica of a log."""
     names = [stream.group.leader, *[replica.name for replica in stream.group.replicas]]
-    return frozenset([node_of(name) for name in names if name])
+    return frozenset([to_node_name(name) for name in names if name])
 
 
-def lagging_nodes(stream: StreamInfo) -> frozenset[str]:
+def find_lagging_nodes(stream: StreamInfo) -> frozenset[str]:
     """Return the nodes whose log replica does not answer the leader, or lags far behind."""
     return frozenset(
-        node_of(replica.name)
+        to_node_name(replica.name)
         for replica in stream.group.replicas
         if replica.offline or not _is_responsive(replica) or replica.lag > _LAG_MAX
     )

@@ -30,7 +30,7 @@ def first_list(cluster: str, database: str, members: Iterable[Member]) -> Member
     return MemberList(cluster, database, 1, tuple([ListedNode(*member) for member in members]))
 
 
-def max_joining(members: MemberList) -> int:
+def get_join_limit(members: MemberList) -> int:
     """Return how many nodes may join together. A single node needs two to form a group."""
     return max(2, (len(members.names("active", "leaving")) + 1) // 2)
 
@@ -67,9 +67,9 @@ def with_joining(members: MemberList, nodes: Sequence[Member]) -> MemberList:
             "until that is done, name all nodes that should join in one command, or cancel it: "
             f"`pyesdb cluster remove {_to_args(joining)}`"
         )
-    if len(joining) + len(new) > max_joining(members):
+    if len(joining) + len(new) > get_join_limit(members):
         raise RequestError(
-            f"This cluster can add at most {max_joining(members)} nodes at a time, or the new "
+            f"This cluster can add at most {get_join_limit(members)} nodes at a time, or the new "
             "nodes could outvote the others. Nothing was changed. Add them in several steps."
         )
     result = _next_list(members, [*members.nodes, *new])

@@ -44,7 +44,7 @@ class Announcement(msgspec.Struct, frozen=True):
     """The name of its nats-server."""
 
 
-def at_start(
+def merge_at_start(
     saved: SavedMembers | None, option: tuple[Member, ...], *, is_new: bool
 ) -> SavedMembers:
     """Combine what a node has saved with its `--nodes`. `is_new` means an empty directory."""
@@ -78,11 +78,11 @@ class MemberView:
         self.saved = saved
         self.database = ""
         """The identity of this node's database, once it has a catalog."""
-        self._heard: dict[str, tuple[Announcement, int]] = {}
+        self._announcements: dict[str, tuple[Announcement, int]] = {}
         """The last announcement of each running node, and the beat at which it arrived."""
         self._admitted: set[str] = set()
         """The nodes that have announced that they are no guests."""
-        self._agreeing: set[str] = set()
+        self._older_nodes: set[str] = set()
         """The nodes of earlier releases."""
         self.seen: set[str] = set()
         """The nodes that have announced anything since this node started."""
@@ -106,12 +106,12 @@ class MemberView:
             return
         request, option = saved.request, _to_names(saved.option)
         if saved.members is not None:
-            before, now = _additions(saved.members), _additions(members)
+            before, now = _list_additions(saved.members), _list_additions(members)
             left = {name for name, _ in before - now}
             entered = {name for name, _ in now - before}
             saved = replace(saved, outdated=saved.outdated | (left & option) | (entered - option))
             for name in left - entered:
-                self._heard.pop(name, None)  # a removed node stops
+                self._announcements.pop(name, None)  # a removed node stops
         elif request.is_passive:
             request = replace(request, add=option, remove=members.names() - option)
         self.saved = replace(saved, members=members, request=_drop_fulfilled(request, members))
@@ -135,9 +135,9 @@ class MemberView:
         name = announcement.node.name
         if name == self.node:
             return False
-        is_new = name not in self._heard
+        is_new = name not in self._announcements
         self.seen.add(name)
-        self._heard[name] = announcement, self._beat
+        self._announcements[name] = announcement, self._beat
         if not announcement.is_guest:
             self._admitted.add(name)
         self.learn(announcement.members)
@@ -151,22 +151,22 @@ class MemberView:
 
     def on_older_release(self, name: str) -> None:
         """Record that a node runs a release that announces nothing."""
-        self._agreeing.add(name)
+        self._older_nodes.add(name)
         self.saved = replace(self.saved, omitted_by=self.saved.omitted_by - {name})
         self._try_admit()
 
     def beat(self) -> None:
         """Count one of this node's announcements. A paused node therefore forgets no other."""
         self._beat += 1
-        self._heard = {
+        self._announcements = {
             name: heard
-            for name, heard in self._heard.items()
+            for name, heard in self._announcements.items()
             if self._beat - heard[1] <= MISSED_MAX
         }
 
     def _try_admit(self) -> None:
         listed = _to_names(self.saved.option)
-        agreeing = listed & {self.node, *self._heard, *self._agreeing}
+        agreeing = listed & {self.node, *self._announcements, *self._older_nodes}
         if 2 * len(agreeing) > len(listed) and listed.isdisjoint(self.saved.omitted_by):
             self.saved = replace(self.saved, is_admitted=True)
 
@@ -219,17 +219,18 @@ class MemberView:
                 by_name[node.name] = changes.to_member(node)
         return tuple([by_name[name] for name in sorted(self.listed | {self.node})])
 
-    def guests(self) -> frozenset[str]:
+    def list_guests(self) -> frozenset[str]:
         """Return the nodes of `resolve_members` that count as drained, because they are guests."""
         guests = {self.node} if self.is_guest else set[str]()
         if self.saved.members is None:
-            omitted = {name for other in self.heard() for name in self.listed - other.listed}
+            lists = [other.listed for other in self.list_announcements()]
+            omitted = self.listed - self.listed.intersection(*lists)
             new = omitted - self._admitted - {self.node}
             if len(self.listed - new - guests) >= REPLICAS:  # else replicas would be deleted
                 guests |= new
         return frozenset(guests)
 
-    def announcement(self, server: str = "") -> Announcement:
+    def build_announcement(self, server: str = "") -> Announcement:
         """Return what this node tells the others. `server` is the name of its nats-server."""
         saved, has_catalog = self.saved, bool(self.database)
         return Announcement(
@@ -237,56 +238,56 @@ class MemberView:
             saved.added, server,
         )  # fmt: skip
 
-    def current_servers(self) -> frozenset[str] | None:
+    def list_current_servers(self) -> frozenset[str] | None:
         """Return the nats-servers that running members vouch for; None without a recorded list."""
         if (members := self.saved.members) is None:
             return None
         return frozenset([
             other.server
-            for other in self.heard()
+            for other in self.list_announcements()
             if (listed := members.find(other.node.name)) and other.added in (None, listed.added)
         ])  # fmt: skip
 
-    def heard(self) -> list[Announcement]:
+    def list_announcements(self) -> list[Announcement]:
         """Return the last announcement of each other node that is running."""
-        return [announcement for announcement, _ in self._heard.values()]
+        return [announcement for announcement, _ in self._announcements.values()]
 
     def running(self) -> frozenset[str]:
         """Return the names of this node and of the nodes whose announcements arrive."""
-        return frozenset([self.node, *self._heard])
+        return frozenset([self.node, *self._announcements])
 
-    def unlisted(self, connected: Collection[str]) -> tuple[str, ...]:
+    def list_unlisted(self, connected: Collection[str]) -> tuple[str, ...]:
         """Return the running and `connected` nodes that are neither members nor joining."""
         known = self.saved.members.names() if self.saved.members else self.listed
         return tuple(sorted(self.running().union(connected) - known))
 
-    def differences(
+    def list_differences(
         self, connected: Collection[str] = (), *, with_joining: bool = True
     ) -> list[str]:
         """Describe each disagreement about the members. `connected` are the log servers' nodes."""
         members, listed = self.saved.members, self.listed
         joining = members.names("joining") if members else frozenset[str]()
         remedy = Remedy.ADD_OR_REMOVE if members else Remedy.SAME_NODES
-        notes = [f"node {name} is joining" for name in sorted(joining) if with_joining]
-        notes += [
+        differences = [f"node {name} is joining" for name in sorted(joining) if with_joining]
+        differences += [
             f"node {name} runs, but is not a member: {remedy.format(node=name)}"
-            for name in self.unlisted(connected)
+            for name in self.list_unlisted(connected)
         ]
-        notes += [
+        differences += [
             f"node {other.node.name} lists {_join(other.listed)}, and node {self.node} lists "
             f"{_join(listed)}: {Remedy.SAME_NODES}"
-            for other in sorted(self.heard(), key=lambda other: other.node)
+            for other in sorted(self.list_announcements(), key=lambda other: other.node)
             if other.listed != listed and other.node.name in listed
         ]
-        return notes
+        return differences
 
     # -- changes that this node should record
 
     def first_list(self, cluster: str) -> MemberList | None:
         """Return the list to record in a catalog that has none, if all nodes agree on it."""
-        if self.saved.members or self.differences() or self.running() != self.listed:
+        if self.saved.members or self.list_differences() or self.running() != self.listed:
             return None
-        members = sorted([self.own, *[other.node for other in self.heard()]])
+        members = sorted([self.own, *[other.node for other in self.list_announcements()]])
         return changes.first_list(cluster, self.database, members)
 
     def may_become_active(self) -> bool:
@@ -296,17 +297,19 @@ class MemberView:
             return False
         return self.node in members.names("joining") and all(
             other.members is not None and other.members.number >= added
-            for other in self.heard()
+            for other in self.list_announcements()
             if other.node.name in self.listed
         )
 
-    def agreed_request(self) -> RequestedChange:
+    def find_agreed_request(self) -> RequestedChange:
         """Return the part of this node's request that all remaining members share."""
         request = self.saved.request
         remaining = self.listed - request.remove
         if request.is_passive or self.is_guest or not remaining <= self.running():
             return RequestedChange()
-        others = [other.request for other in self.heard() if other.node.name in remaining]
+        others = [
+            other.request for other in self.list_announcements() if other.node.name in remaining
+        ]
         add = request.add.intersection(*[other.add for other in others])
         is_shared = all(other.remove >= request.remove for other in others)
         return RequestedChange(add, request.remove if is_shared else frozenset())
@@ -320,7 +323,7 @@ def _drop_fulfilled(request: RequestedChange, members: MemberList | None) -> Req
     return replace(request, add=request.add - members.names(), remove=request.remove & staying)
 
 
-def _additions(members: MemberList) -> set[tuple[str, int]]:
+def _list_additions(members: MemberList) -> set[tuple[str, int]]:
     return {(node.name, node.added) for node in members.nodes}
 
 

@@ -22,8 +22,8 @@ from pyesdb.cluster.logs.presence import ask_presence
 from pyesdb.cluster.members import Cluster, Member
 from pyesdb.cluster.membership import changes
 from pyesdb.cluster.membership.saved import SavedMembers, read_saved, write_saved
-from pyesdb.cluster.membership.view import Announcement, MemberView, at_start
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.membership.view import Announcement, MemberView, merge_at_start
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.cluster.nats.supervisor import LogServer, stop_orphaned_server
 from pyesdb.cluster.peers import Peers, gather_answers
@@ -57,16 +57,16 @@ class Membership:
         self._placement, self._peers, self._server = placement, peers, server
         marker = directory.read_marker(base)
         database = marker.database if marker and marker.format == directory.CLUSTERED else ""
-        self._written = read_saved(base)
-        saved = at_start(self._written, cluster.members, is_new=not database)
+        self._on_disk = read_saved(base)
+        saved = merge_at_start(self._on_disk, cluster.members, is_new=not database)
         self._view = MemberView(cluster.node, saved)
         if database:
             self._view.set_database(database)
         self._lock = threading.Lock()
-        self._saving = threading.Lock()
-        self._routed: tuple[tuple[Member, ...], bool] | None = None
+        self._save_lock = threading.Lock()
+        self._routes: tuple[tuple[Member, ...], bool] | None = None
         """The members, and whether this node was a guest, when the log server was configured."""
-        self._placed: tuple[tuple[str, ...], frozenset[str]] | None = None
+        self._applied_placement: tuple[tuple[str, ...], frozenset[str]] | None = None
         self._reconciler: Reconciler | None = None
         self._is_stopping = False
         with self.lock_view():
@@ -81,7 +81,7 @@ class Membership:
             yield view
             cluster.members = view.resolve_members()
             names = [member.name for member in cluster.members]
-            self._placement.set_nodes(names, cluster.replicas, view.guests())
+            self._placement.set_nodes(names, cluster.replicas, view.list_guests())
 
     @property
     def saved(self) -> SavedMembers:
@@ -98,22 +98,22 @@ class Membership:
     def is_decided(self) -> bool:
         """Whether this node knows if it is a guest, and has configured its log server for that."""
         with self.lock_view() as view:
-            return view.is_decided and self._routed == (view.resolve_members(), view.is_guest)
+            return view.is_decided and self._routes == (view.resolve_members(), view.is_guest)
 
     def is_cluster_formed(self) -> bool:
         """Whether a running node has a catalog, so that this node joins an existing cluster."""
         with self.lock_view() as view:
-            return any(other.has_catalog for other in view.heard())
+            return any(other.has_catalog for other in view.list_announcements())
 
-    def differences(self) -> list[str]:
-        """See `MemberView.differences`."""
-        connected = set(map(node_of, self._server.group.connected_names()))
+    def list_differences(self) -> list[str]:
+        """See `MemberView.list_differences`."""
+        connected = set(map(to_node_name, self._server.group.list_connected()))
         with self.lock_view() as view:
-            return view.differences(connected)
+            return view.list_differences(connected)
 
     def check_agreement(self) -> None:
         """Raise Unavailable if a node that is not a member may have data of the cluster."""
-        if differences := self.differences():
+        if differences := self.list_differences():
             raise Unavailable(f"The members are not settled: {differences[0]}")
         if self._cluster.others and not self._server.group.leader():
             raise Unavailable("The log servers have no leader, so their members are not known.")
@@ -135,12 +135,12 @@ class Membership:
                 self._adopt_request(view, saved.members)
             self._server.data.is_guest = view.is_guest
         self._server.begin_generation(saved.new_generation)
-        self._server.knowledge.lists_agree = lambda: not self.differences()
-        self._server.knowledge.current_servers = self._current_servers
+        self._server.knowledge.lists_agree = lambda: not self.list_differences()
+        self._server.knowledge.list_current_servers = self._list_current_servers
 
-    def _current_servers(self) -> frozenset[str] | None:
+    def _list_current_servers(self) -> frozenset[str] | None:
         with self.lock_view() as view:
-            return view.current_servers()
+            return view.list_current_servers()
 
     def _adopt_request(self, view: MemberView, members: MemberList) -> None:
         """Let a single node whose logs were deleted grow, although its catalog cannot change."""
@@ -175,7 +175,7 @@ class Membership:
         with self.lock_view() as view:
             view.set_database(node.database)
         self.learn(node.catalog.members().members)
-        self._reconciler, self._placed = node.reconciler, None
+        self._reconciler, self._applied_placement = node.reconciler, None
 
     @contextmanager
     def running(self, connection: NatsConnection) -> Generator[None]:
@@ -188,7 +188,7 @@ class Membership:
             with self.lock_view() as view:
                 if view.is_removed:
                     return
-                body = msgspec.json.encode(view.announcement(self._server.server_name))
+                body = msgspec.json.encode(view.build_announcement(self._server.server_name))
             with suppress(Unavailable):
                 await connection.publish(_SUBJECT, body, BEAT_S / 10)
 
@@ -228,17 +228,17 @@ class Membership:
     def apply(self) -> None:
         """Bring the log server, the connections, the replicas and the saved list up to date."""
         with self.lock_view() as view:
-            routed = view.resolve_members(), view.is_guest
-            placed = self._placement.nodes, view.guests()
+            routes = view.resolve_members(), view.is_guest
+            placement = self._placement.nodes, view.list_guests()
         must_stop = self._must_stop()
-        if routed != self._routed and not must_stop:
-            self._server.reconfigure(is_guest=routed[1])
-            self._routed = routed
+        if routes != self._routes and not must_stop:
+            self._server.reconfigure(is_guest=routes[1])
+            self._routes = routes
             self._peers.close_unlisted()
-        if placed != self._placed:
+        if placement != self._applied_placement:
             if self._reconciler is not None:
                 self._reconciler.recheck_all()
-            self._placed = placed
+            self._applied_placement = placement
         self.save()
         if must_stop and not self._is_stopping:
             self._is_stopping = True
@@ -247,20 +247,20 @@ class Membership:
 
     def grow(self, members: MemberList, generation: int) -> None:
         """Durably adopt the list with which a single node begins a generation of logs."""
-        with self._saving:
+        with self._save_lock:
             saved = msgspec.structs.replace(self.saved, members=members, new_generation=generation)
             write_saved(self._base, saved)
-            self._written = saved
+            self._on_disk = saved
             with self.lock_view() as view:
                 view.learn(members)
                 view.saved = msgspec.structs.replace(view.saved, new_generation=generation)
 
     def save(self) -> None:
         """Write members.json if it is outdated."""
-        with self._saving:
-            if (saved := self.saved) != self._written:
+        with self._save_lock:
+            if (saved := self.saved) != self._on_disk:
                 write_saved(self._base, saved)
-                self._written = saved
+                self._on_disk = saved
 
     def _must_stop(self) -> bool:
         return self._view.is_removed or self.saved.is_foreign

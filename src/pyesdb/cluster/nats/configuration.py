@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from pyesdb.cluster.certificates import Tls
-from pyesdb.cluster.members import Cluster, listen_host, url_host
+from pyesdb.cluster.members import Cluster, pick_listen_host, url_host
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.process import PID
@@ -62,12 +62,12 @@ class NatsSettings(msgspec.Struct):
         return Monitor(self.monitor_port, Secret(f"/{digest}"))
 
 
-def new_server_name(node: str) -> str:
+def name_server(node: str) -> str:
     """Generate a new, unique server name for a node."""
     return f"{node}-{secrets.token_hex(4)}"
 
 
-def node_of(server_name: str) -> str:
+def to_node_name(server_name: str) -> str:
     """The node to which a server belongs."""
     return server_name.rpartition("-")[0]
 
@@ -78,10 +78,10 @@ def build_placement(hosts: Iterable[str], nodes: Iterable[str]) -> dict[str, lis
     A server must match all tags of a stream, so the tags cannot list alternatives. The tags exclude
     the other nodes instead.
     """
-    return {"tags": [f"!{_node_tag(node)}" for node in sorted(set(nodes).difference(hosts))]}
+    return {"tags": [f"!{_to_node_tag(node)}" for node in sorted(set(nodes).difference(hosts))]}
 
 
-def _node_tag(node: str) -> str:
+def _to_node_tag(node: str) -> str:
     return f"node:{node}"
 
 
@@ -92,7 +92,9 @@ def derive_password(name: str, secret: str) -> str:
     return pbkdf2_hmac("sha256", secret.encode("utf-8"), salt, _ROUNDS).hex()
 
 
-def configuration(cluster: Cluster, settings: NatsSettings, folder: Path, streams: Path) -> str:
+def render_configuration(
+    cluster: Cluster, settings: NatsSettings, folder: Path, streams: Path
+) -> str:
     """Return the text of the configuration file, which contains passwords."""
     password = _quote(settings.password)
     text = f"""\
@@ -126,12 +128,12 @@ jetstream {{
   max_file: {settings.max_file}
 }}
 """
-    tags = [_node_tag(cluster.node), *([NO_STREAMS] if settings.takes_no_logs else [])]
+    tags = [_to_node_tag(cluster.node), *([NO_STREAMS] if settings.takes_no_logs else [])]
     text += f"\nserver_tags: {json.dumps(tags)}\n"
-    return text if len(cluster.members) == 1 else text + _routes_block(cluster, settings.generation)
+    return text + _render_routes(cluster, settings.generation) if cluster.others else text
 
 
-def _routes_block(cluster: Cluster, generation: int) -> str:
+def _render_routes(cluster: Cluster, generation: int) -> str:
     # servers of different generations must never connect, or abandoned logs would come back
     name = cluster.name if generation == 1 else f"{cluster.name}.{generation}"
     own, password = cluster.own, derive_password(name, cluster.secret)
@@ -142,13 +144,13 @@ def _routes_block(cluster: Cluster, generation: int) -> str:
     return f"""
 cluster {{
   name: {_quote(name)}
-  listen: "{url_host(listen_host(own.host))}:{own.log_port}"
+  listen: "{url_host(pick_listen_host(own.host))}:{own.log_port}"
   advertise: "{url_host(own.host)}:{own.log_port}"
   # clients use the server of their own node only
   no_advertise: true
   ping_interval: "2s"
   ping_max: 2
-{_tls_block(cluster.tls)}  authorization {{ user: "{USER}", password: "{password}", timeout: 5 }}
+{_render_tls(cluster.tls)}  authorization {{ user: "{USER}", password: "{password}", timeout: 5 }}
   routes: [
 {routes}
   ]
@@ -156,7 +158,7 @@ cluster {{
 """
 
 
-def _tls_block(tls: Tls | None) -> str:
+def _render_tls(tls: Tls | None) -> str:
     """Return the TLS block for the routes. nats-server requires a certificate from both sides."""
     if tls is None:
         return ""

@@ -95,7 +95,7 @@ class NatsConnection:
         self._loop = asyncio.new_event_loop()
         self._client: Any = Client()  # the NATS client's types are incomplete
         self._thread: threading.Thread | None = None
-        self._closing = False
+        self._is_closing = False
         self.on_connected: Callable[[], None] = lambda: None
         """Called on the thread of the connection after a reconnect."""
 
@@ -114,7 +114,7 @@ class NatsConnection:
 
     async def _connect(self, timeout_s: float) -> None:
         async def on_disconnected() -> None:
-            if not self._closing:
+            if not self._is_closing:
                 logger.warning("The connection to the log server is lost.")
 
         async def on_reconnected() -> None:
@@ -192,7 +192,7 @@ class NatsConnection:
 
         if self._thread is None or not self._thread.is_alive():
             return
-        self._closing = True
+        self._is_closing = True
         try:
             self.call(shut_down(), API_S)
         except PyesdbError as error:
@@ -228,11 +228,11 @@ class NatsConnection:
             ) from None
 
     async def ask(
-        self, what: str, body: Mapping[str, object] | None = None, timeout_s: float = API_S
+        self, endpoint: str, body: Mapping[str, object] | None = None, timeout_s: float = API_S
     ) -> dict[str, object]:
         """Call the JetStream API, such as STREAM.INFO.name; see `replies`. Raises StreamError."""
         data = b"" if body is None else msgspec.json.encode(body)
-        return _decode_answer(await self.request(f"$JS.API.{what}", data, timeout_s))
+        return _decode_answer(await self.request(f"$JS.API.{endpoint}", data, timeout_s))
 
     @_cancellable
     async def ask_all(
@@ -263,10 +263,10 @@ class NatsConnection:
         return bodies
 
     @_cancellable
-    async def subscribe(self, subject: str, arrived: Callable[[Msg], Awaitable[None]]) -> None:
-        """Call `arrived` for each message, for as long as the connection exists."""
+    async def subscribe(self, subject: str, on_message: Callable[[Msg], Awaitable[None]]) -> None:
+        """Call `on_message` for each message, for as long as the connection exists."""
         await self._client.subscribe(
-            subject, cb=arrived, pending_msgs_limit=-1, pending_bytes_limit=-1
+            subject, cb=on_message, pending_msgs_limit=-1, pending_bytes_limit=-1
         )
 
     @_cancellable

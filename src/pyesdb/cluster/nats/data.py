@@ -22,14 +22,14 @@ import msgspec
 
 from pyesdb.cluster.certificates import CertificateCopy
 from pyesdb.cluster.members import Cluster
-from pyesdb.cluster.nats.configuration import NatsSettings, configuration, new_server_name
+from pyesdb.cluster.nats.configuration import NatsSettings, name_server, render_configuration
 from pyesdb.cluster.nats.process import CONFIGURATION
 from pyesdb.cluster.private_files import write_private
 from pyesdb.engine.sqlite.files import size_of
 from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.model.errors import DatabaseLocked, Fault, InvalidConfig
 from pyesdb.platform.files import remove_tree, rename
-from pyesdb.platform.processes import command_of
+from pyesdb.platform.processes import describe_command
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 MAX_FILE_MIN = 16 << 30
@@ -67,7 +67,7 @@ class ServerData:
         if not lock.try_acquire(self):
             pid = lock.holder() or 0
             lock.close()
-            command = command_of(pid)
+            command = describe_command(pid)
             raise DatabaseLocked(
                 f"The log server directory {self._folder} is locked by process {pid} ({command}): "
                 "stop it first.",
@@ -130,7 +130,7 @@ class ServerData:
                 logger.warning(
                     "The streams of %s are lost: it rejoins under a new name.", settings.server_name
                 )
-            settings.server_name = name = new_server_name(self._cluster.node)
+            settings.server_name = name = name_server(self._cluster.node)
             (streams / "jetstream").mkdir(mode=0o700, parents=True, exist_ok=True)
             write_private(streams / "server_name", name)
             self._save(settings)
@@ -152,7 +152,7 @@ class ServerData:
 
         Only the server's log reports damage. If the log's wording changes, no data is discarded.
         """
-        return next(reversed(_DAMAGE.findall(self.log_tail(start))), "")
+        return next(reversed(_DAMAGE.findall(self.read_log_tail(start))), "")
 
     def discard_streams(self) -> None:
         """Discard a stopped server's streams atomically. `load` then assigns a new server name."""
@@ -178,7 +178,7 @@ class ServerData:
         settings = msgspec.structs.replace(
             settings, takes_no_logs=settings.takes_no_logs or self.is_guest
         )
-        write_private(self.file, configuration(cluster, settings, self._folder, streams))
+        write_private(self.file, render_configuration(cluster, settings, self._folder, streams))
         return self.validate(program)
 
     def validate(self, program: Path) -> str:
@@ -191,16 +191,16 @@ class ServerData:
             raise InvalidConfig(f"nats-server refuses its configuration: {output:.500}")
         return digest[0]
 
-    def exit_reason(self, start: int = 0) -> str:
+    def explain_exit(self, start: int = 0) -> str:
         """Return why the server exited: its last error after log offset `start`, or its output."""
-        if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.log_tail(start)):
+        if errors := re.findall(r"\[(?:FTL|ERR)\] (.*)", self.read_log_tail(start)):
             return errors[-1]
         with suppress(OSError):
             if output := self.out.read_text("utf-8", "replace").strip():
                 return output[:500]
         return f"see {self.log}"
 
-    def log_tail(self, start: int) -> str:
+    def read_log_tail(self, start: int) -> str:
         """Return the tail of nats-server.log, starting no earlier than offset `start`."""
         with suppress(OSError), open(self.log, "rb") as log:
             if start <= size_of(self.log):  # otherwise the file was rotated

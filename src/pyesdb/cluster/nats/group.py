@@ -11,12 +11,12 @@ import nats
 from nats.errors import Error
 
 from pyesdb.cluster.members import Cluster, Member, url_host
-from pyesdb.cluster.nats.configuration import SYSTEM_USER, NatsSettings, node_of
+from pyesdb.cluster.nats.configuration import SYSTEM_USER, NatsSettings, to_node_name
 from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.cluster.nats.data import ServerData
 from pyesdb.cluster.nats.ports import LOOPBACK
 from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup, Routes
-from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, removable_servers
+from pyesdb.cluster.nats.stopped_servers import GroupState, NodeKnowledge, Server, find_removable
 from pyesdb.model.results import RemoteLogServer
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
@@ -76,11 +76,11 @@ class ServerGroup:
     def count_former_servers(self) -> int:
         """Count the servers in the group that belong to no member, and are not connected."""
         nodes = {member.name for member in self._cluster.members}
-        return max(0, self.size() - len(nodes.union(map(node_of, self.connected_names()))))
+        return max(0, self.size() - len(nodes.union(map(to_node_name, self.list_connected()))))
 
     def nodes(self) -> set[str]:
         """Return the nodes of the group's other servers, as far as their names are known."""
-        return {node_of(peer.name) for peer in self._fetch_group_state().replicas}
+        return {to_node_name(peer.name) for peer in self._fetch_group_state().replicas}
 
     def remove_former_servers(self, own_name: str, knowledge: NodeKnowledge) -> bool:
         """Remove former servers, if this server leads. Returns True if nothing is left to do."""
@@ -92,7 +92,7 @@ class ServerGroup:
         is_complete = self.size() == len(self._cluster.members) and not self.emptied
         if is_complete or group.leader != own_name:
             return True
-        connected = self.connected_names()
+        connected = self.list_connected()
         servers = [
             Server(peer.name, peer.peer, peer.offline, peer.name in connected)
             for peer in group.replicas
@@ -100,7 +100,7 @@ class ServerGroup:
         ]
         listed = frozenset([member.name for member in self._cluster.members])
         state = GroupState(self._cluster.node, listed, self.emptied)
-        removable = removable_servers(servers, state, knowledge)
+        removable = find_removable(servers, state, knowledge)
         for server in removable:
             error = remove_server(self._settings, server.peer)
             logger.info("Removing the server %s: %s", server.name, error or "done")
@@ -111,16 +111,16 @@ class ServerGroup:
         error = step_down(self._settings, successor)
         logger.debug("Handing over the group of log servers to %s: %s", successor, error or "done")
 
-    def missing_members(self) -> tuple[Member, ...]:
+    def find_absent(self) -> tuple[Member, ...]:
         """Return the other members whose servers are not connected to this node's server."""
-        nodes = set(map(node_of, self.connected_names()))
+        nodes = set(map(to_node_name, self.list_connected()))
         return tuple([member for member in self._cluster.others if member.name not in nodes])
 
-    def connected_names(self) -> set[str]:
+    def list_connected(self) -> set[str]:
         """Return the names of the servers that are connected to this node's server."""
-        return {server.name for server in self.remote_servers()}
+        return {server.name for server in self.list_remote_servers()}
 
-    def remote_servers(self) -> list[RemoteLogServer]:
+    def list_remote_servers(self) -> list[RemoteLogServer]:
         """Return the servers connected to this node's server. Two may have the same name."""
         routes = (self._settings.monitor.read("/routez", Routes) or Routes()).routes
         servers = {
@@ -130,19 +130,19 @@ class ServerGroup:
         }
         return list(servers.values())
 
-    def clock_offsets(self) -> dict[str, float]:
+    def measure_clocks(self) -> dict[str, float]:
         """Return how many seconds the clock of each answering node is ahead of the local clock."""
-        offsets = measure_clock_offsets(self._settings, len(self.connected_names()) + 1)
-        return {node_of(name): seconds for name, seconds in offsets.items()}
+        offsets = measure_clock_offsets(self._settings, len(self.list_connected()) + 1)
+        return {to_node_name(name): seconds for name, seconds in offsets.items()}
 
     def has_duplicate_name(self) -> bool:
         """True if a second server with this server's name has connected since the node started."""
-        return "Remote server has a duplicate name" in self._data.log_tail(self._data.began)
+        return "Remote server has a duplicate name" in self._data.read_log_tail(self._data.began)
 
-    def refusing_members(self) -> list[Member]:
+    def find_refusing(self) -> list[Member]:
         """Return the other members whose servers use a different cluster name or secret."""
-        addresses = set(_REFUSED.findall(self._data.log_tail(self._data.began)))
-        return [member for member in self.missing_members() if addresses & _resolve(member)]
+        addresses = set(_REFUSED.findall(self._data.read_log_tail(self._data.began)))
+        return [member for member in self.find_absent() if addresses & _resolve(member)]
 
     def explain_timeout(self, state: JetStreamState | None, timeout_s: float) -> str:
         """Explain why the group has not formed in time."""
@@ -151,8 +151,10 @@ class ServerGroup:
         if state is None:
             return f"{prefix}this node's log server does not answer; see {log}"
         if state.disabled:
-            return f"{prefix}this node's log server cannot use its disk: {self._data.exit_reason()}"
-        if missing := self.missing_members():
+            return (
+                f"{prefix}this node's log server cannot use its disk: {self._data.explain_exit()}"
+            )
+        if missing := self.find_absent():
             return prefix + describe_missing(missing)
         size, leader = state.meta_cluster.cluster_size, state.meta_cluster.leader
         return (

@@ -25,7 +25,7 @@ def find_files(server: LogServer, existing: Collection[str]) -> dict[int, Path] 
     The files are keyed by inode, because a deletion may rename their folders. Returns None if a
     folder vanished during the search, which may then have missed files.
     """
-    folder, in_use = server.data.streams / "jetstream", _names_in_use(server, existing)
+    folder, in_use = server.data.streams / "jetstream", _list_used_names(server, existing)
     with map_errors(folder):
         try:
             return {file.inode(): Path(file) for file in _walk_files(folder, in_use)}
@@ -33,7 +33,7 @@ def find_files(server: LogServer, existing: Collection[str]) -> dict[int, Path] 
             return None
 
 
-def written_streams(server: LogServer) -> list[str]:
+def list_written_streams(server: LogServer) -> list[str]:
     """Return the names of the server's streams that have ever been written to."""
     return [stream.name for stream in _list_streams(server) if stream.state.last_seq]
 
@@ -48,7 +48,7 @@ def _walk_files(folder: Path, skipped: Collection[str]) -> Iterator[os.DirEntry[
             yield entry
 
 
-def _names_in_use(server: LogServer, existing: Collection[str]) -> set[str]:
+def _list_used_names(server: LogServer, existing: Collection[str]) -> set[str]:
     """Return the stream and Raft group names whose folders are still in use."""
     streams = _list_streams(server)
     groups = server.monitor.read("/raftz", dict[str, dict[str, object]])

@@ -6,10 +6,10 @@ import time
 from contextlib import ExitStack
 from random import choice
 
-from pyesdb.cluster.members import Cluster, listen_host, url_host
+from pyesdb.cluster.members import Cluster, pick_listen_host, url_host
 from pyesdb.model.errors import Fault
 from pyesdb.platform.listeners import find_port_holders
-from pyesdb.platform.processes import command_of
+from pyesdb.platform.processes import describe_command
 from pyesdb.platform.sockets import prepare_to_listen
 
 LOOPBACK = "127.0.0.1"
@@ -51,7 +51,7 @@ def _try_bind(probe: socket.socket, port: int) -> bool:
 
 def wait_for_log_port(cluster: Cluster) -> None:
     """Raise Fault if another program holds the log port. nats-server would notice only later."""
-    host, port = listen_host(cluster.own.host), cluster.own.log_port
+    host, port = pick_listen_host(cluster.own.host), cluster.own.log_port
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     deadline = time.monotonic() + PORT_S
     while cluster.others:
@@ -62,11 +62,11 @@ def wait_for_log_port(cluster: Cluster) -> None:
             if error.errno != errno.EADDRINUSE:
                 return
         if time.monotonic() >= deadline:
-            raise Fault(f"nats-server did not start: {in_use_message(host, port)}")
+            raise Fault(f"nats-server did not start: {explain_busy_port(host, port)}")
         time.sleep(0.05)
 
 
-def in_use_message(host: str, port: int) -> str:
+def explain_busy_port(host: str, port: int) -> str:
     """Return the error message for an address on which another process listens."""
     prefix = f"{url_host(host)}:{port}: address already in use"
     pids = find_port_holders(host, port)
@@ -75,7 +75,7 @@ def in_use_message(host: str, port: int) -> str:
             f"{prefix} by a process that this user cannot see. Find it as root with "
             f"`lsof -iTCP:{port}`, and stop it"
         )
-    holders = " and ".join([f"process {pid} ({command_of(pid)})" for pid in pids])
+    holders = " and ".join([f"process {pid} ({describe_command(pid)})" for pid in pids])
     return (
         f"{prefix} by {holders}. A nats-server keeps running when its node is killed, even if the "
         "directory is deleted. If the process is not needed, stop it: `kill "

@@ -128,7 +128,7 @@ class StreamInfo(Struct, dict=True):
     cluster: RaftGroup | None = None
     """None in a single-node cluster."""
     incarnation: int | None = None
-    """Not from nats-server: `StreamManager.infos` adds the store that owns the stream."""
+    """Not from nats-server: `StreamManager.fetch_infos` adds the store that owns the stream."""
 
     @cached_property
     def config(self) -> StreamConfig:

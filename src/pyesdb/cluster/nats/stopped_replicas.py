@@ -15,7 +15,7 @@ import time
 from math import inf
 
 from pyesdb.cluster.members import Cluster
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.connection import to_epoch_us
 from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.replies import Health, Routes
@@ -48,7 +48,7 @@ class StoppedReplicaWatch:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._check_at = -inf
-        self._since: dict[str, float] = {}
+        self._first_seen: dict[str, float] = {}
         """When each error of the last check was first seen (monotonic seconds)."""
         self._restart_at = -inf
         """The earliest time for the next restart."""
@@ -74,15 +74,15 @@ class StoppedReplicaWatch:
             error,
         )
         self._restart_at = now + self._backoff.take()
-        self._since, self._has_reported = {}, False
+        self._first_seen, self._has_reported = {}, False
         return True
 
     def _find_stop_reason(self, monitor: Monitor, now: float) -> str:
         """Return why a replica has stopped, or "". A replica that is catching up does not count."""
         health = monitor.read("/healthz?details=true", Health) or Health()
         errors = [item.error for item in health.errors]
-        self._since = {error: self._since.get(error, now) for error in errors}
-        for error, since in self._since.items():
+        self._first_seen = {error: self._first_seen.get(error, now) for error in errors}
+        for error, since in self._first_seen.items():
             is_lasting = now - since >= LASTING_S
             if _WRITE_ERROR.search(error) or (is_lasting and _NOT_RUNNING.search(error)):
                 return error
@@ -94,7 +94,7 @@ class StoppedReplicaWatch:
         if answer is None:
             return False
         others, cutoff = {peer.name for peer in self._cluster.others}, now_us() - CONNECTED_S * 1e6
-        starts = [(node_of(route.remote_name), route.start) for route in answer.routes]
+        starts = [(to_node_name(route.remote_name), route.start) for route in answer.routes]
         connected = others.intersection(node for node, _ in starts)
         steady = others.intersection(node for node, at in starts if to_epoch_us(at) <= cutoff)
         majority = len(self._cluster.members) // 2 + 1

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 
 _SERVER_NAME = re.compile(r"[a-z0-9_-]+")
 
@@ -31,7 +31,7 @@ class Server(NamedTuple):
     @property
     def node(self) -> str:
         """The server's node; "" if the leader has not seen the server since the leader started."""
-        return node_of(self.name) if _SERVER_NAME.fullmatch(self.name) else ""
+        return to_node_name(self.name) if _SERVER_NAME.fullmatch(self.name) else ""
 
 
 class GroupState(NamedTuple):
@@ -50,15 +50,15 @@ class NodeKnowledge:
     lists_agree: Callable[[], bool] = lambda: True
     has_all_leaders: Callable[[], bool] = lambda: False
     """Whether every log is known to have a leader."""
-    current_servers: Callable[[], frozenset[str] | None] = lambda: None
+    list_current_servers: Callable[[], frozenset[str] | None] = lambda: None
     """The servers that the running members name as theirs; None if the nodes need not name them."""
 
 
-def removable_servers(
+def find_removable(
     servers: Sequence[Server], state: GroupState, knowledge: NodeKnowledge
 ) -> list[Server]:
     """Return the servers that are not connected, and that no node needs any more."""
-    current = knowledge.current_servers()
+    current = knowledge.list_current_servers()
     running = {
         server.node
         for server in servers

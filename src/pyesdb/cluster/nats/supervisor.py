@@ -24,8 +24,8 @@ from pyesdb.cluster.nats.monitoring import Monitor
 from pyesdb.cluster.nats.ports import (
     LOOPBACK,
     OF_LOG_SERVERS,
+    explain_busy_port,
     free_ports,
-    in_use_message,
     wait_for_log_port,
 )
 from pyesdb.cluster.nats.process import end_process, find_program, find_server_pid
@@ -201,7 +201,7 @@ class LogServer:
         deadline = time.monotonic() + START_S
         while not self.group.accepts_clients():
             if time.monotonic() >= deadline or (self._damage and not self.cluster.others):
-                reason = self.data.exit_reason(self.data.began)
+                reason = self.data.explain_exit(self.data.began)
                 raise Fault(self._damage or f"nats-server did not start: {reason}")
             time.sleep(POLL_S)
 
@@ -237,7 +237,7 @@ class LogServer:
             if time.monotonic() > checked_at + CHECK_S:
                 if check is not None:
                     check()
-                before, awaited = awaited, self.group.missing_members()
+                before, awaited = awaited, self.group.find_absent()
                 if awaited and (awaited != before or time.monotonic() > reported_at + REMIND_S):
                     logger.info("The cluster is not complete: %s", describe_missing(awaited))
                     reported_at = time.monotonic()
@@ -248,7 +248,7 @@ class LogServer:
                 return
             with self._process_lock:
                 if self._pid() is None:
-                    raise Fault(f"nats-server has stopped: {self.data.exit_reason()}")
+                    raise Fault(f"nats-server has stopped: {self.data.explain_exit()}")
             if time.monotonic() >= began + timeout_s:
                 raise LeaderUnavailable(self.group.explain_timeout(state, timeout_s))
             time.sleep(POLL_S)
@@ -275,11 +275,11 @@ class LogServer:
         return find_server_pid(self.folder)
 
     def _launch(
-        self, program: Path, version: str, settings: NatsSettings, *, move: bool = True
+        self, program: Path, version: str, settings: NatsSettings, *, may_move: bool = True
     ) -> None:
         """Start nats-server on its previous ports if they are free, or else on other ports.
 
-        If `move` is false, raises Fault instead of changing a port.
+        If `may_move` is false, raises Fault instead of changing a port.
         """
         self._had_others = False
         wait_for_log_port(self.cluster)
@@ -287,9 +287,9 @@ class LogServer:
         reason = ""
         for _ in range(ATTEMPTS):
             ports = free_ports(settings.port, settings.monitor_port, among=OF_LOG_SERVERS)
-            if not move and ports != [settings.port, settings.monitor_port]:
+            if not may_move and ports != [settings.port, settings.monitor_port]:
                 port = settings.port if ports[0] != settings.port else settings.monitor_port
-                raise Fault(in_use_message(LOOPBACK, port))
+                raise Fault(explain_busy_port(LOOPBACK, port))
             settings.port, settings.monitor_port = ports
             digest = self.data.configure(program, settings)
             log_offset = self._launch_offset = size_of(self.data.log)
@@ -316,14 +316,14 @@ class LogServer:
                 time.sleep(POLL_S)
             if self.data.find_damage(log_offset):
                 return  # treat the server as started; `_watch` repairs the damage
-            reason = self.data.exit_reason(log_offset)
+            reason = self.data.explain_exit(log_offset)
             if not _PORT_TAKEN.search(reason):  # another program may have just taken the port
                 break
         raise Fault(f"nats-server did not start: {reason}")
 
     def _watch(self) -> None:
         """Restart the server if it exits or stops working; remove former servers from the group."""
-        tidied_at = polled_at = -inf
+        cleaned_at = polled_at = -inf
         replicas = StoppedReplicaWatch(self.cluster)
         while not self._stopping.wait(WATCH_S):
             try:
@@ -342,16 +342,16 @@ class LogServer:
                 with self._process_lock:
                     if self._pid() is None:
                         code = self._process.returncode if self._process else None
-                        reason = f": {self.data.exit_reason()}" if code and code > 0 else ""
+                        reason = f": {self.data.explain_exit()}" if code and code > 0 else ""
                         logger.warning("nats-server has ended, and is started again%s", reason)
                         self._restart()
-                        tidied_at = -inf
+                        cleaned_at = -inf
                         continue
                 self._renew_certificate()
-                if time.monotonic() > tidied_at + TIDY_S and self.group.remove_former_servers(
+                if time.monotonic() > cleaned_at + TIDY_S and self.group.remove_former_servers(
                     self.server_name, self.knowledge
                 ):
-                    tidied_at = time.monotonic()
+                    cleaned_at = time.monotonic()
             except (PyesdbError, OSError) as error:
                 logger.warning("Monitoring nats-server failed: %s", error)
             except Exception:  # noqa: BLE001  (this thread must keep running)
@@ -436,7 +436,7 @@ class LogServer:
             return
         self._caught_up_at = time.monotonic() + CATCH_UP_S
         if shutil.disk_usage(self.folder).free >= ROOM_BYTES:
-            reason = self.data.exit_reason(self.data.began)
+            reason = self.data.explain_exit(self.data.began)
             logger.warning("nats-server takes no entries, and is started again: %s", reason)
             with self._process_lock:
                 self._stop_process()
@@ -470,7 +470,7 @@ class LogServer:
         """Restart the server on the same ports, because the node's connections use them."""
         self._stop_process()
         settings = self.data.load()
-        self._launch(*find_program(), settings, move=False)
+        self._launch(*find_program(), settings, may_move=False)
         self.server_name = settings.server_name
 
     def _reload(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 import time
 
-from pyesdb.cluster.logs.catalog_log import DATABASE, catalog_streams
+from pyesdb.cluster.logs.catalog_log import DATABASE, list_catalog_streams
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.upkeep import sleeping
@@ -37,7 +37,7 @@ class CatalogPeriods:
         self._replication = replication
         self._peers = peers
         self._mutex = threading.Lock()
-        self._done = 0, 0
+        self._cleaned_up = 0, 0
         """The last erasure and `Close` entry whose cleanup is complete."""
         self._waiting_since: dict[int, float] = {}
         """When the wait for nodes to sync a `Close` began (monotonic seconds), by entry number."""
@@ -49,15 +49,15 @@ class CatalogPeriods:
         """
         with self._mutex:
             state = self._node.catalog.last_text_erasure(), self._log.end.entry
-            if state == self._done:
+            if state == self._cleaned_up:
                 return True
             if not self._periods.is_on or not self._log.delete_old_streams(self, self._is_synced):
                 return False
-            if state[0] > int(self._replication.streams.metadata(0).get(_ERASURE, 0)):
+            if state[0] > int(self._replication.streams.fetch_metadata(0).get(_ERASURE, 0)):
                 self._end_period(state[1])
             elif state[1] == self._node.system.applier.known.end.entry == self._log.end.entry:
-                self._done = state
-            return state == self._done
+                self._cleaned_up = state
+            return state == self._cleaned_up
 
     def _end_period(self, closed: int) -> None:
         """End the period that began after entry `closed`, unless another node was faster.
@@ -83,15 +83,15 @@ class CatalogPeriods:
 
     def names(self) -> list[str]:
         """See `log.catalog_periods.CatalogStreams`."""
-        return catalog_streams(self._replication)
+        return list_catalog_streams(self._replication)
 
     def make(self, stream: str) -> None:
         """See `log.catalog_periods.CatalogStreams`."""
-        facts = {
+        metadata = {
             DATABASE: self._node.database,
             _ERASURE: str(self._node.catalog.last_text_erasure()),
         }
-        self._replication.create(SYSTEM, 0, 0, facts, Period(stream, 0))
+        self._replication.create(SYSTEM, 0, 0, metadata, Period(stream, 0))
 
     def delete(self, stream: str) -> None:
         """See `log.catalog_periods.CatalogStreams`."""

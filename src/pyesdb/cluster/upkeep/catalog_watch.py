@@ -59,7 +59,7 @@ class CatalogWatch:
         If an error requires the node to exit, raises that error before the node serves any client.
         """
         if has_log and not self._try_catch_up_at_start():
-            self._catalogs = self._peers.catalogs()  # peers may have deleted this node's stream
+            self._catalogs = self._peers.fetch_catalogs()  # our stream may have been deleted
         if reason := self._find_fatal_error():
             raise reason
         with run_periodic(self.check, "pyesdb-catalog", EVERY_S, level=logging.WARNING):
@@ -132,7 +132,7 @@ class CatalogWatch:
 
     def _has_removed_tokens(self) -> bool:
         """True if the local catalog cannot catch up, and has a token that a newer catalog lacks."""
-        earlier, self._catalogs = self._catalogs, self._peers.catalogs()
+        earlier, self._catalogs = self._catalogs, self._peers.fetch_catalogs()
         applied = self._node.system.peek(answers.last_applied)
         names = {name for name, copy in earlier.items() if copy.entry > applied}
         ahead = [member for member in self._peers.others() if member.name in names]

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 
 from pyesdb.cluster.members import Cluster, Member, url_host
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.cluster.remedies import Remedy
@@ -58,7 +58,7 @@ class PeerChecks:
         group, deadline = self.server.group, time.monotonic() + CONNECTED_S
         probed_at = time.monotonic()  # most nodes connect at once and need no probe
         while time.monotonic() < deadline:
-            silent = set(group.missing_members()) - set(group.refusing_members())
+            silent = set(group.find_absent()) - set(group.find_refusing())
             if not silent:
                 break
             if time.monotonic() - probed_at > _PROBE_S:
@@ -70,7 +70,7 @@ class PeerChecks:
         self.check_clock()
         # a clone gets this far if `check_no_duplicate` could not query the other nodes
         if group.has_duplicate_name():
-            raise duplicate_node_error(self.server.cluster.node)
+            raise build_duplicate_error(self.server.cluster.node)
 
     def check(self) -> None:
         """Raise InvalidConfig if this node's name is in use, or most other nodes refuse its server.
@@ -79,9 +79,9 @@ class PeerChecks:
         """
         cluster = self.server.cluster
         group = self.server.group
-        is_refused = group.refusing_members() and not self._follow()
+        is_refused = group.find_refusing() and not self._follow()
         # ask again, because another thread may have begun the new generation meanwhile
-        if is_refused and (refusing := group.refusing_members()):
+        if is_refused and (refusing := group.find_refusing()):
             self._report_mismatch(
                 refusing,
                 f"{_format_names(refusing)} and this node have different secrets or cluster names",
@@ -89,13 +89,13 @@ class PeerChecks:
                 "If they match, a node has an earlier cluster's directory: start that node with an "
                 "empty directory",
             )
-        for name in group.connected_names():
-            if node_of(name) == cluster.node and name != self.server.server_name:
-                raise duplicate_node_error(cluster.node)
+        for name in group.list_connected():
+            if to_node_name(name) == cluster.node and name != self.server.server_name:
+                raise build_duplicate_error(cluster.node)
 
     def check_clock(self) -> None:
         """Raise InvalidConfig if the clock of this node differs from most other clocks."""
-        ahead = self.server.group.clock_offsets()
+        ahead = self.server.group.measure_clocks()
         others = self.server.cluster.others
         if differing := [peer for peer in others if abs(ahead.get(peer.name, 0)) > CLOCK_S]:
             seconds = ahead[differing[0].name]
@@ -108,7 +108,7 @@ class PeerChecks:
 
     def is_clock_wrong(self) -> bool:
         """Whether a majority of all nodes agrees on a time that differs from this node's."""
-        ahead = self.server.group.clock_offsets()
+        ahead = self.server.group.measure_clocks()
         return is_clock_outvoted([ahead.get(peer.name, 0.0) for peer in self.server.cluster.others])
 
     def report(self) -> None:
@@ -162,7 +162,7 @@ def check_no_duplicate(cluster: Cluster, peers: Peers) -> None:
         if not hosts:
             return
         if time.monotonic() >= deadline:
-            raise duplicate_node_error(cluster.node, hosts)
+            raise build_duplicate_error(cluster.node, hosts)
         if not is_logged:
             logger.info(
                 "The cluster is still connected to another log server with this node's name, %s. "
@@ -173,10 +173,10 @@ def check_no_duplicate(cluster: Cluster, peers: Peers) -> None:
         time.sleep(_RETRY_S)
 
 
-def duplicate_node_error(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
+def build_duplicate_error(node: str, hosts: Iterable[str] = ()) -> InvalidConfig:
     """Return the error for a node whose name is already in use."""
     return InvalidConfig(
-        f"Another node with the name {node} runs{_origin(hosts)} and is connected to the "
+        f"Another node with the name {node} runs{_to_origin(hosts)} and is connected to the "
         "cluster, so this node does not start. Stop the other node and its nats-server first, or "
         "start this node with its own --node and an empty directory."
     )
@@ -188,7 +188,7 @@ def find_duplicates(cluster: Cluster, running: Sequence[Member], peers: Peers) -
     A node can run twice if the first instance was paused or partitioned while the second started.
     """
     return {
-        member.name: f"it runs twice{_origin(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
+        member.name: f"it runs twice{_to_origin(hosts)}, which can lose events. {Remedy.STOP_CLONE}"
         for servers in _list_log_servers(running, peers)
         for member in cluster.members
         if len(hosts := _find_node_hosts(member.name, servers)) > 1
@@ -201,9 +201,9 @@ def _list_log_servers(members: Sequence[Member], peers: Peers) -> list[list[Remo
 
 
 def _find_node_hosts(node: str, servers: Iterable[RemoteLogServer]) -> list[str]:
-    return [server.host for server in servers if node_of(server.name) == node]
+    return [server.host for server in servers if to_node_name(server.name) == node]
 
 
-def _origin(hosts: Iterable[str]) -> str:
+def _to_origin(hosts: Iterable[str]) -> str:
     listed = " and ".join(sorted(set(hosts)))
     return f" (connected from {listed})" if listed else ""

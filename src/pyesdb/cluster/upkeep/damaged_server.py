@@ -8,7 +8,7 @@ former server. The node's store replicas are not touched.
 from __future__ import annotations
 
 from pyesdb.cluster.members import Cluster
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.model.calls.administration import DescribeCluster, ListLogServers
 from pyesdb.model.errors import Unavailable
@@ -26,7 +26,7 @@ def check_others_have_logs(cluster: Cluster, peers: Peers) -> None:
     if silent := others - answers.keys():
         raise Unavailable(f"Node {min(silent)} does not answer.")
     for name, servers in sorted(answers.items()):
-        if missing := others - {name, *[node_of(server.name) for server in servers]}:
+        if missing := others - {name, *[to_node_name(server.name) for server in servers]}:
             raise Unavailable(f"The log servers of {name} and {min(missing)} are not connected.")
     state = peers.ask(cluster.others[0], DescribeCluster(), _STATUS_S)
     if state.problem:

@@ -97,8 +97,8 @@ class HealthWatch:
         """Whether an outage, a pause or a time without a majority has ended since the last call."""
         last, self._assessed_at = self._assessed_at, time.monotonic()
         was_paused = self._assessed_at - last > MISSED_MAX * BEAT_S
-        unheard = "" if self.heartbeats.reaches_majority() else "no heartbeats of a majority"
-        previous, self._absences = self._absences, {unheard, self._check_health().outage} - {""}
+        no_majority = "" if self.heartbeats.reaches_majority() else "no heartbeats of a majority"
+        previous, self._absences = self._absences, {no_majority, self._check_health().outage} - {""}
         return was_paused or bool(previous - self._absences)
 
     def _check_health(self) -> NodeHealth:
@@ -107,7 +107,7 @@ class HealthWatch:
             unreachable=heartbeats.count_unreachable(),
             is_cut_off=heartbeats.beats - self._majority_at > CUT_OFF_BEATS,
             is_disk_slow=self._disk.is_slow,
-            is_disk_stalled=self._disk.is_stalled and heartbeats.others_can_continue(),
+            is_disk_stalled=self._disk.is_stalled and heartbeats.can_others_continue(),
             lacks_replicas=self._missing is not None and self._missing.has_any,
             is_comparing=self._comparison is not None and not self._comparison.is_finished,
             is_clock_wrong=self.is_clock_wrong,
@@ -127,36 +127,36 @@ class DiskProbe:
         self._beats = beats
         self._began: int | None = None
         """The beat at which the sync in progress began."""
-        self._longest = 0
+        self._longest_sync = 0
         """The longest sync, in heartbeats. Reset by a round without slow syncs."""
 
     def probe(self) -> None:
         """Sync once in each folder. This blocks while a disk hangs."""
         if max(map(self._measure_sync, self._folders)) < SLOW_BEATS:
-            self._longest = 0
+            self._longest_sync = 0
 
     def _measure_sync(self, folder: Path) -> int:
         began = self._began = self._beats()
         with suppress(OSError):  # a full disk fails quickly, which is not a stall
             write_synced(folder / _PROBE_FILE, b"%d\n" % began, OVERWRITE)
         duration = self._beats() - began
-        self._longest = max(self._longest, duration)
+        self._longest_sync = max(self._longest_sync, duration)
         self._began = None
         return duration
 
-    def _longest_sync_beats(self) -> int:
+    def _get_longest_sync(self) -> int:
         began = self._began
-        return max(self._longest, 0 if began is None else self._beats() - began)
+        return max(self._longest_sync, 0 if began is None else self._beats() - began)
 
     @property
     def is_slow(self) -> bool:
         """True once a sync has taken `SLOW_BEATS`, and until syncs are quick again."""
-        return self._longest_sync_beats() >= SLOW_BEATS
+        return self._get_longest_sync() >= SLOW_BEATS
 
     @property
     def is_stalled(self) -> bool:
         """True once a sync has taken `STALLED_BEATS`, and until syncs are quick again."""
-        return self._longest_sync_beats() >= STALLED_BEATS
+        return self._get_longest_sync() >= STALLED_BEATS
 
 
 class MissingReplicas:

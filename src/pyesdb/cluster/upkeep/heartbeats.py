@@ -84,7 +84,7 @@ class Heartbeats:
         """Whether the heartbeats of all nodes arrive."""
         return max(self._missed.values()) <= MISSED_MAX
 
-    def better_connected(self) -> frozenset[str]:
+    def find_better_connected(self) -> frozenset[str]:
         """Return the nodes that reach all nodes. Empty if this node reaches all nodes too.
 
         If a node stops, its peers stop sending `_HEARS_ALL` before it counts as unreachable here.
@@ -102,7 +102,7 @@ class Heartbeats:
         """Whether the heartbeats of most nodes arrive."""
         return len(self._missed) - self.count_unreachable() >= self._majority
 
-    def others_can_continue(self) -> bool:
+    def can_others_continue(self) -> bool:
         """Whether the other nodes that are reachable, and have no slow disk, form a majority."""
         return self._majority <= sum(
             missed <= MISSED_MAX and self._slow_until.get(name, -1) < self.beats

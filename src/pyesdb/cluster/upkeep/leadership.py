@@ -11,7 +11,7 @@ import asyncio
 from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager
 
-from pyesdb.cluster.nats.configuration import node_of
+from pyesdb.cluster.nats.configuration import to_node_name
 from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup
 from pyesdb.cluster.nats.supervisor import LogServer
@@ -43,7 +43,7 @@ class LeadershipTransfer:
 
     def hand_over_if_cut_off(self) -> None:
         """Transfer leadership to better connected nodes, if this node cannot reach some node."""
-        self._better_nodes = self._heartbeats.better_connected()
+        self._better_nodes = self._heartbeats.find_better_connected()
         if not self._better_nodes:
             self._has_warned &= not self._heartbeats.reaches_all()
             return
@@ -84,9 +84,9 @@ class LeadershipTransfer:
     def _pick_successor(self, group: RaftGroup) -> str | None:
         """The server that should lead a group instead of this node's, if there is one."""
         followers = self._list_followers(group)
-        if all(self._heartbeats.is_reachable(node_of(name)) for name in followers):
+        if all(self._heartbeats.is_reachable(to_node_name(name)) for name in followers):
             return None
-        return next((name for name in followers if node_of(name) in self._better_nodes), None)
+        return next((name for name in followers if to_node_name(name) in self._better_nodes), None)
 
     def _step_down(self, requests: dict[str, dict[str, object]]) -> Future[None]:
         """Send a step-down request for each stream. The next round retries any failures."""

@@ -15,7 +15,7 @@ from contextlib import AbstractContextManager
 
 from pyesdb.cluster.logs.record_changes import retire_streams
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.streams import LogSize, key_of
+from pyesdb.cluster.logs.streams import LogSize, get_stream_key
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.upkeep.truncation import LogTruncator
 from pyesdb.engine.log.sharing import is_shared
@@ -68,15 +68,15 @@ class LogScrubber:
 
     def scrub(self) -> None:
         """Read all streams, and report their gaps."""
-        for stream in self._replication.streams.infos(whole=True):
-            if is_shared(key_of(stream)):
+        for stream in self._replication.streams.fetch_infos(whole=True):
+            if is_shared(get_stream_key(stream)):
                 self._scrub_shared(stream)
             else:
                 self._scrub_own(stream)
 
     def _scrub_shared(self, stream: StreamInfo) -> None:
-        key = key_of(stream)
-        if gap := self._read_gap(key, self._replication.streams.size_of(stream)._replace(first=1)):
+        key = get_stream_key(stream)
+        if gap := self._read_gap(key, self._replication.streams.describe(stream)._replace(first=1)):
             logger.error(
                 "A replica of the shared stream %s has lost message %d, so its stores move to "
                 "another stream. Check the disks of the nodes.",
@@ -87,9 +87,9 @@ class LogScrubber:
             retire_streams(self._node.periods.records, [key])
 
     def _scrub_own(self, stream: StreamInfo) -> None:
-        messages = self._replication.streams.size_of(stream)
-        for log in self._replication.streams.sizes([stream]):  # none if the period has ended
-            gap = self._read_gap(key_of(stream), messages)
+        messages = self._replication.streams.describe(stream)
+        for log in self._replication.streams.list_sizes([stream]):  # none if its period ended
+            gap = self._read_gap(get_stream_key(stream), messages)
             entry = log.last - messages.last + gap
             # a log that was truncated during the read only appears to have a gap
             if gap and entry >= self._replication.first_entry(log.incarnation):
@@ -122,7 +122,8 @@ class LogScrubber:
 
     def repair(self) -> None:
         """Truncate each log past its gap, unless a node may still need the missing entry."""
-        logs = self._replication.streams.sizes(self._replication.streams.infos(whole=True))
+        streams = self._replication.streams
+        logs = streams.list_sizes(streams.fetch_infos(whole=True))
         gaps = {log: self._gaps.get(log.incarnation, -1) for log in logs}
         remaining = self._truncation.remove_up_to(
             {log: n for log, n in gaps.items() if n >= log.first}

@@ -23,14 +23,14 @@ from zlib import crc32
 
 from pyesdb.cluster.logs.replication import Replication
 from pyesdb.cluster.logs.streams import (
+    count_wanted_replicas,
+    get_incarnation,
+    get_nodes,
+    get_stream_key,
     has_majority,
-    incarnation_of,
     is_moving,
-    key_of,
-    nodes_of,
-    wanted_replicas,
 )
-from pyesdb.cluster.nats.configuration import build_placement, node_of
+from pyesdb.cluster.nats.configuration import build_placement, to_node_name
 from pyesdb.cluster.nats.connection import API_S, NatsConnection, StreamError
 from pyesdb.cluster.nats.replies import StreamInfo
 from pyesdb.cluster.nats.supervisor import LogServer
@@ -69,14 +69,15 @@ class LogMover:
         drained = rules.drained
         self._server.set_draining(yes=self._server.cluster.node in drained)
         self._server.group.emptied &= drained
-        running = {self._server.cluster.node, *map(node_of, self._server.group.connected_names())}
+        connected = map(to_node_name, self._server.group.list_connected())
+        running = {self._server.cluster.node, *connected}
         if (rules, running) == self._settled_for and time.monotonic() < self._settled_until:
             return
         self._settled_until = 0.0
         try:
             streams, has_all = self._list_streams()
             if has_all:
-                hosts = {name for stream in streams for name in nodes_of(stream)}
+                hosts = {name for stream in streams for name in get_nodes(stream)}
                 self._server.group.emptied = drained - hosts
             led_streams = list(filter(self._is_responsible, streams))
             if not all(self._has_right_replica_count(info, running) for info in led_streams):
@@ -96,7 +97,7 @@ class LogMover:
         leader = stream.group.leader
         placement = self._replication.placement
         running = [node for node in placement.nodes if self.is_running(node)]
-        if leader and node_of(leader) not in running:
+        if leader and to_node_name(leader) not in running:
             return next(iter(running), "") == placement.own
         return leader == self._server.server_name
 
@@ -110,7 +111,7 @@ class LogMover:
     def has_all_leaders(self) -> bool:
         """Whether every log has a leader, which has all committed entries."""
         try:
-            streams = self._replication.streams.infos(whole=True)
+            streams = self._replication.streams.fetch_infos(whole=True)
         except Unavailable:
             return False
         return all(map(has_majority, streams))
@@ -121,12 +122,12 @@ class LogMover:
         A log that does not answer must not keep the other logs from moving.
         """
         try:
-            return self._replication.streams.infos(whole=True), True
+            return self._replication.streams.fetch_infos(whole=True), True
         except Unavailable:
-            return self._replication.streams.infos(), False
+            return self._replication.streams.fetch_infos(), False
 
     def _has_right_replica_count(self, stream: StreamInfo, running: Collection[str]) -> bool:
-        count = target_replica_count(stream, self._replication.placement, running)
+        count = plan_replica_count(stream, self._replication.placement, running)
         return stream.config.num_replicas == count
 
     def _is_settled(self, stream: StreamInfo, running: Collection[str]) -> bool:
@@ -153,7 +154,7 @@ class LogMover:
 
 def is_misplaced(stream: StreamInfo, placement: Placement) -> bool:
     """True if the cluster has zones and the log must move to other servers."""
-    nodes, count = nodes_of(stream), stream.config.num_replicas
+    nodes, count = get_nodes(stream), stream.config.num_replicas
     if len(placement.nodes) == 1:
         return False
     return placement.has_zones and (
@@ -163,11 +164,11 @@ def is_misplaced(stream: StreamInfo, placement: Placement) -> bool:
     )
 
 
-def target_replica_count(stream: StreamInfo, placement: Placement, running: Collection[str]) -> int:
+def plan_replica_count(stream: StreamInfo, placement: Placement, running: Collection[str]) -> int:
     """Return how many replicas a log should have now. Only running nodes can add a replica."""
-    nodes = nodes_of(stream).union(set(running).intersection(placement.active_nodes))
+    nodes = get_nodes(stream).union(set(running).intersection(placement.active_nodes))
     limit = max(stream.config.num_replicas, len(nodes))
-    return min(wanted_replicas(stream, placement), limit)
+    return min(count_wanted_replicas(stream, placement), limit)
 
 
 def plan_next_change(
@@ -177,17 +178,17 @@ def plan_next_change(
 
     JetStream refuses to move a stream and change its number of replicas in the same update.
     """
-    config, key, nodes = stream.config, key_of(stream), nodes_of(stream)
+    config, key, nodes = stream.config, get_stream_key(stream), get_nodes(stream)
     tags = config.placement.tags or None
-    replicas = target_replica_count(stream, placement, running)
+    replicas = plan_replica_count(stream, placement, running)
     if config.num_replicas != replicas:
         return {"num_replicas": replicas, "placement": None}
     if not placement.has_zones:
         return {"placement": None} if tags else None
     if is_moving(stream) or not is_misplaced(stream, placement):
         return None
-    placed_as = crc32(key.encode()) if is_shared(key) else incarnation_of(stream)
-    hosts = placement.log_hosts(
+    placed_as = crc32(key.encode()) if is_shared(key) else get_incarnation(stream)
+    hosts = placement.pick_log_hosts(
         placed_as, replicas, lambda node: (node not in running, node not in nodes)
     )
     if len(hosts) < replicas or not set(hosts).issubset(running):
@@ -208,11 +209,11 @@ def pick_drained_server(stream: StreamInfo, drained: Collection[str]) -> str | N
     names = [*[peer.name for peer in replicas], group.leader]
     if min(len(names), stream.config.num_replicas) < _REPLICAS_TO_LEAVE:
         return None
-    lost = {p.name for p in replicas if p.offline and node_of(p.name) in drained}
+    lost = {p.name for p in replicas if p.offline and to_node_name(p.name) in drained}
     if 2 * len(lost) >= len(names):
         lost = set[str]()
     for name in names:
         awaited = {*names} - (lost if name in lost else {name})
-        if node_of(name) in drained and {*current, group.leader}.issuperset(awaited):
+        if to_node_name(name) in drained and {*current, group.leader}.issuperset(awaited):
             return name
     return None

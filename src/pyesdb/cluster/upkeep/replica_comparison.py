@@ -69,10 +69,10 @@ class ReplicaComparison:
         if not comparison.entries:
             return
         try:  # after the entries were read, so that the log of a busy store has reached them
-            infos = self._replication.streams.infos()
+            infos = self._replication.streams.fetch_infos()
         except Unavailable:
             infos = []
-        led = {
+        led_streams = {
             info.config.name: info
             for info in infos
             if has_majority(info) and get_leader_term(info) is not None
@@ -80,7 +80,7 @@ class ReplicaComparison:
         comparison.entries = {
             incarnation: entry
             for incarnation, entry in comparison.entries.items()
-            if not self._is_compared(incarnation, entry, led, comparison.leaderless_since)
+            if not self._is_compared(incarnation, entry, led_streams, comparison.leaderless_since)
         }
 
     def _compare_catalog(self, comparison: _Comparison, *, is_patient: bool) -> None:
@@ -120,16 +120,16 @@ class ReplicaComparison:
         self,
         incarnation: int,
         entry: int,
-        led: Mapping[str, StreamInfo],
+        led_streams: Mapping[str, StreamInfo],
         leaderless: dict[int, float],
     ) -> bool:
-        """`led` has the info of each stream that has a leader and a majority, by name."""
+        """`led_streams` has the info of each stream that has a leader and a majority, by name."""
         streams, shared = self._replication.streams, self._replication.shared
-        period = streams.record_of(incarnation).current
+        period = streams.get_record(incarnation).current
         entry = min(entry, self._last_entry(incarnation))  # it may have stopped, or been replaced
         if period is None or entry <= period.after:
             return True
-        info = led.get(streams.stream_of(incarnation, period))
+        info = led_streams.get(streams.to_name(incarnation, period))
         if info is None:
             now = time.monotonic()
             return now - leaderless.setdefault(incarnation, now) >= LEADER_S

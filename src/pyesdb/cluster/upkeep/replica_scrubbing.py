@@ -108,21 +108,23 @@ class ReplicaScrubber:
                 if replica.end_error is None and replica.path.exists():
                     logger.warning("Store %s cannot be checked: %s", replica.store_id, error)
 
-    def _check_pages(self, copy: StoreRuntime) -> None:
+    def _check_pages(self, replica: StoreRuntime) -> None:
         def check_active(*_: int) -> None:
             if self._stopped.is_set():
                 raise DatabaseClosed
-            if copy.end_error is not None:
-                raise copy.end_error
+            if replica.end_error is not None:
+                raise replica.end_error
 
         def pause(*_: int) -> None:
             self._stopped.wait(PAUSE_S)
             check_active()
 
-        if cipher.read_check(copy.path):
-            suspects = [] if is_intact(copy.path, copy.readers.keys, pause) else [_FAILS_VERIFY]
+        if cipher.read_check(replica.path):
+            suspects = (
+                [] if is_intact(replica.path, replica.readers.keys, pause) else [_FAILS_VERIFY]
+            )
         else:
-            pairs = pages.find_damaged(copy.path, pause, _SUSPECTS)
+            pairs = pages.find_damaged(replica.path, pause, _SUSPECTS)
             suspects = [f"page {number}: {problem}" for number, problem in pairs]
         if not suspects:
             return
@@ -131,14 +133,14 @@ class ReplicaScrubber:
         is_certain = pages.UNREADABLE in damage
         if (
             not is_certain
-            and copy.peek(lambda reader: verify(reader, copy.path, {}, check_active)).ok
+            and replica.peek(lambda reader: verify(reader, replica.path, {}, check_active)).ok
         ):
             return
-        if copy is self._node.system:
+        if replica is self._node.system:
             logger.error(
-                "%s is damaged: %s: restart this node, which repairs it.", copy.path, damage
+                "%s is damaged: %s: restart this node, which repairs it.", replica.path, damage
             )
-        elif self._placement.replicas_of(copy.incarnation) == 1:
-            logger.error("%s is damaged: %s: restore a backup.", copy.path, damage)
+        elif self._placement.replicas_of(replica.incarnation) == 1:
+            logger.error("%s is damaged: %s: restore a backup.", replica.path, damage)
         else:
-            copy.health.mark_replica_damaged(damage)
+            replica.health.mark_replica_damaged(damage)

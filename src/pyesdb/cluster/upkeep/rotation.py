@@ -34,21 +34,21 @@ class StreamRotation:
         self._replication = replication
         self._recorded: set[str] = set()
         """The shared streams that the catalog has named, and that this node has not deleted."""
-        self._leaving = 0, 0.0
+        self._retired_stores = 0, 0.0
         """How many stores are in retired streams, and since when (monotonic seconds)."""
         self._is_retiring = False
 
     def run(self) -> None:
         """Retire the streams that are due, and delete the unused ones. Raises Unavailable."""
-        listed, named = self._records.listed.streams, self._records.shared_streams()
+        listed, in_use = self._records.listed.streams, self._records.shared_streams()
         due = [key for key in listed if self._is_large(key)]
-        if not self._is_emptying(named.difference(listed)) and not due:
+        if not self._is_emptying(in_use.difference(listed)) and not due:
             due = [key for key in listed if self._is_old(key)][:1]
         if due and not self._is_retiring:
             self._is_retiring = True
             self._records.retire(due, self._on_retired)
-        self._recorded |= named
-        for key in unused_streams(self._node, sorted(self._recorded - named), were_recorded=True):
+        self._recorded |= in_use
+        for key in unused_streams(self._node, sorted(self._recorded - in_use), were_recorded=True):
             self._replication.streams.delete_stream(key)
             self._recorded.remove(key)
             logger.info("The shared stream %s is deleted.", key)
@@ -67,6 +67,6 @@ class StreamRotation:
 
     def _is_emptying(self, retired: frozenset[str]) -> bool:
         count, now = sum(map(self._records.count_stores, retired)), time.monotonic()
-        if count != self._leaving[0]:
-            self._leaving = count, now
-        return count > 0 and now - self._leaving[1] < STALLED_S
+        if count != self._retired_stores[0]:
+            self._retired_stores = count, now
+        return count > 0 and now - self._retired_stores[1] < STALLED_S

@@ -102,7 +102,7 @@ def correct_chains(
     node's replica may have diverged.
     """
 
-    def majority_chain(entry: int, recorded: bytes) -> bytes:
+    def pick_chain(entry: int, recorded: bytes) -> bytes:
         chains = [copies[host].marks.get(entry) for host in hosts if host in copies]
         majority = [
             chain for chain in chains if chain and chains.count(chain) > max(1, len(hosts) // 2)
@@ -110,12 +110,9 @@ def correct_chains(
         return majority[0] if majority and recorded else recorded
 
     periods = [
-        replace(period, chain=majority_chain(period.after, period.chain))
-        for period in record.periods
+        replace(period, chain=pick_chain(period.after, period.chain)) for period in record.periods
     ]
-    return replace(
-        record, periods=tuple(periods), chain=majority_chain(record.last or 0, record.chain)
-    )
+    return replace(record, periods=tuple(periods), chain=pick_chain(record.last or 0, record.chain))
 
 
 def _select_waiting_streams(newest_first: Sequence[str | int]) -> set[str | int]:
@@ -149,7 +146,7 @@ class PeriodCloser:
         """The nodes that did not answer the last request for replicas."""
         self._unfit: set[int] = set()
         """The stores that must leave a listed stream, or were erased, at the last survey."""
-        self._surveyed: tuple[int, int] | None = None
+        self._last_survey: tuple[int, int] | None = None
         """The catalog position and the log records' version at the last survey."""
         self._next_survey = 0.0
         self.rotation = StreamRotation(node, replication)
@@ -158,7 +155,7 @@ class PeriodCloser:
         )
         self._writing: set[int] = set()
         """The stores whose log record is being written to the catalog."""
-        self._earliest = self._next_round = 0.0
+        self._not_before = self._next_round = 0.0
         """The earliest and the latest time for the next round (monotonic seconds)."""
         self._next_sweep = time.monotonic() + SWEEP_S
         self._changed = threading.Event()
@@ -171,7 +168,7 @@ class PeriodCloser:
     def _run_if_due(self) -> None:
         now = time.monotonic()
         is_due = self._due or self._changed.is_set() or now >= self._next_round
-        if self._periods.is_on and is_due and now >= self._earliest:
+        if self._periods.is_on and is_due and now >= self._not_before:
             self._changed.clear()
             self._next_round = now + CALM_S
             self.run()
@@ -191,7 +188,7 @@ class PeriodCloser:
             self._erase_log(incarnation, logs.pop(incarnation))
         self._end_periods({store: log.current for store, log in logs.items() if log.current})
         self._delete_streams(logs)
-        self._since, self._earliest = {}, time.monotonic() + pause_s
+        self._since, self._not_before = {}, time.monotonic() + pause_s
         self.rotation.run()
         self._stuck.run(logs)
 
@@ -201,14 +198,15 @@ class PeriodCloser:
         if not records.listed.streams:
             return {}
         state, now = (catalog.count()[1], records.version), time.monotonic()
-        if state != self._surveyed and now >= self._next_survey:
+        if state != self._last_survey and now >= self._next_survey:
             stores = set[int]().union(*map(records.stores_in, records.listed.streams))
             self._unfit = {
                 store
                 for store in stores
                 if (period := records.of(store).current) and not self._periods.fits(store, period)
             }.union(catalog.erased_among(stores))
-            self._surveyed, self._next_survey = state, now + SURVEY_S * len(records.listed.streams)
+            self._last_survey = state
+            self._next_survey = now + SURVEY_S * len(records.listed.streams)
         return {store: log for store in self._unfit if (log := records.of(store)).periods}
 
     def _mark_due(self, step: _Step) -> float:
@@ -220,7 +218,7 @@ class PeriodCloser:
     def _is_my_turn(self, step: _Step) -> bool:
         """Record that a step is due. Return whether the preceding nodes have had their turns."""
         turn_s = TURN_S * (_DELETE_TURNS if step[0] == "delete" else 1)
-        return self._mark_due(step) >= self._replication.placement.own_rank(step[1]) * turn_s
+        return self._mark_due(step) >= self._replication.placement.get_own_rank(step[1]) * turn_s
 
     def _write_record(self, incarnation: int, record: LogRecord) -> None:
         self._writing.add(incarnation)
@@ -234,12 +232,12 @@ class PeriodCloser:
         unfit: dict[int, int] = {}  # with the number of entries in the period
         closed: dict[StoreRuntime, float] = {}
         for incarnation, period in periods.items():
-            runtime = self._runtime(incarnation)
+            runtime = self._find_runtime(incarnation)
             # read first, so that a `Close` does not count as a write
             entry = runtime.applier.newest if runtime else self._replication.last_entry(incarnation)
             if runtime is not None and log_of(runtime).end.entry > period.after:
                 if self._is_my_turn(step := ("record", incarnation, period.after)):
-                    rank = self._replication.placement.own_rank(incarnation)
+                    rank = self._replication.placement.get_own_rank(incarnation)
                     closed[runtime] = self._mark_due(step) - rank * TURN_S
             elif not self._periods.fits(incarnation, period):
                 if self._must_leave(incarnation, period, entry):
@@ -267,7 +265,7 @@ class PeriodCloser:
             is_mine = self._is_my_turn(("end", incarnation, period.after))
             is_empty = period != FIRST and entry <= period.after
             is_idle = now - since >= (EMPTY_S if is_empty else IDLE_S if limit else 0.0)
-            if is_mine and is_idle and (runtime := self._runtime(incarnation)):
+            if is_mine and is_idle and (runtime := self._find_runtime(incarnation)):
                 log_of(runtime).end_period()
 
     def _must_leave(self, incarnation: int, period: Period, entry: int) -> bool:
@@ -290,15 +288,15 @@ class PeriodCloser:
 
     def _close_periods(self, periods: Mapping[int, Period]) -> None:
         """Close a limited number of periods. Start missing runtimes for the next round."""
-        now, turns = time.monotonic(), {True: self._closed_max, False: self._closed_max}
+        now, quota = time.monotonic(), {True: self._closed_max, False: self._closed_max}
         recent = self._closed_at = {
             key: at for key, at in self._closed_at.items() if now - at < CLOSE_RETRY_S
         }
-        for incarnation in sorted(periods, key=self._replication.placement.own_rank):
-            period, runtime = periods[incarnation], self._runtime(incarnation)
+        for incarnation in sorted(periods, key=self._replication.placement.get_own_rank):
+            period, runtime = periods[incarnation], self._find_runtime(incarnation)
             is_running = runtime is not None
-            if (key := (incarnation, period, is_running)) not in recent and turns[is_running]:
-                turns[is_running] -= 1
+            if (key := (incarnation, period, is_running)) not in recent and quota[is_running]:
+                quota[is_running] -= 1
                 recent[key] = now
                 if runtime is not None:
                     is_active = self._is_active(runtime, period)
@@ -318,7 +316,7 @@ class PeriodCloser:
         replicas = self._replication.placement.replicas_of(incarnation)
         return replicas > 1 and self._node.catalog.is_ready(incarnation)
 
-    def _runtime(self, incarnation: int) -> StoreRuntime | None:
+    def _find_runtime(self, incarnation: int) -> StoreRuntime | None:
         runtime = self._node.running(self._node.catalog.id_of(incarnation))
         return runtime if runtime is not None and runtime.incarnation == incarnation else None
 
@@ -343,7 +341,7 @@ class PeriodCloser:
         ended = {
             store: ended_periods
             for store, log in logs.items()
-            if (ended_periods := log.ended_periods())
+            if (ended_periods := log.get_period_ends())
         }
         waited = {
             (store, period): self._mark_due(("delete", store, period.after))

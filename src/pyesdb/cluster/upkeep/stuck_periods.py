@@ -83,7 +83,7 @@ class StuckPeriods:
         if now >= self._next_clean_up:
             self._next_clean_up = now + _CLEAN_UP_S
             stuck.delete_unneeded(self._node)
-        rank = self._replication.placement.own_rank
+        rank = self._replication.placement.get_own_rank
         self._schedule = {
             store: self._schedule.get(store) or (now, now + GRACE_S * (1 + rank(store)))
             for store in self._find_stuck_stores(logs)
@@ -126,13 +126,13 @@ class StuckPeriods:
         self, store: int, record: LogRecord, hosts: Collection[str], replicas: Replicas
     ) -> bool:
         """Drop the ended periods, or else end the open one. Returns whether the record changes."""
-        ends = record.ended_periods()
-        secured = list(takewhile(lambda old: self._preserve(store, old, ends[old], replicas), ends))
-        if secured:
-            own = [period for period in secured if not is_shared(period.stream)]
+        ends = record.get_period_ends()
+        safe = list(takewhile(lambda old: self._preserve(store, old, ends[old], replicas), ends))
+        if safe:
+            own = [period for period in safe if not is_shared(period.stream)]
             if not self._replication.streams.delete_periods({store: own}):
                 return False
-            self._write_record(store, replace(record, periods=record.periods[len(secured) :]))
+            self._write_record(store, replace(record, periods=record.periods[len(safe) :]))
             return True
         period = record.current
         if period is None or not is_shared(period.stream):

@@ -39,7 +39,7 @@ EVERY_S = 2.0
 _RETRY_MAX_S = 60.0
 
 
-def missing_replicas(
+def find_missing_replicas(
     placement: Placement, copies: Mapping[str, list[CopyState]], ends: Mapping[int, int]
 ) -> dict[str, set[int]]:
     """Return the incarnations that each node has yet to copy. `copies` are the nodes' trashes.
@@ -105,7 +105,7 @@ class TrashScrubber:
             for key, record in removed.items()
             if self._due[key][0] <= time.monotonic() and self._placement.keeps(record.incarnation)
         ]
-        due.sort(key=lambda pair: self._file(pair[1]).exists())  # the missing replicas come first
+        due.sort(key=lambda pair: self._locate_file(pair[1]).exists())  # missing replicas first
         for key, record in due:
             if self._stopped.is_set():
                 return
@@ -125,7 +125,7 @@ class TrashScrubber:
                 schedule = time.monotonic() + replica_scrubbing.EVERY_S, 0
             self._due[key] = schedule
 
-    def _file(self, record: Record) -> Path:
+    def _locate_file(self, record: Record) -> Path:
         return reconcile.trash_folder(self._node, record) / "store.db"
 
     def _is_in_trash(self, record: Record) -> bool:
@@ -133,7 +133,7 @@ class TrashScrubber:
 
     def _repair_replica(self, record: Record, last: int) -> None:
         """Replace a replica unless it is intact up to entry `last`. Raises PyesdbError."""
-        path, entry = self._file(record), -1
+        path, entry = self._locate_file(record), -1
         in_place = self._node.layout.file(record.store_id)
         if in_place.exists() and commit.incarnation_of(in_place, None) == record.incarnation:
             raise Unavailable("Its removal is in progress.")
@@ -171,7 +171,7 @@ class TrashScrubber:
 
     def _move_to_trash(self, record: Record, draft: staging.Draft) -> None:
         """Move a draft into the trash. The caller holds the store's lock."""
-        path, keys = self._file(record), self._node.replica_keys.of(record)
+        path, keys = self._locate_file(record), self._node.replica_keys.of(record)
         if not self._is_in_trash(record):
             return
         with map_errors(path):

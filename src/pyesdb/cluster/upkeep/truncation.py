@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, suppress
 
 from pyesdb.api.sync.database import Database, backend_of
 from pyesdb.cluster.logs.replication import Replication
-from pyesdb.cluster.logs.streams import LogSize, key_of
+from pyesdb.cluster.logs.streams import LogSize, get_stream_key
 from pyesdb.cluster.members import Cluster
 from pyesdb.cluster.peers import Peers
 from pyesdb.embedded.database import node_of
@@ -78,11 +78,11 @@ class LogTruncator:
         """Truncate each log that is due, if it is this node's turn for that log."""
         now = now_us()
         self._retry_at = {incarnation: at for incarnation, at in self._retry_at.items() if at > now}
-        streams = self._replication.streams.infos()
-        own_streams = [stream for stream in streams if not is_shared(key_of(stream))]
+        streams = self._replication.streams.fetch_infos()
+        own_streams = [stream for stream in streams if not is_shared(get_stream_key(stream))]
         due = [
             log
-            for log in self._replication.streams.sizes(own_streams)
+            for log in self._replication.streams.list_sizes(own_streams)
             if (log.incarnation not in self._retry_at or log.bytes >= FULL_BYTES)
             and self._is_my_turn(log)
             and is_due(log, now)
@@ -94,7 +94,7 @@ class LogTruncator:
         for log in due:
             hosts = self._replication.placement.hosts(log.incarnation)
             margin = 0 if now_us() - log.began > AGE_US else KEPT
-            first = first_needed_entry(log, hosts, applied) - margin
+            first = find_first_needed(log, hosts, applied) - margin
             if first > log.first:
                 self._truncate_before(log, first)
                 del self._retry_at[log.incarnation]
@@ -105,7 +105,7 @@ class LogTruncator:
         remaining: list[LogSize] = []
         for log, entry in entries.items():
             hosts = self._replication.placement.hosts(log.incarnation)
-            if first_needed_entry(log, hosts, applied) <= entry:
+            if find_first_needed(log, hosts, applied) <= entry:
                 remaining.append(log)
             else:
                 self._truncate_before(log, entry + 1)
@@ -128,18 +128,18 @@ class LogTruncator:
         backend = backend_of(self._database)
         ids = [node_of(self._database).catalog.id_of(log.incarnation) or SYSTEM for log in logs]
         request = ListCopies(durable=True, store_ids=tuple(ids))
-        by_node = {self._cluster.node: _last_entries(backend.administer(request))}
+        by_node = {self._cluster.node: _to_last_entries(backend.administer(request))}
         for member in self._cluster.others:
             with suppress(PyesdbError):
-                by_node[member.name] = _last_entries(self._peers.copies(member, request))
+                by_node[member.name] = _to_last_entries(self._peers.copies(member, request))
         return by_node
 
 
-def _last_entries(copies: list[CopyState]) -> dict[int, int]:
+def _to_last_entries(copies: list[CopyState]) -> dict[int, int]:
     return {copy.incarnation: copy.entry for copy in copies if not copy.problem}
 
 
-def first_needed_entry(
+def find_first_needed(
     log: LogSize, hosts: Collection[str], applied: dict[str, dict[int, int]]
 ) -> int:
     """Return the first entry that a log must retain, or 0 if it must retain all entries.
@@ -154,8 +154,8 @@ def first_needed_entry(
     if log.bytes >= STUCK_BYTES:
         middle = (log.first + log.last) // 2
         entries = {node: entry for node, entry in entries.items() if entry >= middle}
-    left_out = len(set(hosts).difference(entries))
-    if left_out and (log.bytes < FULL_BYTES or 2 * left_out >= len(hosts)):
+    absent = len(set(hosts).difference(entries))
+    if absent and (log.bytes < FULL_BYTES or 2 * absent >= len(hosts)):
         return 0
     return min(entries.values())
 

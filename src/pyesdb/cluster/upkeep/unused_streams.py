@@ -43,5 +43,5 @@ def unused_streams(node: Context, streams: Collection[str], *, were_recorded: bo
 
 def delete_unused_streams(node: Context, replication: Replication) -> None:
     """Delete all unused streams, which are usually left by a crash. Raises Unavailable."""
-    for stream in unused_streams(node, replication.streams.stream_names(), were_recorded=False):
+    for stream in unused_streams(node, replication.streams.list_keys(), were_recorded=False):
         replication.streams.delete_stream(stream)

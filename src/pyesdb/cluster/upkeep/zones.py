@@ -23,7 +23,7 @@ class ZoneRecorder:
         self._cluster = cluster
         self._placement = placement
         self._node = node
-        self._logged: tuple[str, ...] = ()
+        self._logged_warnings: tuple[str, ...] = ()
 
     def record(self) -> None:
         """Record this node's zone in the catalog if it has changed. This requires a majority."""
@@ -37,6 +37,6 @@ class ZoneRecorder:
         self.record()
         warnings = self._placement.warnings()
         for warning in warnings:
-            if warning not in self._logged:
+            if warning not in self._logged_warnings:
                 logger.warning("%s", warning)
-        self._logged = warnings
+        self._logged_warnings = warnings

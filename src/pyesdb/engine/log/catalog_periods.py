@@ -42,23 +42,23 @@ class CatalogStreams(Protocol):
         ...
 
 
-def period_of(end: End) -> Period:
+def to_period(end: End) -> Period:
     """Return the period that a catalog follows after its last `Close`."""
     return Period(end.successor, end.entry) if end.entry else FIRST
 
 
 def to_log_record(end: End) -> LogRecord:
     """Build a `LogRecord` for the catalog's own log."""
-    return LogRecord(periods=(period_of(end),), last=None)
+    return LogRecord(periods=(to_period(end),), last=None)
 
 
-def previous_streams(names: Iterable[str], end: End) -> list[str]:
+def find_old_streams(names: Iterable[str], end: End) -> list[str]:
     """Return the streams of the periods before `end`, and the successors that lost a race."""
-    current = period_of(end).stream
-    return [name for name in names if name != current and preceding_close(name) < end.entry]
+    current = to_period(end).stream
+    return [name for name in names if name != current and parse_preceding_close(name) < end.entry]
 
 
-def preceding_close(stream: str) -> int:
+def parse_preceding_close(stream: str) -> int:
     """Return the catalog's last `Close` when a successor was created; -1 for other streams."""
     match = SUCCESSOR.fullmatch(stream)
     return int(match[1]) if match else -1
@@ -95,7 +95,7 @@ class CatalogLog(PeriodLog):
         `is_synced(entry)` says whether enough nodes have that entry on their disks.
         """
         end = self.end
-        old_streams = previous_streams(streams.names(), end)
+        old_streams = find_old_streams(streams.names(), end)
         if old_streams and not is_synced(end.entry):
             return False
         for stream in old_streams:

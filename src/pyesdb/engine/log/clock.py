@@ -16,7 +16,7 @@ class LogClock:
         self._machine = machine
         self.since: tuple[int, int] | None = None
         """The machine's time and the log's time when half speed began; None at full speed."""
-        self._seen = 0
+        self._previous_time = 0
         """The system time at the last call made while the system clock was behind the log."""
 
     def after(self, last: int) -> int:
@@ -24,7 +24,7 @@ class LogClock:
         now = self._machine()
         if now >= last and self.since is None:
             return now
-        previous, self._seen = self._seen, now
+        previous, self._previous_time = self._previous_time, now
         since = self.since
         slowed_time = 0 if since is None else since[1] + (now - since[0]) // 2
         if now >= max(last, slowed_time):

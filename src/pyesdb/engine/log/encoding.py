@@ -39,25 +39,25 @@ class EntryCipher:
                 "An encrypted store needs another package for continuous backup, and in a "
                 "cluster: pip install cryptography"
             ) from None
-        derived = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
+        derived_key = blake2b(key=key.material, person=b"pyesdb-entries", digest_size=32).digest()
         try:
-            self._cipher, self._invalid = AESGCMSIV(derived), InvalidTag
+            self._cipher, self._invalid_tag = AESGCMSIV(derived_key), InvalidTag
         except UnsupportedAlgorithm:
             raise InvalidConfig(
                 "An encrypted store needs AES-GCM-SIV for continuous backup and in a cluster, but "
                 "this OpenSSL lacks it. Install the wheel of `cryptography` from PyPI."
             ) from None
 
-    def encrypt(self, head: bytes, body: bytes) -> bytes:
+    def encrypt(self, header: bytes, body: bytes) -> bytes:
         """Encrypt a body, and authenticate its head."""
         nonce = os.urandom(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, body, head)
+        return nonce + self._cipher.encrypt(nonce, body, header)
 
-    def decrypt(self, head: bytes, body: bytes) -> bytes:
+    def decrypt(self, header: bytes, body: bytes) -> bytes:
         """Reverse `encrypt`. Raises Corrupt."""
         try:
-            return self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], head)
-        except (self._invalid, ValueError):  # ValueError: the body is shorter than a nonce
+            return self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], header)
+        except (self._invalid_tag, ValueError):  # ValueError: the body is shorter than a nonce
             raise Corrupt("An entry cannot be decrypted with the store's key.") from None
 
 
@@ -81,14 +81,14 @@ class EncryptingCodec(BatchCodec):
 
     def __init__(self, key: Key, incarnation: int) -> None:
         self._cipher = EntryCipher(key)
-        self._head = _MARKER + incarnation.to_bytes(8)
+        self._header = _MARKER + incarnation.to_bytes(8)
 
     def encode(self, commands: list[Command]) -> bytes:
         """See `BatchCodec`."""
         body = PLAIN.encode(commands)
         if _is_only_close(commands):
             return body
-        return _MARKER + self._cipher.encrypt(self._head, body)
+        return _MARKER + self._cipher.encrypt(self._header, body)
 
     def decode(self, body: bytes) -> list[Command]:
         """See `BatchCodec`."""
@@ -97,7 +97,7 @@ class EncryptingCodec(BatchCodec):
                 return commands
             raise StoreFailed("The log of an encrypted store has an entry that is not encrypted.")
         try:
-            plain = self._cipher.decrypt(self._head, body[len(_MARKER) :])
+            plain = self._cipher.decrypt(self._header, body[len(_MARKER) :])
         except Corrupt as error:  # not passed on, because the node would replace its intact file
             raise StoreFailed(f"The store's log is damaged. {error}") from None
         return PLAIN.decode(plain)

@@ -40,7 +40,7 @@ class Carrier(Transport, Protocol):
     """What the logs need from their stream. Any thread may call these methods."""
 
     def confirm(self) -> None:
-        """Examine `PartLogs.unconfirmed_logs()` soon, and release the logs that may continue."""
+        """Examine `PartLogs.list_unconfirmed()` soon, and release the logs that may continue."""
         ...
 
     def fetch(self, log: PartLog, index: PartIndex, locations: Sequence[Location]) -> None:
@@ -96,7 +96,7 @@ class PartLogs:
         self.hold()
         self.index = PartIndex()
 
-    def unconfirmed_logs(self) -> dict[PartLog, Progress]:
+    def list_unconfirmed(self) -> dict[PartLog, Progress]:
         """Return the unconfirmed logs, each with the last entry offered to its store."""
         with self.mutex:
             return {log: log.offered for log in self.unconfirmed}
@@ -118,7 +118,7 @@ class PartLog:
         self._applied = 0
         self._deliver: Deliver | None = None
         self._is_closed = False
-        self._starts = 0
+        self._start_count = 0
         self._status = _OPEN
         """The state of this period, apart from the state of the stream."""
         self._must_notify = False
@@ -143,7 +143,7 @@ class PartLog:
                 previous.is_held = True
                 logs.unconfirmed.pop(previous, None)
             self._applied, self.offered, self._deliver = applied, Progress(applied, clock), deliver
-            self._starts += 1
+            self._start_count += 1
             logs.started[self.period], logs.unconfirmed[self] = self, None
         logs.carrier.confirm()
 
@@ -165,8 +165,8 @@ class PartLog:
     def status(self) -> LogStatus:
         """See `log.contract.Log`."""
         own, stream = self._status, self._logs.status
-        is_misfit = own.error is not None or own.state is State.BEHIND
-        return own if is_misfit or stream.state is State.OPEN else stream
+        has_failed = own.error is not None or own.state is State.BEHIND
+        return own if has_failed or stream.state is State.OPEN else stream
 
     def close(self) -> None:
         """See `log.contract.Log`."""
@@ -233,17 +233,17 @@ class PartLog:
         self._must_notify |= notify
         if self._is_scheduled or self._deliver is None:
             return False
-        self._is_scheduled = self._must_notify or self._last_due_entry() > self._applied
+        self._is_scheduled = self._must_notify or self._get_last_due() > self._applied
         return self._is_scheduled
 
-    def _last_due_entry(self) -> int:
+    def _get_last_due(self) -> int:
         return 0 if self.is_held or self._is_fetching else self._logs.index.last_entry(self.period)
 
     def run(self) -> None:
         """Deliver the next entries. Runs on the applying thread."""
         logs, delay_s = self._logs, None
         with logs.mutex:
-            deliver, starts, first = self._deliver, self._starts, self._applied + 1
+            deliver, starts, first = self._deliver, self._start_count, self._applied + 1
             batches = self._take_cached()
             must_notify, self._must_notify = self._must_notify, False
             self._deliverer = threading.get_ident()
@@ -261,7 +261,7 @@ class PartLog:
                 self._deliverer, self._is_scheduled = 0, delay_s is not None
                 if self._is_closed:
                     logs.delivered.notify_all()
-                if delay_s is None and starts == self._starts:
+                if delay_s is None and starts == self._start_count:
                     self._applied += len(entries)
                     if error is not None:
                         self._fail(error)
@@ -274,7 +274,7 @@ class PartLog:
     def _take_cached(self) -> list[tuple[int, bytes]]:
         """Return the next cached (time, batch) pairs. If none is cached, start a fetch."""
         index, fetched, self._fetched = self._logs.index, self._fetched, {}
-        due = range(self._applied + 1, self._last_due_entry() + 1)[:_DELIVERED_MAX]
+        due = range(self._applied + 1, self._get_last_due() + 1)[:_DELIVERED_MAX]
         locations = [index.locate(self.period, entry) for entry in due]
         batches, clock = list[tuple[int, bytes]](), self.offered.clock
         for location in locations:

@@ -90,7 +90,7 @@ class PartSender:
         self._flights: dict[int, Flight] = {}
         self._expected = 0
         """How many batches the next message waits for."""
-        self._gathering = 0
+        self._last_mark = 0
         """The mark of the last message. The next message waits for that message's callers."""
         self._will_flush = self._will_expire = False
 
@@ -170,9 +170,9 @@ class PartSender:
         with self._mutex:
             flight = self._flights.pop(mark)
             callers = len(flight.batches) + len(self._queue)
-            gathers = GATHER_S > 0 and min(callers, PARTS_MAX) >= GATHER_FROM
-            self._expected = min(callers * 9 // 10, PARTS_MAX) if gathers else 0
-            self._gathering = mark
+            must_gather = GATHER_S > 0 and min(callers, PARTS_MAX) >= GATHER_FROM
+            self._expected = min(callers * 9 // 10, PARTS_MAX) if must_gather else 0
+            self._last_mark = mark
         self._transport.withdraw(flight)
         self._flush()
         if self._expected:  # the delay begins when the callers have their answers
@@ -180,7 +180,7 @@ class PartSender:
             self._transport.apply([partial(self._transport.call_later, GATHER_S, end)])
 
     def _end_gathering(self, mark: int) -> None:
-        if mark == self._gathering:
+        if mark == self._last_mark:
             self._expected = 0
             self._flush()
 
@@ -196,15 +196,15 @@ class PartSender:
             self._transport.send(flight)
 
     def _dequeue_message_batches(self) -> list[Batch]:
-        batches, space = list[Batch](), MESSAGE_BYTES
+        batches, free_bytes = list[Batch](), MESSAGE_BYTES
         while self._queue and len(batches) < PARTS_MAX:
             batch, size = next(iter(self._queue.items()))
-            if batches and size > space:
+            if batches and size > free_bytes:
                 break
             self._queued_bytes -= self._queue.pop(batch)
             if not self._origins[batch].is_held:
                 batches.append(batch)
-                space -= size
+                free_bytes -= size
         return batches
 
     def _expire(self) -> None:

@@ -102,7 +102,7 @@ class PartIndex:
         self._checksums = array("I", [_EMPTY.checksum])
         """The checksum of each prefix, indexed by its length."""
         self._locations: dict[PeriodKey, array[int]] = {}
-        self._newest, self._reread = _BatchCache(), _BatchCache()
+        self._newest_cache, self._reread_cache = _BatchCache(), _BatchCache()
 
     @property
     def messages(self) -> int:
@@ -115,7 +115,7 @@ class PartIndex:
         self._checksums.append(_extend_checksum(self._checksums[-1], time))
         self._times.append(time)
         self.bytes += len(body)
-        self._newest.add(self.messages, parts)
+        self._newest_cache.add(self.messages, parts)
         for location, (period, _) in enumerate(parts, self.messages << _PLACE_BITS):
             if period not in self._locations:
                 self._locations[period] = array("Q")
@@ -146,7 +146,7 @@ class PartIndex:
     def restore(self, number: int, time: int, body: bytes) -> None:
         """Cache a message that was read again, unless a different message has its number."""
         if number <= self.messages and time == self.time_of(number):
-            self._reread.add(number, _decode(body)[1])
+            self._reread_cache.add(number, _decode(body)[1])
 
     def last_entry(self, period: PeriodKey) -> int:
         """The number of a period's last part. Parts after the period's `Close` count, too."""
@@ -164,5 +164,5 @@ class PartIndex:
     def get_batch(self, location: Location) -> bytes | None:
         """Return an encoded batch; None if its message must be read again."""
         message, place = location
-        batches = self._newest.batches.get(message) or self._reread.batches.get(message)
+        batches = self._newest_cache.batches.get(message) or self._reread_cache.batches.get(message)
         return batches[place] if batches else None

@@ -96,7 +96,7 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         """The open period."""
         return self.periods[-1] if self.last is None else None
 
-    def ended_periods(self) -> dict[Period, int]:
+    def get_period_ends(self) -> dict[Period, int]:
         """The periods that have ended, with their last entries."""
         ends = [*[period.after for period in self.periods[1:]], self.last]
         return {
@@ -114,10 +114,10 @@ class LogRecord(msgspec.Struct, frozen=True, array_like=True):
         After a power cut, this record may be older than the file. The record's open period has then
         ended, and the later messages of that stream are not entries.
         """
-        begun = [period for period in self.periods if period.after <= applied]
-        if not begun or begun[-1].after < closed:
+        started_periods = [period for period in self.periods if period.after <= applied]
+        if not started_periods or started_periods[-1].after < closed:
             return None
-        return begun[-1] if self.last is None or applied < self.last else None
+        return started_periods[-1] if self.last is None or applied < self.last else None
 
     def ends_with(self, applied: int, closed: int) -> bool:
         """Whether no recorded period has, or will get, an entry after `applied`."""
@@ -201,7 +201,7 @@ class PeriodLog:
         self._stream: Log | None = None
         self._batches: dict[Batch, Batch] = {}
         """The unsettled batches, each with the form in which it was last sent."""
-        self._closing: Batch | None = None
+        self._close_batch: Batch | None = None
         """The `Close` that was sent to the current stream."""
         self._stays_awake = False
         """Whether to begin the next period even if no batch waits for it."""
@@ -229,7 +229,7 @@ class PeriodLog:
         """See `log.contract.Log`."""
         with self._mutex:
             self._batches.setdefault(batch, batch)
-            if stream := self._writable_stream():
+            if stream := self._get_open_stream():
                 self._send(stream, batch)
                 return
         self.advance()
@@ -255,7 +255,7 @@ class PeriodLog:
         stream, period = self._stream, self._following[0]
         if stream is not None:
             status = stream.status
-            if status.state is State.GONE and period in self._source.record().ended_periods():
+            if status.state is State.GONE and period in self._source.record().get_period_ends():
                 return LogStatus(State.BEHIND, status.since)  # other nodes have its entries
             return status
         if self._status is _OPEN:
@@ -288,18 +288,19 @@ class PeriodLog:
         with self._mutex:
             if after is not None and (period := self._following[0]) and period.after != after:
                 return
-            stream, now = self._writable_stream(), max(now_us(), self._clock)
-            if stream is not None and (self._closing is None or self._closing.expires < now):
+            stream, now = self._get_open_stream(), max(now_us(), self._clock)
+            is_closing = self._close_batch is not None and self._close_batch.expires >= now
+            if stream is not None and not is_closing:
                 close = catalog_command(Close, ("", 0), self.end.entry, successor)
-                self._closing, self._stays_awake = Batch([close], now + EXPIRES_US), stay_awake
-                stream.propose(self._closing)
+                self._close_batch, self._stays_awake = Batch([close], now + EXPIRES_US), stay_awake
+                stream.propose(self._close_batch)
 
     def wait_for_delivery(self, timeout_s: float) -> bool:
         """Wait until no delivery is in progress. Returns False if that takes too long."""
         with self._mutex:
             return self._mutex.wait_for(lambda: not self._deliverer, timeout_s)
 
-    def last_offered(self) -> int | None:
+    def get_last_offered(self) -> int | None:
         """Return the last entry offered to the store, applied or not; None before `start`."""
         with self._mutex:
             return self._offered if self._starts else None
@@ -316,7 +317,7 @@ class PeriodLog:
                 self._update_status(record)
             if is_new:
                 self._follow(period if self._status.error is None else None)
-            request = self._next_request(record)
+            request = self._plan_request(record)
             if before != (self._stream, self._status):
                 self._source.call_later(0.0, self._notify)
             old_stream = before[0] if before[0] is not self._stream else None
@@ -326,7 +327,7 @@ class PeriodLog:
             request()
 
     def _follow(self, period: Period | None) -> None:
-        self._following, self._stream, self._closing = (None, self._starts), None, None
+        self._following, self._stream, self._close_batch = (None, self._starts), None, None
         try:
             stream = None if period is None else self._source.follow(period)
         except PyesdbError as error:
@@ -340,7 +341,7 @@ class PeriodLog:
             for batch in self._batches:
                 self._send(stream, batch)
 
-    def _writable_stream(self) -> Log | None:
+    def _get_open_stream(self) -> Log | None:
         """The current stream, unless its `Close` has arrived or it is abandoned."""
         period = self._following[0]
         if period is not None and self._source.is_abandoned(period):
@@ -388,7 +389,7 @@ class PeriodLog:
         """Select the new entries of the current period, and count them as delivered."""
         new_entries: list[Entry] = []
         for entry in entries:
-            if entry.seq > self._applied and self._writable_stream() is not None:
+            if entry.seq > self._applied and self._get_open_stream() is not None:
                 new_entries.append(entry)
                 self._applied, self._clock = entry.seq, max(self._clock, entry.time)
                 self._offered = max(self._offered, entry.seq)
@@ -419,7 +420,7 @@ class PeriodLog:
         elif not self._batches or self._status.state is not State.NO_LEADER:
             self._status = _OPEN  # without waiting batches, no retry would end the outage
 
-    def _next_request(self, record: LogRecord) -> Callable[[], None] | None:
+    def _plan_request(self, record: LogRecord) -> Callable[[], None] | None:
         """Return the next step for the waiting batches, usually a request to the catalog."""
         batches = list(self._batches)
         is_needed = batches or self._stays_awake

@@ -24,7 +24,7 @@ class SharedList(msgspec.Struct, frozen=True, array_like=True):
     streams: tuple[str, ...] = ()
 
 
-def shared_key(unique: str, replicas: int) -> str:
+def build_shared_key(unique: str, replicas: int) -> str:
     """Return the key of a shared stream for logs with this number of replicas."""
     return f"m{unique}r{replicas}"
 
@@ -34,6 +34,6 @@ def is_shared(key: str) -> bool:
     return key.startswith("m")
 
 
-def replicas_of(key: str) -> int:
+def parse_replicas(key: str) -> int:
     """Return how many replicas a shared stream should have."""
     return int(key.rpartition("r")[2])

@@ -48,8 +48,8 @@ from pyesdb.platform.files import (
     replace_file,
     write_synced,
 )
-from pyesdb.platform.mounts import ALWAYS_REFUSED, file_system
-from pyesdb.platform.processes import command_of, host_name
+from pyesdb.platform.mounts import ALWAYS_REFUSED, find_file_system
+from pyesdb.platform.processes import describe_command, get_host_name
 
 FORMAT = 5
 """The format of a directory. The machine version of its stores is at most this number."""
@@ -104,7 +104,7 @@ class Holder(msgspec.Struct):
 def describe_process(*, upgrading: bool = False) -> Holder:
     """Describe this process for other processes that find the database locked."""
     pid = os.getpid()
-    return Holder(pid, host_name(), command_of(pid), upgrading)
+    return Holder(pid, get_host_name(), describe_command(pid), upgrading)
 
 
 class Layout:
@@ -342,7 +342,7 @@ def _read_holder(lock: LockFile) -> Holder | None:
 def locked_error(base: Path, lock: LockFile) -> DatabaseLocked:
     """Build an error that names the process holding the database lock."""
     pid = lock.holder() if lock.writable or IS_WINDOWS else None
-    holder = Holder(pid or 0, host_name(), command_of(pid) if pid else "unknown")
+    holder = Holder(pid or 0, get_host_name(), describe_command(pid) if pid else "unknown")
     if (recorded_holder := _read_holder(lock)) and pid in (None, recorded_holder.pid):
         holder = recorded_holder
     reason = _ONE_PROCESS if IS_WINDOWS else _EXCLUSIVE
@@ -405,7 +405,7 @@ def check_local(base: Path, *, exists: bool, allowed: bool) -> None:
     that were added later are refused for new databases only: an existing database opens with a
     warning.
     """
-    mount = None if allowed else file_system(base)
+    mount = None if allowed else find_file_system(base)
     if mount is None or not mount.shared:
         return
     risk = (

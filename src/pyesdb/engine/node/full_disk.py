@@ -31,7 +31,7 @@ from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model import commands as c
 from pyesdb.model.errors import DiskFull, PyesdbError
 from pyesdb.model.names import SYSTEM
-from pyesdb.platform.files import OPEN_OR_CREATE, allocate, free_bytes, remove_file
+from pyesdb.platform.files import OPEN_OR_CREATE, allocate, get_free_bytes, remove_file
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 T = TypeVar("T")
@@ -56,7 +56,7 @@ def _ensure_reserve(layout: Layout, *, refill: bool = False) -> None:
         current_size = path.stat().st_size if path.exists() else 0
         if current_size >= RESERVE_BYTES:
             return
-        free = free_bytes(layout.base)
+        free = get_free_bytes(layout.base)
         size = min(RESERVE_BYTES, current_size + free)
         if size <= current_size or not (refill or free >= _FREE_SPACE_FACTOR * RESERVE_BYTES):
             return
@@ -80,7 +80,7 @@ def use_reserve(layout: Layout) -> Generator[None]:
     path = layout.base / RESERVE
     had_reserve = path.exists()
     try:
-        if had_reserve and free_bytes(layout.base) < RESERVE_BYTES:
+        if had_reserve and get_free_bytes(layout.base) < RESERVE_BYTES:
             remove_file(path, missing_ok=True)
         yield
     finally:

@@ -56,13 +56,13 @@ class Keyring:
         ids = dict.fromkeys(filter(None, store_ids))
         return tuple(key for id_ in ids for source in self._sources for key in source.keys(id_))
 
-    def private_paths(self) -> set[str]:
+    def list_private_paths(self) -> set[str]:
         """The descriptions of the key files that may appear in messages."""
-        return {place for source in self._sources for place in source.private_paths()}
+        return {place for source in self._sources for place in source.list_private_paths()}
 
     def faults(self) -> list[str]:
         """Return the problems that prevent key sources from providing any keys."""
-        return [fault for source in self._sources if (fault := source.fault())]
+        return [fault for source in self._sources if (fault := source.find_fault())]
 
     def may_be_plain_by_mistake(self, store_id: str, path: Path) -> bool:
         """Whether a store's file is unencrypted, possibly by mistake (see `KeySource`)."""

@@ -11,7 +11,7 @@ from pyesdb.engine.sqlite.locks import LockFile
 from pyesdb.engine.store.runtime import StoreRuntime
 from pyesdb.model.error_text import process
 from pyesdb.model.errors import Unavailable
-from pyesdb.platform.processes import command_of
+from pyesdb.platform.processes import describe_command
 from pyesdb.runtime.concurrency.threads import start_thread
 
 T = TypeVar("T")
@@ -107,6 +107,8 @@ def _timeout_error(lock: LockFile) -> Unavailable:
     if pid is None:
         return Unavailable("The store is busy. Try again.")
     return Unavailable(
-        "Process " + process(pid, command_of(pid)) + " holds the lock of the store. Wait for that "
+        "Process "
+        + process(pid, describe_command(pid))
+        + " holds the lock of the store. Wait for that "
         "process or stop it, then try again."
     )

@@ -20,7 +20,7 @@ from pyesdb.model.errors import DatabaseClosed, DatabaseLocked, Forked
 from pyesdb.platform import IS_WINDOWS
 from pyesdb.platform.files import remove_tree
 from pyesdb.platform.mutexes import new_rlock
-from pyesdb.platform.processes import command_of, host_name
+from pyesdb.platform.processes import describe_command, get_host_name
 from pyesdb.runtime.concurrency.groups import close_members
 
 if TYPE_CHECKING:
@@ -164,8 +164,8 @@ def _already_open_error(node: Node) -> DatabaseLocked:
     return DatabaseLocked(
         f"{node.base} is already open in this process: close it first.",
         pid=os.getpid(),
-        host=host_name(),
-        command=command_of(os.getpid()),
+        host=get_host_name(),
+        command=describe_command(os.getpid()),
     )
 
 

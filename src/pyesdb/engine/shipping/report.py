@@ -10,7 +10,7 @@ import msgspec
 
 from pyesdb.engine.node.node import Node
 from pyesdb.platform.files import replace_file
-from pyesdb.platform.processes import boot_id
+from pyesdb.platform.processes import get_boot_id
 
 FILE_NAME = ".pyesdb.backup"
 _INTERVALS_MAX = 9
@@ -65,7 +65,7 @@ def identify_directory(node: Node) -> str:
     another boot id. After a reboot, the original counts as a copy until its next round.
     """
     status = os.stat(node.base)
-    return f"{boot_id()}:{status.st_dev}:{status.st_ino}"
+    return f"{get_boot_id()}:{status.st_dev}:{status.st_ino}"
 
 
 def is_other_directory(node: Node, report: Report) -> bool:

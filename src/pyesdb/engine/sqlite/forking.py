@@ -35,7 +35,7 @@ import apsw
 
 from pyesdb.engine.sqlite.weak_connections import WeakConnections
 from pyesdb.model.errors import Forked
-from pyesdb.platform.forks import fork_mark, leak, on_fork
+from pyesdb.platform.forks import leak, make_fork_mark, on_fork
 from pyesdb.platform.mutexes import new_rlock
 from pyesdb.runtime.concurrency.backoff import Backoff
 
@@ -53,7 +53,7 @@ _NO_HOOKS = (
     "= true)"
 )
 
-_mark = fork_mark()
+_mark = make_fork_mark()
 _thread_state = threading.local()
 """`lock` is this thread's lock. `member` removes the lock from `_locks` when the thread ends."""
 _locks: set[threading.RLock] = set()

@@ -44,7 +44,7 @@ class PathRedactor:
         self._logged: set[str] = set()
 
     def _path_pattern(self) -> re.Pattern[str]:
-        directories = {self._base, sys.prefix, *self._keys.private_paths()}
+        directories = {self._base, sys.prefix, *self._keys.list_private_paths()}
         longest_first = sorted(directories - {"", "/"}, key=len, reverse=True)
         return re.compile(f"({'|'.join(map(re.escape, longest_first))}){_PATH_SUFFIX}")
 

@@ -92,7 +92,7 @@ class SharedState:
         self._prune_at = PRUNE_GROWTH
         self.meter = CallMeter(self._stores, options.certificate, options.backups)
         overview = options.overview
-        self.sampler = Sampler(database, self.meter, overview and overview.samples)
+        self.sampler = Sampler(database, self.meter, overview and overview.collect_samples)
         space = TransferSpace(
             database.node.layout.base, options.max_transfer_bytes, options.keep_free_bytes
         )
@@ -224,14 +224,18 @@ class SharedState:
     def statistics(self, visible: Callable[[str], bool]) -> list[StoreFigures]:
         """Return statistics from all nodes for the stores that `visible` accepts."""
         local, overview = self.database.statistics(visible), self.options.overview
-        return local if overview is None else overview.statistics(local, visible)
+        return local if overview is None else overview.collect_statistics(local, visible)
 
     def workers(self, identity: Identity, store_ids: tuple[str, ...] | None = None) -> WorkerView:
         """Return the worker reports of all nodes for these stores. None means all stores."""
         if store_ids is not None:
             store_ids = tuple(filter(identity.may_see, dict.fromkeys(store_ids)))
         request, overview = ListNodeWorkers(store_ids), self.options.overview
-        reports = overview.workers(request) if overview else {"": self.database.administer(request)}
+        reports = (
+            overview.collect_workers(request)
+            if overview
+            else {"": self.database.administer(request)}
+        )
         has_workers = any(node and node.workers for node in reports.values())
         catalog = self.database.node.catalog
         records = (

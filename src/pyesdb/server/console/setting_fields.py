@@ -56,7 +56,7 @@ def format_duration_input(seconds: float) -> str:
 
 def build_field(name: str, value: Any, *, is_half: bool = False) -> Field:
     """Build the form field for a setting. The field is empty if `value` is None."""
-    words = text.choices(name)
+    words = text.list_choices(name)
     hint = f"{formats.sentence(BY_NAME[name].about)} {_FORMATS.get(text.KINDS[name], '')}"
     return Field(
         name,

@@ -13,7 +13,7 @@ from uvicorn.protocols.websockets.websockets_sansio_impl import WebSocketsSansIO
 from websockets.frames import CloseCode, Frame
 from websockets.protocol import State
 
-from pyesdb.platform.sockets import queued_bytes
+from pyesdb.platform.sockets import count_queued_bytes
 from pyesdb.server.listening import Listener
 from pyesdb.server.native.sending import DIRECT
 from pyesdb.wire import transports
@@ -59,7 +59,7 @@ class ServerWebSocket(WebSocketsSansIOProtocol):
         """See `sending.DirectSocket`."""
         if self.transport.is_closing():
             return 0
-        queued = queued_bytes(self.transport.get_extra_info("socket"))
+        queued = count_queued_bytes(self.transport.get_extra_info("socket"))
         return self.transport.get_write_buffer_size() + queued
 
     def data_received(self, data: bytes) -> None:

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import TypeVar
 
-from pyesdb.platform.processes import host_name, user_name
+from pyesdb.platform.processes import get_host_name, get_user_name
 
 T = TypeVar("T")
 _reason: ContextVar[str] = ContextVar("pyesdb_reason", default="")
@@ -22,8 +22,8 @@ _request: ContextVar[str] = ContextVar("pyesdb_request", default="")
 @lru_cache(maxsize=1)
 def _process_identity(pid: int) -> dict[str, object]:
     return {
-        "user": user_name(),
-        "host": host_name(),
+        "user": get_user_name(),
+        "host": get_host_name(),
         "pid": pid,
         "program": os.path.basename(sys.argv[0]) if sys.argv else "",
     }

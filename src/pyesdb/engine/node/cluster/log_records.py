@@ -15,7 +15,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from pyesdb.engine.log import sharing
-from pyesdb.engine.log.catalog_periods import period_of, to_log_record
+from pyesdb.engine.log.catalog_periods import to_log_record, to_period
 from pyesdb.engine.log.periods import FIRST, LogRecord, OnDone, Period
 from pyesdb.engine.log.sharing import SharedList, is_shared
 from pyesdb.engine.machine.periods import LOG_RECORDS
@@ -87,7 +87,7 @@ class LogRecords:
 
     def owner(self, stream: str) -> tuple[int, Period] | None:
         """The incarnation and the period of a stream that is not shared. Never blocks."""
-        catalog = period_of(self._system.applier.known.end)
+        catalog = to_period(self._system.applier.known.end)
         return (0, catalog) if stream == catalog.stream else self._owners.get(stream)
 
     def with_streams(self) -> set[int]:

@@ -96,7 +96,7 @@ class Periods:
         return (
             period.stream in self.records.listed.streams
             and self._raft_group(incarnation) != "own"
-            and sharing.replicas_of(period.stream) == self.replication.log_replicas(incarnation)
+            and sharing.parse_replicas(period.stream) == self.replication.log_replicas(incarnation)
         )
 
     def _raft_group(self, incarnation: int) -> str:

@@ -106,7 +106,7 @@ class SharedStreamWaker:
         records, replicas = self._records, self._replication.log_replicas(incarnation)
         listed = records.listed
         for key in listed.streams:
-            if sharing.replicas_of(key) == replicas and records.has_room(key):
+            if sharing.parse_replicas(key) == replicas and records.has_room(key):
                 records.write(
                     incarnation,
                     _add_period(record, key, after, chain),

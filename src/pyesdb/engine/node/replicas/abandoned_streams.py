@@ -78,7 +78,7 @@ def _read_synced_state(node: Context, record: Record) -> CopyState | None:
     runtime, last = node.running(record.store_id), None
     if runtime is not None and runtime.incarnation == record.incarnation:
         is_idle = log_of(runtime).wait_for_delivery(_DELIVERY_S)
-        last = log_of(runtime).last_offered()
+        last = log_of(runtime).get_last_offered()
         state = read_live_state(node, runtime, request) if is_idle else None
     elif is_here(node, record):
         state = read_idle_state(node, record, durable=True)

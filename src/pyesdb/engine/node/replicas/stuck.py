@@ -22,7 +22,7 @@ def save_period(node: Context, request: SavePeriod) -> None:
     assert node.periods is not None
     assert node.replication is not None
     records, incarnation = node.periods.records, request.incarnation
-    ends = records.of(incarnation).ended_periods()
+    ends = records.of(incarnation).get_period_ends()
     period = next((period for period in ends if period.after == request.after), None)
     if period is None or not is_shared(period.stream):
         raise Unavailable("The catalog of this node has no such period in a shared stream.")

@@ -36,7 +36,7 @@ from pyesdb.engine.store.offline import commit
 from pyesdb.model.commands import RaiseMachine, catalog_command
 from pyesdb.model.errors import DatabaseLocked
 from pyesdb.model.names import SYSTEM
-from pyesdb.platform.processes import command_of
+from pyesdb.platform.processes import describe_command
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 
@@ -85,7 +85,7 @@ def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
     pids = lock.holders()
     if not pids:  # the process has ended meanwhile
         return locked_error(node.base, lock)
-    names = ", ".join(f"{pid} ({command_of(pid)})" for pid in pids)
+    names = ", ".join(f"{pid} ({describe_command(pid)})" for pid in pids)
     subject = f"process {names} has" if len(pids) == 1 else f"processes {names} have"
     process = describe_process()
     return DatabaseLocked(
@@ -95,7 +95,7 @@ def _in_use_error(node: Context, lock: LockFile) -> DatabaseLocked:
         "no upgrade.",
         pid=pids[0],
         host=process.host,
-        command=command_of(pids[0]),
+        command=describe_command(pids[0]),
     )
 
 
@@ -108,7 +108,7 @@ def _upgrade(node: Context, lock: LockFile) -> None:
     if path.exists():
         keys = node.keys.of(SYSTEM)
         CopyCheck(path, node.lock_file(SYSTEM), keys).check()
-        durability = table.effective(node.base, SYSTEM, {}, {}, {}).durability
+        durability = table.resolve(node.base, SYSTEM, {}, {}, {}).durability
         command = catalog_command(
             RaiseMachine, (node.database, 0), MACHINE_VERSION, MACHINE_VERSION
         )

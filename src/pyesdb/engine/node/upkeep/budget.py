@@ -3,7 +3,7 @@
 import time
 from typing import Literal, NamedTuple
 
-from pyesdb.platform.resources import descriptor_limit, memory_limit
+from pyesdb.platform.resources import get_descriptor_limit, get_memory_limit
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 STORES_MAX = 20_000
@@ -33,9 +33,9 @@ class ResourceBudget:
 
     def __init__(self) -> None:
         self.stores = STORES_MAX
-        self.descriptors = descriptor_limit() * 2 // 3
+        self.descriptors = get_descriptor_limit() * 2 // 3
         """Stores get two thirds of the limit, leaving the rest for sockets and other files."""
-        self.journals = max(0, descriptor_limit() - 1024) // 8
+        self.journals = max(0, get_descriptor_limit() - 1024) // 8
         """The journals of quiet stores may use this many additional descriptors."""
         self.memory = default_memory()
         self.used = Usage()
@@ -95,10 +95,10 @@ class ResourceBudget:
             case "descriptors":
                 return (
                     "the limit on open files (`ulimit -n`, or LimitNOFILE= of the service), which "
-                    f"is {descriptor_limit():,}"
+                    f"is {get_descriptor_limit():,}"
                 )
 
 
 def default_memory() -> int:
     """Return the default for `memory_budget_bytes`."""
-    return memory_limit() // MEMORY_SHARE
+    return get_memory_limit() // MEMORY_SHARE

@@ -24,7 +24,7 @@ from pyesdb.model.calls.queries import Sql
 from pyesdb.model.errors import DeadlineExceeded, InvalidSql, PyesdbError, Unavailable, error_for
 from pyesdb.model.keys import Key
 from pyesdb.model.sql import SqlResult, check_statement
-from pyesdb.platform.processes import DETACHED, OUT_OF_TIME, installed_pythons
+from pyesdb.platform.processes import DETACHED, OUT_OF_TIME, list_python_paths
 from pyesdb.runtime.telemetry.log import store_logger as logger
 
 _POLL_S = 0.05
@@ -157,7 +157,7 @@ def python_executable() -> str:
     A host that embeds Python sets `sys.executable` to its own program (uWSGI), or to any Python on
     the path (mod_wsgi). The prefixes name the installation that is really in use.
     """
-    paths = installed_pythons()
+    paths = list_python_paths()
     name = os.path.basename(paths[0])
     if "python" in os.path.basename(sys.executable or "").lower():
         is_ours = os.path.dirname(sys.executable) == os.path.dirname(paths[0])

@@ -6,7 +6,7 @@ On a fast disk, more threads would only compete for the interpreter lock.
 
 from collections.abc import Callable
 
-from pyesdb.platform.resources import descriptor_limit
+from pyesdb.platform.resources import get_descriptor_limit
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 
 THREADS_MAX = 6
@@ -23,7 +23,7 @@ FIRST_COMMIT_SYNCS = 3
 
 def thread_count() -> int:
     """Return as many threads as an eighth of the descriptor limit allows, but at least two."""
-    return max(2, min(THREADS_MAX, descriptor_limit() // 8 // THREAD_DESCRIPTORS))
+    return max(2, min(THREADS_MAX, get_descriptor_limit() // 8 // THREAD_DESCRIPTORS))
 
 
 class SlowDiskThreads:

@@ -7,7 +7,7 @@ from collections import Counter
 from datetime import datetime
 from typing import Any
 
-from pyesdb.config.settings import available_settings
+from pyesdb.config.settings import select_settings
 from pyesdb.config.text import parse_expiry
 from pyesdb.model import access as model
 from pyesdb.model import token_expiry
@@ -177,7 +177,7 @@ async def _count_stores(visit: Visit, template: str) -> int:
 async def save_template(visit: Visit) -> ActionForm:
     """Create a template, or change the one in the parameter `name`."""
     back = visit.url("/access", show="templates")
-    names = available_settings(is_cluster=bool(visit.options.nodes))
+    names = select_settings(is_cluster=bool(visit.options.nodes))
     settings: dict[str, Any] = {}
     fields = [Field("name", "Name", required=True, placeholder="free-plan")]
     existing, title, about = (

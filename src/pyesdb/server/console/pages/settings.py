@@ -6,7 +6,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from pyesdb.config.settings import BY_NAME, available_settings
+from pyesdb.config.settings import BY_NAME, select_settings
 from pyesdb.model.calls import administration as a
 from pyesdb.model.calls import monitoring as m
 from pyesdb.model.errors import PyesdbError
@@ -49,7 +49,7 @@ async def show_settings(visit: Visit) -> View:
         "settings.html",
         row=None if isinstance(listing, PyesdbError) else next(iter(listing.stores), None),
         cluster=cluster,
-        table=available_settings(is_cluster=bool(visit.options.nodes)),
+        table=select_settings(is_cluster=bool(visit.options.nodes)),
         spell=setting_fields.format_value,
     )
 
