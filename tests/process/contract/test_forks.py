@@ -339,22 +339,20 @@ def test_a_fork_waits_while_a_store_is_rewritten(data_dir: Path) -> None:
     """No fork happens between two steps of the rewrite: the child could not open the store."""
     code = """
 from pyesdb.engine.sqlite import compacting
-from pyesdb.engine.sqlite.connection import OnlineBackup
 db = pyesdb.open(base)
 store = db.store()
 store.append("s", [NewEvent("T", "x" * 1000)] * 100)
 compacting.STEP_PAGES = 1
-begun, step = threading.Event(), OnlineBackup.step
+begun = threading.Event()
 
-def slow(self, pages=-1):
-    found = step(self, pages)
-    if pages == 1 and not begun.is_set():
+def between_steps():
+    if not begun.is_set():
         begun.set()
         while not forking.is_fork_waiting():
             time.sleep(0.001)
-    return found
+    forking.pause_for_fork()
 
-OnlineBackup.step = slow
+compacting.pause_for_fork = between_steps
 thread = threading.Thread(target=store.scavenge, kwargs={"rewrite": True})
 thread.start()
 begun.wait()

@@ -82,7 +82,7 @@ def test_a_thousand_idle_subscriptions_do_not_slow_down_appends(store: pyesdb.St
         store.save_subscription(f"sub-{number}", select.stream("s"), after="end")
     assert cost() <= before * 1.05
     assert threads() <= count
-    assert not store._store().runtime.changes.groups
+    assert not store._store().runtime.changes.groups.all()
     assert len(store.subscriptions()) == MANY
     assert store.stats().subscriptions == MANY
 

@@ -184,8 +184,7 @@ def test_a_failed_commit_is_resolved_from_the_recorded_state(lab: Lab, after: bo
     with pytest.raises(CommitInDoubtError):
         lab.send(command)
     assert len(lab.answers) == 1  # nobody was answered
-    found = lab.applier.resolve_in_doubt([command])[command.id]
-    assert (found is not None) is after
+    assert (command.id in lab.applier.resolve_in_doubt([command])) is after
     assert lab.versions("s") == ([0, 1] if after else [0])
     assert lab.tx.state.seq == (3 if after else 2)  # an entry stands behind it
 

@@ -358,15 +358,11 @@ def _has_content(tx: Tx, event: Record, stored: _Content) -> bool:
 
 
 def _check_conflicts(tx: Tx, command: AppendEvents) -> Refused | None:
-    """Check the tracked position, the append condition and the store's quotas."""
-    refusal = None
-    if command.tracking:
-        refusal = _check_tracking(tx, *command.tracking)
-    if command.condition and refusal is None:
-        refusal = _check_condition(tx, command.condition)
-    if tx.has_quotas and refusal is None:
-        refusal = _check_quotas(tx, command)
-    return refusal
+    if command.tracking and (refusal := _check_tracking(tx, *command.tracking)):
+        return refusal
+    if command.condition and (refusal := _check_condition(tx, command.condition)):
+        return refusal
+    return _check_quotas(tx, command) if tx.has_quotas else None
 
 
 def _check_tracking(tx: Tx, source: str, position: int) -> Refused | None:

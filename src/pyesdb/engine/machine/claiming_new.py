@@ -19,7 +19,7 @@ from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model import commands as c
 from pyesdb.model.calls.feeds import DATA, METADATA, EventRow, NewClaim
 from pyesdb.model.calls.outcomes import Done, Refused
-from pyesdb.model.formats.encoding import decode_json
+from pyesdb.model.formats.encoding import decode_tags
 from pyesdb.model.names import EVENTS
 from pyesdb.model.selectors import EVERYTHING, Clause
 from pyesdb.model.sql import SqlValue
@@ -102,7 +102,7 @@ def _select_events(clauses: tuple[Clause, ...], rows: list[Row]) -> list[Row] | 
         return rows
     selected: list[Row] = []
     for row in rows:
-        tags = decode_json(row[10], "tags") if row[10] else ()
+        tags = decode_tags(row[10])
         matching = [clause for clause in clauses if clause.matches_names(row[0], row[3], tags)]
         if not all(clause.payload for clause in matching):
             selected.append(row)

@@ -100,10 +100,8 @@ def previous_incarnations(meta: Mapping[str, SqlValue]) -> tuple[int, ...]:
 def _format_previous(meta: Meta, identity: Mapping[str, int | str]) -> str:
     if any(meta.get(key) != identity.get(key) for key in ("database", "store")):
         return ""
-    old_and_new = meta["incarnation"], identity["incarnation"]
-    return " ".join(
-        map(str, sorted({*previous_incarnations(meta), old_and_new[0]} - {old_and_new[1]}))
-    )
+    incarnations = {*previous_incarnations(meta), meta["incarnation"]} - {identity["incarnation"]}
+    return " ".join(map(str, sorted(incarnations)))
 
 
 def raise_machine(tx: Tx, command: RaiseMachine) -> Done:

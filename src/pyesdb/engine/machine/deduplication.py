@@ -63,10 +63,7 @@ def record_outcome(tx: Tx, records: RecordMap, command: Command, outcome: Outcom
     tx.new_records += (id_, command.digest, tx.now, encoded)
     if id_ > tx.newest_record:
         tx.newest_record = id_
-    if id_ in records:
-        records[id_].append((command.digest, encoded))
-    else:
-        records[id_] = [(command.digest, encoded)]
+    records.setdefault(id_, []).append((command.digest, encoded))
     return encoded
 
 
@@ -79,6 +76,4 @@ def prune_outcomes(tx: Tx) -> None:
     tx.run("drop_old_records", *bounds)
     if tx.has_recent:
         tx.run("drop_old_recent_records", *bounds)
-    cursor = last[0][0] if last else b""
-    tx.run("set_meta", "prune_after", cursor)
-    tx.meta["prune_after"] = cursor
+    tx.set_meta("prune_after", last[0][0] if last else b"")

@@ -13,6 +13,7 @@ of a command does not grow with the number of parked or waiting events.
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import pairwise
 
 from msgspec.structs import replace
@@ -143,18 +144,18 @@ class Deliveries:
         if nack.action == "return":
             self.tx.find("give_back", [nack.position], self.requeued_state, self.subscription.id)
             if nack.due:  # an attempted event must not be retried at once
-                due = self.tx.now + nack.due
-                row = self.requeued_state, due, nack.reason, self.subscription.id, nack.position
-                self.tx.run("set_delivery", *row)
+                self._retry_later(nack)
         elif nack.action == "park" or attempt > self.rules.max_retries:
             self._park(nack.position, nack.reason)
             if not self.rules.parks_streams:
                 return
         else:
-            due = self.tx.now + nack.due
-            row = self.requeued_state, due, nack.reason, self.subscription.id, nack.position
-            self.tx.run("set_delivery", *row)
+            self._retry_later(nack)
         self.requeue_following({stream: nack.position})
+
+    def _retry_later(self, nack: c.Nack) -> None:
+        row = self.requeued_state, self.tx.now + nack.due, nack.reason
+        self.tx.run("set_delivery", *row, self.subscription.id, nack.position)
 
     def _is_redacted(self, position: int) -> bool:
         """Always False without redactions, so machines before version 4 get the same result."""
@@ -411,9 +412,7 @@ def expire_leases(tx: Tx, command: c.Tick) -> Done | Refused:
     expired = tx.all("late_deliveries", subscription.id, tx.now)
     if expired:
         deliveries = Deliveries(subscription)
-        held_counts: dict[bytes, int] = {}
-        for _, consumer, _ in deliveries.in_flight.values():
-            held_counts[consumer] = held_counts.get(consumer, 0) + 1
+        held_counts = Counter(consumer for _, consumer, _ in deliveries.in_flight.values())
         for alone in (True, False):
             rows = [
                 (position, stream, attempt)

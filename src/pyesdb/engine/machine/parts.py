@@ -45,11 +45,9 @@ def split_results(
     for part in parts:
         stream, _, version, position = latest[part.stream]
         count = len(part.events)
-        result = (
-            _stream_result(tx, stream, count, version + count)
-            if count
-            else (stream, 0, version, position)
-        )
+        result = stream, 0, version, position
+        if count:
+            result = _stream_result(tx, stream, count, version + count)
         latest[part.stream] = result
         results.append(result)
     return results

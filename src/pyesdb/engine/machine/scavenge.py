@@ -29,11 +29,9 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Done
 from pyesdb.model.commands import Scavenge, encoded_bytes
-from pyesdb.model.errors import InvalidEvent
 from pyesdb.model.events import Record
-from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.model.selectors import Selector
+from pyesdb.model.selectors import Selector, selects
 
 _STREAMS = 100
 _ROWS = 16
@@ -81,15 +79,8 @@ class NeededEvents:
     ) -> bool:
         if position <= cursor:
             return bool(self._query("owes", id_, position))
-
-        def document() -> object:
-            try:
-                return decode_json(record[4], "data")
-            except InvalidEvent:
-                return None
-
         # without a clause, the selection is unknown
-        return not selector.clauses or selector.matches(stream, record[0], record[6], document)
+        return not selector.clauses or selects(selector, stream, record[0], record[6], record[4])
 
 
 class _SweepPlan(NamedTuple):

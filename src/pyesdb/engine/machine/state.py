@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable, Iterable
-from typing import Any
 
 import msgspec
 
@@ -88,12 +87,7 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 encode_state = msgspec.msgpack.Encoder().encode
-_state_decoder = msgspec.msgpack.Decoder(State)
-
-
-def decode_state(data: Any) -> State:
-    """Decode a state. Raises msgspec.MsgspecError."""
-    return _state_decoder.decode(data)
+decode_state = msgspec.msgpack.Decoder(State).decode
 
 
 def load_last_state(

@@ -6,9 +6,7 @@ from pyesdb.engine.machine.transaction import Tx
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.commands import events_digest
 from pyesdb.model.events import Record
-from pyesdb.model.formats.encoding import decode_json, is_json
-
-"""A row of the statement `events_to_sweep`. It begins with version, position and digest."""
+from pyesdb.model.formats.encoding import decode_tags, is_json
 
 
 def append_around(tx: Tx, stream: int, version: int) -> list[Row]:
@@ -43,8 +41,7 @@ def is_intact(tx: Tx, stream: int, rows: list[Row]) -> bool:
 
 def record_of(row: Row) -> Record:
     """Convert an event row to the record format of an append."""
-    tags = tuple(decode_json(row[9], "tags")) if row[9] else ()
-    return row[3], row[4], row[5], row[6], row[7], row[8], tags
+    return row[3], row[4], row[5], row[6], row[7], row[8], decode_tags(row[9])
 
 
 def array_header_bytes(count: int) -> int:

@@ -26,8 +26,8 @@ REPLACING_SINCE = 4
 WAKE_ROWS = 256
 """One step queues at most this many deferred events."""
 
-_clauses_decoder = msgspec.msgpack.Decoder(tuple[Clause, ...])
-_rules_decoder = msgspec.msgpack.Decoder(Kept)
+decode_clauses = msgspec.msgpack.Decoder(tuple[Clause, ...]).decode
+decode_rules = msgspec.msgpack.Decoder(Kept).decode
 _encode = msgspec.msgpack.Encoder().encode
 RETIRED = "retired subscription "
 """The prefix of the `meta` keys that map a retired name to the id of its successor, so that an
@@ -106,16 +106,6 @@ class Subscription:
 def earliest(one: int | None, other: int | None) -> int | None:
     """Return the lower of two positions, ignoring None."""
     return other if one is None or (other is not None and other < one) else one
-
-
-def decode_clauses(encoded: bytes) -> tuple[Clause, ...]:
-    """Decode the selector of a subscription. Raises msgspec.MsgspecError."""
-    return _clauses_decoder.decode(encoded)
-
-
-def decode_rules(encoded: bytes) -> Kept:
-    """Decode the settings of a subscription. Raises msgspec.MsgspecError."""
-    return _rules_decoder.decode(encoded)
 
 
 def find_by_name(tx: Tx, name: str) -> Subscription | Refused:

@@ -15,7 +15,7 @@ it has a pending task, or while deferred events of a deleted stream remain.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -71,19 +71,17 @@ def run_pending_tasks(tx: Tx) -> None:
     budget = STEP
     for key in tx.pending_tasks:
         while budget > 0 and key in tx.meta:
-            budget -= max(1, _step_function(key)(tx, key, budget))
+            budget -= max(1, _run_step(tx, key, budget))
 
 
-def _step_function(key: str) -> Callable[[Tx, str, int], int]:
+def _run_step(tx: Tx, key: str, budget: int) -> int:
     if key.startswith(_DEFERRED):
-        return _drop_deferred_step
-    return (
-        _index_step
-        if key.startswith(_INDEX)
-        else _drop_deliveries_step
-        if key.startswith(_DROP)
-        else _order_step
-    )
+        return _drop_deferred_step(tx, key, budget)
+    if key.startswith(_INDEX):
+        return _index_step(tx, key, budget)
+    if key.startswith(_DROP):
+        return _drop_deliveries_step(tx, key, budget)
+    return _order_step(tx, key, budget)
 
 
 # -- the index of payload values
@@ -213,10 +211,8 @@ def _drop_deferred_step(tx: Tx, key: str, budget: int) -> int:
 
 
 def _order_step(tx: Tx, key: str, budget: int) -> int:
-    subscription, task = (
-        find_by_number(tx, int(key.removeprefix(_ORDER))),
-        _order_work(tx.meta[key]),
-    )
+    subscription = find_by_number(tx, int(key.removeprefix(_ORDER)))
+    task = _order_work(tx.meta[key])
     if isinstance(subscription, Refused):  # the subscription was removed
         tx.drop_meta(key)
         return 1

@@ -43,13 +43,12 @@ from pyesdb.engine.sqlite.errors import FAILURES, map_errors
 from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.checking.verify import verify_file
-from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.offline.identity import begin_after
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import OneConnection, build
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model.backup_folders import BackupFolder
-from pyesdb.model.calls.outcomes import Outcome
+from pyesdb.model.calls.outcomes import Outcome, Refused
 from pyesdb.model.errors import (
     AccessDenied,
     Fault,
@@ -496,5 +495,5 @@ def _write_catalog(
         for start in range(0, len(commands), _BATCH_SIZE):
             outcomes += applier.commit(commands[start : start + _BATCH_SIZE])[1]
         files.finish_staging(connection)
-    if refused := commit.find_refusals(outcomes):
+    if refused := [outcome for outcome in outcomes if isinstance(outcome, Refused)]:
         raise Internal(f"The catalog cannot be rebuilt ({refused[0]}): please report this.")

@@ -39,14 +39,10 @@ class FileSnapshot:
         self.path = path
         self._is_unlocked = read_only and files.is_unwritten(path)
         """Whether the file is read without a lock, so that a checkpoint may replace its pages."""
-        self.key: Key | None = None
-        """The key of the file, and of all copies of it."""
-
-        def open_with(key: Key | None) -> files.Connection:
-            self.key = key
-            return files.reader_with(path, key, read_only=read_only)
-
-        self.connection = cipher.open_with_key(path, keys, open_with)
+        self.key, self.connection = cipher.open_with_key(
+            path, keys, lambda key: (key, files.reader_with(path, key, read_only=read_only))
+        )
+        """Every copy of the snapshot is encrypted with `key`, too."""
         with map_errors(path):
             self.connection.execute("BEGIN").fetchall()
             self.identity = files.identity_of(self.connection)
@@ -80,11 +76,9 @@ class FileSnapshot:
 
     def _copy(self, target: files.Connection) -> Steps:
         page_size = self.connection.pragma("page_size")
-        with closing(target.backup("main", self.connection, "main")) as backup:
-            while not backup.done:
-                backup.step(STEP_PAGES)
-                total = backup.page_count
-                yield (total - backup.remaining) * page_size, total * page_size
+        with closing(target.copy_from(self.connection, STEP_PAGES)) as steps:
+            for done, total in steps:
+                yield done * page_size, total * page_size
 
     def check(self) -> None:
         """Raise Unavailable if the pages that were read may be inconsistent. A retry succeeds."""
@@ -114,8 +108,7 @@ def _create_target(path: Path, key: Key | None) -> files.Connection:
     # Lock exclusively, so that ending the write in a forked child takes no new locks.
     pragmas = "journal_mode=OFF", "locking_mode=EXCLUSIVE", "synchronous=OFF", "cache_size=-2000"
     try:
-        for pragma in pragmas:
-            connection.execute(f"PRAGMA {pragma}").fetchall()
+        files.set_pragmas(connection, *pragmas)
         connection.rollback_is_silent = True
         connection.execute("CREATE TABLE header (one INTEGER)").fetchall()
     except FAILURES as error:
@@ -156,12 +149,8 @@ def compact(connection: files.Connection, path: Path, *, encrypted: bool) -> Non
     if encrypted:
         rename(dense, path)
         return
-    with (
-        closing(files.open_raw(dense)) as source,
-        closing(_create_target(path, None)) as target,
-        closing(target.backup("main", source, "main")) as backup,
-    ):
-        backup.step()
+    with closing(files.open_raw(dense)) as source, closing(_create_target(path, None)) as target:
+        run_steps(target.copy_from(source, STEP_PAGES), None)
     delete_copy(dense)
 
 

@@ -220,9 +220,9 @@ def open_new(path: Path, key: Key) -> Connection:
     return connection
 
 
-def uri_parameters(key: Key) -> str:
-    """Return the URI parameters that make SQLite encrypt a file with this key."""
-    return f"vfs={VFS}&cipher={CIPHER}&key=raw:{key.material.hex()}"
+def to_uri(path: Path, key: Key) -> str:
+    """Return the URI with which SQLite encrypts a file with this key."""
+    return f"file:{quote(str(path))}?vfs={VFS}&cipher={CIPHER}&key=raw:{key.material.hex()}"
 
 
 def check_encrypted(path: Path) -> None:

@@ -16,14 +16,12 @@ written to any file in plain text.
 import os
 from contextlib import closing
 from pathlib import Path
-from urllib.parse import quote
 
 import apsw
 
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.forking import in_sqlite, pause_for_fork
-from pyesdb.model.keys import Key
 from pyesdb.platform.files import CREATE_NEW, remove_file
 
 STEP_PAGES = 1000
@@ -38,13 +36,9 @@ class Compactor:
 
     def __init__(self, path: Path, keys: cipher.Keys | None) -> None:
         self.path = path
-        self._key: Key | None = None
-
-        def open_with(key: Key | None) -> files.Connection:
-            self._key = key
-            return files.reader_with(path, key, read_only=False)
-
-        self.connection = cipher.open_with_key(path, keys, open_with)
+        self._key, self.connection = cipher.open_with_key(
+            path, keys, lambda key: (key, files.reader_with(path, key, read_only=False))
+        )
         with map_errors(path):
             for pragma in (
                 "query_only=0",
@@ -85,22 +79,16 @@ class Compactor:
             try:
                 os.close(os.open(aside, CREATE_NEW, 0o600))
                 connection.execute(f"PRAGMA auto_vacuum={_INCREMENTAL}").fetchall()
-                connection.vacuum_into(aside, self._vacuum_target(aside))
+                connection.vacuum_into(aside, cipher.to_uri(aside, self._key) if self._key else "")
                 with (
                     closing(self._open_copy(aside)) as source,
                     in_sqlite(),  # a child forked between two steps could not open the file
-                    closing(connection.backup("main", source, "main")) as backup,
+                    closing(connection.copy_from(source, STEP_PAGES)) as steps,
                 ):
-                    while not backup.done:
-                        backup.step(STEP_PAGES)
+                    for _ in steps:
                         pause_for_fork()
             finally:
                 remove_file(aside, missing_ok=True)
-
-    def _vacuum_target(self, copy_path: Path) -> str:
-        if self._key is None:
-            return str(copy_path)
-        return f"file:{quote(str(copy_path))}?{cipher.uri_parameters(self._key)}"
 
     def _open_copy(self, copy_path: Path) -> files.Connection:
         if self._key is None:

@@ -7,7 +7,7 @@ Invariant: a child never ends a transaction of its parent.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -26,7 +26,6 @@ _FORK_CHECK_STEPS, _RARE_FORK_CHECK_STEPS = 20_000, 1_000_000
 """A statement checks for a waiting fork after this many of SQLite's steps. The second value is for
 connections with short statements, because each check needs the GIL."""
 _VACUUM_RESTARTS = 3
-_BACKUP_STEP_PAGES = 1000
 
 _unusable_files: set[tuple[int, int]] = set()
 """Files that this process must not open, because SQLite assumes that their locks are held."""
@@ -84,41 +83,6 @@ class Cursor(AdaptingCursor):
             return super().get
 
 
-class OnlineBackup:
-    """SQLite's online backup into a connection. A fork can happen between its steps."""
-
-    def __init__(self, copy: apsw.Backup) -> None:
-        self._copy = copy
-
-    @property
-    def done(self) -> bool:
-        """Whether all pages are copied."""
-        return self._copy.done
-
-    @property
-    def page_count(self) -> int:
-        """Number of pages of the source."""
-        return self._copy.page_count
-
-    @property
-    def remaining(self) -> int:
-        """Number of pages that are still to be copied."""
-        return self._copy.remaining
-
-    def step(self, pages: int = -1) -> bool:
-        """Copy this many pages, or all that are left; returns whether all are copied."""
-        while True:
-            with in_sqlite():
-                self._copy.step(_BACKUP_STEP_PAGES if pages < 0 else pages)
-            if pages >= 0 or self._copy.done:
-                return self._copy.done
-
-    def close(self) -> None:
-        """End the backup."""
-        with in_sqlite():
-            self._copy.finish()
-
-
 class Connection(apsw.Connection):
     """A connection to one of PyESDB's SQLite files."""
 
@@ -144,7 +108,7 @@ class Connection(apsw.Connection):
 
     def _refuse_unusable_file(self) -> None:
         name = self.filename
-        self.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
+        self.keep_wal()
         self.close()
         raise Forked(
             f"This process cannot open {name}: its parent was in the middle of a write or a long "
@@ -207,12 +171,21 @@ class Connection(apsw.Connection):
         finally:
             self.set_progress_handler(forking.pause_for_fork, _FORK_CHECK_STEPS)
 
-    def backup(  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, databasename: str, sourceconnection: apsw.Connection, sourcedatabasename: str
-    ) -> OnlineBackup:
-        """See apsw."""
+    def copy_from(self, source: apsw.Connection, step_pages: int) -> Generator[tuple[int, int]]:
+        """Run SQLite's online backup, and yield (pages done, pages in total) after each step.
+
+        A fork can happen between two steps. The caller must close the generator.
+        """
         with in_sqlite():
-            return OnlineBackup(super().backup(databasename, sourceconnection, sourcedatabasename))
+            backup = self.backup("main", source, "main")
+        try:
+            while not backup.done:
+                with in_sqlite():
+                    backup.step(step_pages)
+                yield backup.page_count - backup.remaining, backup.page_count
+        finally:
+            with in_sqlite():
+                backup.finish()
 
     shut: Callable[[], None]
     """`close` in a single C call, so that no exception can precede it. Requires `in_sqlite`."""

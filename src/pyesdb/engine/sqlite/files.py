@@ -399,8 +399,7 @@ def create_staging(
             _make_encrypted(path, key)
             connection = cipher.connect(path, key, flags=flags)
         # a single connection needs no WAL index, and no sync before the file is complete
-        for pragma in ("locking_mode=EXCLUSIVE", "synchronous=OFF", "temp_store=MEMORY"):
-            connection.execute(f"PRAGMA {pragma}").fetchall()
+        set_pragmas(connection, "locking_mode=EXCLUSIVE", "synchronous=OFF", "temp_store=MEMORY")
         if key is None:  # small content is written in place; `finish_staging` adds the WAL
             connection.execute("PRAGMA journal_mode=MEMORY").fetchall()
         elif format_ != FIRST_FORMAT:

@@ -29,6 +29,7 @@ import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from importlib import import_module
+from pathlib import Path
 from typing import Protocol
 
 import apsw
@@ -307,9 +308,13 @@ atexit.register(detect_fork)
 
 
 @contextmanager
-def track_raw_file(file: apsw.VFSFile) -> Generator[apsw.VFSFile]:
-    """Register a file that is read without a connection, for the duration of a block."""
-    _raw_files.add(file)
+def open_raw_file(
+    path: Path, vfs: str = "", access: int = apsw.SQLITE_OPEN_READONLY
+) -> Generator[apsw.VFSFile]:
+    """Open a database file through a VFS, without a connection. A forked child closes the file."""
+    with in_sqlite():
+        file = apsw.VFSFile(vfs, str(path), [access | apsw.SQLITE_OPEN_MAIN_DB, 0])
+        _raw_files.add(file)
     try:
         yield file
     finally:

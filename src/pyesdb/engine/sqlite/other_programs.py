@@ -11,8 +11,8 @@ file in this process.
 """
 
 import struct
-from collections.abc import Collection, Generator, Mapping
-from contextlib import closing, contextmanager
+from collections.abc import Collection, Mapping
+from contextlib import closing
 from functools import lru_cache
 from hashlib import blake2b
 from operator import mul
@@ -24,13 +24,11 @@ import apsw
 from pyesdb.engine.sqlite import cipher, formats, pages
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, Connection, load_vfs
-from pyesdb.engine.sqlite.forking import in_sqlite, track_raw_file
+from pyesdb.engine.sqlite.forking import in_sqlite, open_raw_file
 from pyesdb.engine.sqlite.statements import statement, texts
 from pyesdb.model.patterns import compile_lazily
 
 _MODULUS = 1 << 32
-_READ = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
-_WRITE = apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_MAIN_DB
 _LEAF_OF_TABLE = 13
 _SMALLEST_PAGE = 512
 _CHECKSUM = struct.Struct("<II")
@@ -63,8 +61,8 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
     load_vfs()
     with (
         map_errors(path),
-        _open_raw_file(path, VFS, _READ) as checksum_file,
-        _open_raw_file(path, "", _READ) as plain_file,
+        open_raw_file(path, VFS) as checksum_file,
+        open_raw_file(path) as plain_file,
     ):
         size, total = pages.read_sizes(checksum_file)
         with in_sqlite():
@@ -78,13 +76,13 @@ def find_mismatches(path: Path) -> dict[int, Mismatch]:
 
 def has_checksums(path: Path) -> bool:
     """Whether the header reserves the end of each page for a checksum; no program changes that."""
-    with map_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), open_raw_file(path) as file:
         return pages.has_checksums_enabled(_read_page(file, _SMALLEST_PAGE, 1))
 
 
 def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
     """Durably write the checksums of the pages that are unchanged since `find_mismatches`."""
-    with map_errors(path), _open_raw_file(path, "", _WRITE) as file:
+    with map_errors(path), open_raw_file(path, access=apsw.SQLITE_OPEN_READWRITE) as file:
         size, _ = pages.read_sizes(file)
         for number, page in mismatches.items():
             with in_sqlite():
@@ -97,7 +95,7 @@ def write_checksums(path: Path, mismatches: Mapping[int, Mismatch]) -> None:
 def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
     """Return the first and last rowid of each of these pages that is a table's leaf."""
     ranges: list[tuple[int, int]] = []
-    with map_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), open_raw_file(path) as file:
         size, _ = pages.read_sizes(file)
         for number in numbers:
             page = _read_page(file, size, number)
@@ -105,14 +103,6 @@ def rowid_ranges(path: Path, numbers: list[int]) -> list[tuple[int, int]]:
             if page[0] == _LEAF_OF_TABLE and 0 < count <= size // 4:
                 ranges.append((_parse_rowid(page, 0), _parse_rowid(page, count - 1)))
     return ranges
-
-
-@contextmanager
-def _open_raw_file(path: Path, vfs: str, flags: int) -> Generator[apsw.VFSFile]:
-    with in_sqlite():
-        raw_file = apsw.VFSFile(vfs, str(path), [flags, 0])
-    with track_raw_file(raw_file) as file:
-        yield file
 
 
 def _read_page(file: apsw.VFSFile, size: int, number: int) -> bytes:
@@ -158,7 +148,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
     SQLite keeps root pages at the start of the file. So to add a table, it relocates a page of the
     store, and updates the pointer to that page.
     """
-    with map_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), open_raw_file(path) as file:
         size, total = pages.read_sizes(file)
         content = _read_page(file, size, number)
     misfit, weights = _to_mismatch(content), _word_weights((size - CHECKSUM_BYTES) // 4)
@@ -178,7 +168,7 @@ def has_only_new_pointers(path: Path, number: int, roots: Collection[int]) -> bo
 
 def has_header_of_other_sqlite(path: Path) -> bool:
     """Whether the header is valid and shows that another SQLite release wrote the file last."""
-    with map_errors(path), _open_raw_file(path, "", _READ) as file:
+    with map_errors(path), open_raw_file(path) as file:
         changes, valid_for, release = _LAST_WRITER_FIELDS.unpack_from(
             _read_page(file, _SMALLEST_PAGE, 1)
         )

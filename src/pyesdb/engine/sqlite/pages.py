@@ -14,14 +14,13 @@ import apsw
 from pyesdb.engine.sqlite import cipher
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.sqlite.files import CHECKSUM_BYTES, VFS, load_vfs
-from pyesdb.engine.sqlite.forking import in_sqlite, track_raw_file
+from pyesdb.engine.sqlite.forking import in_sqlite, open_raw_file
 
 UNREADABLE = "it cannot be read"
 _MAGIC = b"SQLite format 3\0"
 _STEP = 256
 _TRIES = 3
 _PAUSE_S = 0.01
-_FLAGS = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_MAIN_DB
 
 
 def find_damaged(
@@ -40,21 +39,18 @@ def find_damaged(
     if cipher.key_check_path(path).exists():
         return []
     load_vfs()
-    with map_errors(path):
-        with in_sqlite():
-            raw_file = apsw.VFSFile(VFS, str(path), [_FLAGS, 0])
-        with track_raw_file(raw_file) as file:
-            size, total = read_sizes(file)
-            suspects: list[int] = []
-            for number in range(1, total + 1):
-                if len(suspects) >= most:
-                    break
-                if page_problem(file, number, size):
-                    suspects.append(number)
-                if number % _STEP == 0:
-                    on_pages(number, total)
-            on_pages(total, total)
-            return _recheck(file, suspects, settle)
+    with map_errors(path), open_raw_file(path, VFS) as file:
+        size, total = read_sizes(file)
+        suspects: list[int] = []
+        for number in range(1, total + 1):
+            if len(suspects) >= most:
+                break
+            if page_problem(file, number, size):
+                suspects.append(number)
+            if number % _STEP == 0:
+                on_pages(number, total)
+        on_pages(total, total)
+        return _recheck(file, suspects, settle)
 
 
 def _recheck(

@@ -8,7 +8,6 @@ it. Invariants: the source is not changed; the new file is encrypted.
 import os
 from contextlib import closing
 from pathlib import Path
-from urllib.parse import quote
 
 from pyesdb.engine.sqlite import cipher, files
 from pyesdb.engine.sqlite.errors import map_errors
@@ -26,9 +25,8 @@ def rewrite(source: Path, keys: cipher.Keys | None, target: Path, key: Key) -> N
     """
     with closing(files.open_reader(source, keys=keys)) as connection, map_errors(target):
         os.close(os.open(target, CREATE_NEW, 0o600))
-        name = f"file:{quote(str(target))}?{cipher.uri_parameters(key)}"
         connection.execute("PRAGMA query_only=0").fetchall()
-        connection.vacuum_into(target, name)
+        connection.vacuum_into(target, cipher.to_uri(target, key))
     cipher.check_encrypted(target)
     cipher.write_key_check(target, cipher.new_key_check(key))
     with map_errors(target):

@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -135,15 +136,12 @@ def rewrite_frames(connection: apsw.Connection, path: Path) -> None:
 
 
 def _copy_in_place(path: Path, frames: int) -> None:
-    descriptor = os.open(path, READ_WRITE)
-    try:
-        log = _open_wal(descriptor)
-        end, offset = 0 if log is None else _HEADER + frames * log.size, 0
-        while content := read_at(descriptor, min(_CHUNK, end - offset), offset):
-            offset += write_at(descriptor, content, offset)
-        flush(descriptor)
-    finally:
-        os.close(descriptor)
+    with _open_wal(path, READ_WRITE) as log:
+        if log is not None:
+            end, offset = _HEADER + frames * log.size, 0
+            while content := read_at(log.descriptor, min(_CHUNK, end - offset), offset):
+                offset += write_at(log.descriptor, content, offset)
+            flush(log.descriptor)
 
 
 def write_zeros(log: str, size: int) -> int:
@@ -176,24 +174,18 @@ def _frame_count(connection: apsw.Connection) -> int:
 
 def _recovered_end(path: Path) -> int:
     """Count the frames that SQLite will accept when it recovers a WAL; -1 without a WAL."""
-    try:
-        descriptor = os.open(path, READ)
-    except FileNotFoundError:
-        return -1
-    try:
-        log = _open_wal(descriptor)
+    with suppress(FileNotFoundError), _open_wal(path) as log:
         if log is None:
             return -1
         end = number = 0
-        last = log.checksum if _is_valid_header(read_at(descriptor, _HEADER, 0)) else b""
+        last = log.checksum if _is_valid_header(read_at(log.descriptor, _HEADER, 0)) else b""
         while last and log.follows(frame := log.frame(number), last):
             last, number = frame[16:24], number + 1
             if any(frame[4:8]):
                 end = number
             yield_to_fork()
         return end
-    finally:
-        os.close(descriptor)
+    return -1
 
 
 def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
@@ -202,29 +194,18 @@ def pages_in_wal(connection: apsw.Connection, path: Path) -> set[int]:
         _, frames, copied = connection.execute("PRAGMA wal_checkpoint(NOOP)").fetchall()[0]
         if not isinstance(frames, int) or not isinstance(copied, int) or frames <= copied:
             return set()
-        descriptor = os.open(f"{path}-wal", READ)
-        try:
-            log = _open_wal(descriptor)
+        with _open_wal(Path(f"{path}-wal")) as log:
             if log is None:
                 return set()
             offsets = (_HEADER + number * log.size for number in range(copied, frames))
-            return {int.from_bytes(read_at(descriptor, 4, offset)) for offset in offsets}
-        finally:
-            os.close(descriptor)
+            return {int.from_bytes(read_at(log.descriptor, 4, offset)) for offset in offsets}
 
 
 def _is_damaged(path: Path, end: int) -> bool:
-    try:  # closing the file drops no lock: SQLite has none on a WAL
-        descriptor = os.open(path, READ)
-    except FileNotFoundError:
-        return False
-    try:
-        log = _open_wal(descriptor)
-        if log is None or os.fstat(descriptor).st_size <= _HEADER + end * log.size:
-            return False
-        return _commit_follows(log, end)
-    finally:
-        os.close(descriptor)
+    with suppress(FileNotFoundError), _open_wal(path) as log:
+        if log is not None and os.fstat(log.descriptor).st_size > _HEADER + end * log.size:
+            return _commit_follows(log, end)
+    return False
 
 
 def _commit_follows(log: _Wal, end: int) -> bool:
@@ -245,13 +226,19 @@ def _commit_follows(log: _Wal, end: int) -> bool:
     return False
 
 
-def _open_wal(descriptor: int) -> _Wal | None:
-    header = _correct_header(read_at(descriptor, _HEADER, 0))
-    if header is None:
-        return None
-    order = "<" if int.from_bytes(header[:4]) == _LITTLE else ">"
-    size = _FRAME + int.from_bytes(header[8:12])
-    return _Wal(descriptor, order, size, header[16:24], header[24:32])
+@contextmanager
+def _open_wal(path: Path, flags: int = READ) -> Generator[_Wal | None]:
+    """Open a WAL; None if its header is invalid. SQLite has no lock that the close could drop."""
+    descriptor = os.open(path, flags)
+    try:
+        if (header := _correct_header(read_at(descriptor, _HEADER, 0))) is None:
+            yield None
+        else:
+            order = "<" if int.from_bytes(header[:4]) == _LITTLE else ">"
+            size = _FRAME + int.from_bytes(header[8:12])
+            yield _Wal(descriptor, order, size, header[16:24], header[24:32])
+    finally:
+        os.close(descriptor)
 
 
 def _correct_header(header: bytes) -> bytes | None:

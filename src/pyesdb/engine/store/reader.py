@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -66,6 +66,15 @@ class Reader:
     def all(self, name: str, *args: SqlValue) -> list[Row]:
         """Run a named statement, and return all rows."""
         return self.execute(self._texts[name], args).fetchall()
+
+    def scan(self, name: str, *args: SqlValue) -> closing[Generator[Row]]:
+        """Iterate over the rows of a named statement, in a `with` block that may exit early."""
+
+        def rows() -> Generator[Row]:
+            with closing(self.connection.cursor()) as cursor:
+                yield from cursor.execute(self._texts[name], args)
+
+        return closing(rows())
 
     def close(self) -> None:
         """Close the connection."""

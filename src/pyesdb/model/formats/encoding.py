@@ -273,6 +273,11 @@ def encode_tags(tags: tuple[str, ...]) -> bytes:
     return _encoder.encode(tags) if tags else b""
 
 
+def decode_tags(encoded: bytes) -> tuple[str, ...]:
+    """Decode the result of `encode_tags`. Raises InvalidEvent."""
+    return tuple(decode_json(encoded, "tags")) if encoded else ()
+
+
 def payload_key(value: Json) -> str | None:
     """Return a JSON scalar's canonical text, for comparisons; None for arrays and objects.
 

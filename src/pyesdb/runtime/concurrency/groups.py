@@ -123,10 +123,7 @@ class ConsumerGroups:
         self._mutex = new_rlock()
         self._groups: WeakValueDictionary[int, ConsumerGroup] = WeakValueDictionary()
         self.used = False
-        """Whether a group has ever existed. Commits read this flag: `bool(self)` is slower."""
-
-    def __bool__(self) -> bool:
-        return bool(self._groups)
+        """Whether a group has ever existed. If not, commits skip the notifications."""
 
     def of(self, number: int) -> ConsumerGroup:
         """Return the group of a subscription, and create it if necessary."""

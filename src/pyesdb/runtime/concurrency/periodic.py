@@ -176,7 +176,6 @@ class PeriodicTasks:
             return None
 
     def _next_unclaimed_task(self) -> _Task | None:
-        """Return the next task that no thread runs or waits for."""
         free = [task for task in self._tasks.values() if not (task.thread or task in self._awaited)]
         return min(free, key=lambda task: task.due) if free and not self._is_stopped else None
 

@@ -74,10 +74,7 @@ class Timer:
                 self._changed.notify()
 
     def _run(self) -> None:
-        while True:
-            action = self._wait_for_due()
-            if action is None:
-                return
+        while (action := self._wait_for_due()) is not None:
             try:
                 next_time = action()
             except Exception:  # noqa: BLE001  (the other functions must be called)

@@ -13,13 +13,13 @@ from pyesdb.engine.machine.state import State, decode_state
 from pyesdb.engine.machine.stored_appends import array_header_bytes
 from pyesdb.engine.machine.tidy import indexed_paths
 from pyesdb.engine.sqlite.errors import FAILURES
-from pyesdb.engine.sqlite.statements import Row, statement
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.checking.problems import COPY, REINDEX, RESTORE, Findings, OnStep
 from pyesdb.engine.store.reader import Reader
 from pyesdb.model.commands import encoded_bytes, events_digest
 from pyesdb.model.errors import PyesdbError
 from pyesdb.model.events import Record
-from pyesdb.model.formats.encoding import decode_json, is_json
+from pyesdb.model.formats.encoding import decode_tags, is_json
 from pyesdb.model.sql import SqlValue
 
 _PAGE_BYTES = 4 << 20
@@ -29,20 +29,8 @@ POSITION, STREAM, VERSION, TYPE, ID, CREATED, TIME = range(7)
 CONTENT, DATA, METADATA, TAGS, DIGEST, ENTRY = range(7, 13)
 
 
-class EventTotals:
-    """The totals and hash chains that the event check collects."""
-
-    def __init__(self) -> None:
-        self.events = 0
-        self.bytes = 0
-        self.marks: dict[int, bytes] = {}
-        """The hash chain of every 1000th entry, by entry number."""
-        self.complete = True
-        """False if some rows were unreadable. The counters are then not compared."""
-
-
 class EventCheck:
-    """One pass over all events up to a position."""
+    """Checks and counts all events up to a position, in one pass."""
 
     def __init__(
         self, reader: Reader, findings: Findings, until: int, clock: int, begins: int = 0
@@ -51,20 +39,23 @@ class EventCheck:
         self.findings = findings
         self.until = until
         self.clock = clock
-        self.tally = EventTotals()
+        self.events = self.bytes = 0
+        self.marks: dict[int, bytes] = {}
+        """The hash chain of every 1000th entry, by entry number."""
+        self.complete = True
+        """False if some rows were unreadable. The counters are then not compared."""
         self.paths: tuple[str, ...] = ()
         self._last_created = 0
         self._state = State()
         self._after = begins  # the position before the next page
         self._follows_damage = False  # whether the events before the next page were unreadable
 
-    def run(self, on_step: OnStep) -> EventTotals:
+    def run(self, on_step: OnStep) -> None:
         """Check all events; `on_step` gets the number of positions after each page."""
         while self._after < self.until:
             before = self._after
             self._check_next_page()
             on_step(self._after - before)
-        return self.tally
 
     # -- pages
 
@@ -85,21 +76,19 @@ class EventCheck:
         """Return the next rows up to an append's end, and the last position before any damage."""
         rows: list[Row] = []
         size = 0
-        cursor = self.reader.connection.cursor()
         try:
-            for row in cursor.execute(statement("verify_events"), (self._after, self.until)):
-                rows.append(row)
-                size += len(row[DATA]) + len(row[METADATA]) + len(row[TAGS])
-                is_full = size >= _PAGE_BYTES or len(rows) >= _ROWS
-                if (is_full and row[DIGEST] is not None) or len(rows) >= _ROWS_MAX:
-                    break
+            with self.reader.scan("verify_events", self._after, self.until) as scanned:
+                for row in scanned:
+                    rows.append(row)
+                    size += len(row[DATA]) + len(row[METADATA]) + len(row[TAGS])
+                    is_full = size >= _PAGE_BYTES or len(rows) >= _ROWS
+                    if (is_full and row[DIGEST] is not None) or len(rows) >= _ROWS_MAX:
+                        break
         except FAILURES:
             last = rows[-1][POSITION] if rows else self._after
             while rows and rows[-1][DIGEST] is None:
                 rows.pop()
             return rows, last
-        finally:
-            cursor.close()
         return rows, None
 
     def _skip_unreadable(self, start: int) -> None:
@@ -111,20 +100,18 @@ class EventCheck:
         while low + 1 < high:
             middle = (low + high) // 2
             low, high = (low, middle) if self._is_readable(middle) else (middle, high)
-        self.tally.complete = False
+        self.complete = False
         self._follows_damage = True
         self._after = high
         where = f"position {start + 1}" if high <= start + 1 else f"positions {start + 1}-{high}"
         self.findings.add("unreadable events", where, "the events cannot all be read", RESTORE)
 
     def _is_readable(self, after: int) -> bool:
-        cursor = self.reader.connection.cursor()
         try:
-            cursor.execute(statement("verify_events"), (after, self.until)).fetchone()
+            with self.reader.scan("verify_events", after, self.until) as rows:
+                next(rows, None)
         except FAILURES:
             return False
-        finally:
-            cursor.close()
         return True
 
     # -- one page
@@ -145,7 +132,7 @@ class EventCheck:
                     self._check_order(row)
                 if self.paths:
                     payloads += self._extract_payload_rows(row)
-        self.tally.events += len(rows)
+        self.events += len(rows)
         self._check_versions(first, last)
         self._check_indexes(first, last, payloads)
 
@@ -154,7 +141,7 @@ class EventCheck:
         try:
             return self.reader.all(name, *args)
         except FAILURES as error:
-            self.tally.complete = False
+            self.complete = False
             self.findings.add(
                 f"unreadable: {name}",
                 f"positions {self._after + 1}-{self.until}",
@@ -174,7 +161,7 @@ class EventCheck:
                 message = "the digest differs from the one that a scavenge recorded"
                 self.findings.add("pruned", self._format_location(group), message, RESTORE)
         records = self._decode_records(group)
-        self.tally.bytes += sum(map(encoded_bytes, records)) + array_header_bytes(original_count)
+        self.bytes += sum(map(encoded_bytes, records)) + array_header_bytes(original_count)
         if partial:
             return 0
         if digest is None:
@@ -208,7 +195,7 @@ class EventCheck:
 
     def _decode_tags(self, row: Row) -> tuple[str, ...]:
         try:
-            return tuple(decode_json(row[TAGS], "tags")) if row[TAGS] else ()
+            return decode_tags(row[TAGS])
         except (PyesdbError, TypeError):
             self.findings.add(
                 "tags", f"position {row[POSITION]}", "its tags are not a list", RESTORE
@@ -258,7 +245,7 @@ class EventCheck:
                 RESTORE,
             )
         if state.seq % 1000 == 0:
-            self.tally.marks[state.seq] = state.chain
+            self.marks[state.seq] = state.chain
         self._state = state
 
     # -- streams and indexes that refer to the events

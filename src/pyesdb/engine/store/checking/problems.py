@@ -53,11 +53,6 @@ class Findings:
         self._counts: dict[str, int] = {}
         self._advice: dict[str, str] = {}
 
-    @property
-    def any(self) -> bool:
-        """Whether any problem was found."""
-        return bool(self._problems)
-
     def add(self, kind: str, place: str, what: str, advice: str) -> None:
         """Add a problem. `kind` groups problems with one cause; `place` locates it in the file."""
         count = self._counts[kind] = self._counts.get(kind, 0) + 1

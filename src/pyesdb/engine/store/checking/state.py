@@ -23,7 +23,7 @@ def query_or_report(reader: Reader, findings: Findings, name: str) -> list[Row]:
 def last_state(reader: Reader, findings: Findings) -> State:
     """Return the newest state. An unreadable state is reported as a problem."""
 
-    def decode(value: object) -> State:
+    def decode(value: bytes) -> State:
         try:
             return decode_state(value)
         except msgspec.MsgspecError as error:

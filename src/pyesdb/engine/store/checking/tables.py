@@ -13,7 +13,7 @@ from pyesdb.engine.machine.state import ACTIVE, DELETED, TOMBSTONED
 from pyesdb.engine.machine.subscriptions import decode_clauses, decode_rules
 from pyesdb.engine.machine.tidy import indexed_paths, unfinished_indexes
 from pyesdb.engine.sqlite.errors import FAILURES
-from pyesdb.engine.sqlite.statements import Row, statement
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.checking.problems import (
     COPY,
     FORGET,
@@ -151,15 +151,12 @@ class TableCheck:
     def _read_payload_page(self, key: Row) -> list[Row]:
         rows: list[Row] = []
         size = 0
-        cursor = self.reader.connection.cursor()
-        try:
-            for row in cursor.execute(statement("verify_by_payload"), (*key, self.until)):
+        with self.reader.scan("verify_by_payload", *key, self.until) as scanned:
+            for row in scanned:
                 rows.append(row)
                 size += len(row[4] or b"")
                 if size >= _BYTES or len(rows) >= _ROWS:
                     break
-        finally:
-            cursor.close()
         return rows
 
     # -- dictionaries and other tables

@@ -24,7 +24,7 @@ from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, format_remedy, translate
 from pyesdb.engine.sqlite.files import close_on_error
 from pyesdb.engine.sqlite.forking import yield_to_fork
-from pyesdb.engine.store.checking.events import EventCheck, EventTotals
+from pyesdb.engine.store.checking.events import EventCheck
 from pyesdb.engine.store.checking.problems import COUNTERS, IDENTITY, LISTED_MAX, RESTORE, Findings
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.checking.state import check_head, last_state, query_or_report
@@ -100,7 +100,8 @@ def verify(
     steps = path.stat().st_size // 4096 + until - begins + 2 * start.events + ids[0]
     progress = StepReporter(steps, on_progress)
     _check_pages(path, findings, progress, lambda: _checkpoint(reader))
-    tally = EventCheck(reader, findings, until, start.clock, begins).run(progress)
+    tally = EventCheck(reader, findings, until, start.clock, begins)
+    tally.run(progress)
     tables = TableCheck(reader, findings, progress, until)
     tables.check_structure()
     tables.check_indexes()
@@ -120,7 +121,7 @@ def verify(
         _check_counters(reader, start, end, tally, streams, removals, findings)
     progress.end()
     return VerifyResult(
-        ok=not findings.any,
+        ok=not findings.problems(),
         events=tally.events,
         streams=streams,
         entries=start.seq,
@@ -201,7 +202,7 @@ def _check_counters(
     reader: Reader,
     start: State,
     end: State,
-    tally: EventTotals,
+    tally: EventCheck,
     streams: int,
     removals: object,
     findings: Findings,

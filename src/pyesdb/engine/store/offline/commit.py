@@ -18,7 +18,6 @@ from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.writing.applier import Applier, parse_last_close
 from pyesdb.engine.store.writing.journal import JournalSwitch
-from pyesdb.model.calls.outcomes import Outcome, Refused
 from pyesdb.model.commands import Command
 from pyesdb.model.errors import Corrupt, PyesdbError
 
@@ -63,9 +62,11 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
     False if that is unknown: the file is damaged, the events were removed, or `other` is older.
     """
     try:
-        last = _last_event_state(path, keys)
-        if last is None:
+        with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
+            rows = reader.all("recent_states", -1, 1)
+        if not rows:
             return False
+        last = decode_state(rows[0][0])
         with closing(Reader(other, read_only=False, keys=keys)) as reader, map_errors(other):
             newest = load_last_state(reader.all)
             if newest.seq < last.seq:
@@ -74,17 +75,6 @@ def has_other_history(path: Path, other: Path, keys: Keys | None) -> bool:
             return newest.position < last.position or any(s.chain != last.chain for s in states)
     except PyesdbError:
         return False
-
-
-def _last_event_state(path: Path, keys: Keys | None) -> State | None:
-    with closing(Reader(path, read_only=False, keys=keys)) as reader, map_errors(path):
-        rows = reader.all("recent_states", -1, 1)
-        return decode_state(rows[0][0]) if rows else None
-
-
-def find_refusals(outcomes: list[Outcome]) -> list[Refused]:
-    """The refusals among the outcomes of an entry."""
-    return [outcome for outcome in outcomes if isinstance(outcome, Refused)]
 
 
 def _read_identity(path: Path, keys: Keys | None) -> dict[str, int | str]:

@@ -98,7 +98,6 @@ class _CopyBuilder:
         self._last_versions: dict[str, int] = {}
 
     def add(self, events: Iterable[RecordedEvent]) -> None:
-        """Add the next events, in order."""
         for event in events:
             created = event._created  # pyright: ignore[reportPrivateUsage]
             full = len(self._records) >= _APPEND_EVENTS or self._pending_bytes >= _APPEND_BYTES
@@ -141,12 +140,10 @@ class _CopyBuilder:
                 self._propose(with_digest(SetStreamMetadata, uuid7_bytes(), name, changes), 200)
 
     def commit(self) -> None:
-        """Commit everything added so far."""
         self._end_append()
         self._commit_entries()
 
     def close(self) -> None:
-        """Close the file."""
         self._applier.close()
 
 

@@ -35,7 +35,7 @@ from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.outcomes import Appended, decode_outcome
 from pyesdb.model.commands import KEYS_SINCE, RECOVERS_SINCE, encoded_bytes, events_digest
 from pyesdb.model.events import Record
-from pyesdb.model.formats.encoding import decode_json
+from pyesdb.model.formats.encoding import decode_tags
 
 _PAGE = 1000
 _EVENTS = 64
@@ -125,8 +125,7 @@ def _tail_bytes(tx: Tx, split_events: list[Row], after: int) -> int:
 
 
 def _to_record(row: Row) -> Record:
-    tags = tuple(decode_json(row[7], "tags")) if row[7] else ()
-    return row[1], row[2], row[3], row[4], row[5], row[6], tags
+    return row[1], row[2], row[3], row[4], row[5], row[6], decode_tags(row[7])
 
 
 def _remainder_digest(append: list[Row]) -> bytes:

@@ -132,15 +132,13 @@ class SelectorPlan:
             if streams == []:
                 return
         few = True  # the walk has few index entries, or they were not counted
+        others: list[int] = []
+        walks: list[tuple[str, tuple[SqlValue, ...]]] = []
         if tags:
             (driver, *others), few = _sort_by_rarity(reader, [t for t in tags if t is not None])
             walks = [("pick_tag", (driver,))]
         elif payload:
-            others = []
             walks = [("pick_payload", payload.pop(0))]
-        else:
-            others = []
-            walks = []
         for tag in others:
             filters.add("and_tag", tag)
         for field in payload:

@@ -12,14 +12,12 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from itertools import islice
 from operator import itemgetter
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
-
-from msgspec.structs import replace
 
 from pyesdb.engine.machine.state import ACTIVE, DELETED
 from pyesdb.engine.sqlite.statements import Row, statement
@@ -30,16 +28,15 @@ from pyesdb.model.calls import queries as q
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.error_text import advice
 from pyesdb.model.errors import (
-    InvalidEvent,
+    Corrupt,
     PyesdbError,
     StreamDeleted,
     StreamNotFound,
     StreamTombstoned,
 )
 from pyesdb.model.events import Origin, RecordedEvent, count_fitting
-from pyesdb.model.formats.encoding import decode_json
 from pyesdb.model.limits import POSITION_MAX
-from pyesdb.model.selectors import Selector
+from pyesdb.model.selectors import Selector, selects
 from pyesdb.model.sql import SqlValue
 from pyesdb.model.states import StreamState, StreamVersion
 from pyesdb.model.versions import version_of
@@ -114,51 +111,6 @@ class Fetcher(NamedTuple, Generic[P]):
 _ROWS, _COLUMNS = Fetcher(fetch_page, fetch_at), Fetcher(JoinedPage, join_at)
 
 
-class RetryableRead:
-    """A read whose queries can be repeated after a writer has disturbed a read-only connection.
-
-    After a query has returned, its caller sets `_saved` to None.
-    """
-
-    _saved: dict[str, object] | None = None
-    """The attributes of the read before the query, if the query may be repeated."""
-
-    advances = True
-    """Whether a query that fails halfway leaves the read changed, so that it cannot be repeated.
-
-    Only queries on a read-only connection restore the read first. Saving the attributes for every
-    query would cost a short read 6 % of its time.
-    """
-
-    def _read_first_page(self, reader: Reader) -> list[RecordedEvent]:
-        if reader.read_only or self._saved is not None:
-            self._save_or_restore()
-        return self._open(reader)
-
-    def _read_next_page(self, reader: Reader) -> list[RecordedEvent]:
-        if reader.read_only or self._saved is not None:
-            self._save_or_restore()
-        return self._fetch(reader)
-
-    def _save_or_restore(self) -> None:
-        """Save the read's attributes before a query, or restore them when the query repeats."""
-        attributes = self._saved
-        if attributes is None:
-            attributes = self.__dict__.copy()
-        else:
-            self.__dict__.clear()
-            self.__dict__.update(attributes)
-        self._saved = attributes
-
-    def _open(self, reader: Reader) -> list[RecordedEvent]:
-        """Determine where the read ends, and fetch the first piece."""
-        raise AssertionError(reader)
-
-    def _fetch(self, reader: Reader) -> list[RecordedEvent]:
-        """Fetch the next piece."""
-        raise AssertionError(reader)
-
-
 _FIRST_PAGE_ROWS, _PAGE_ROWS_MAX = 64, 1024
 _JOINED_ROWS_MAX, _JOINED_BYTES = 4096, 1 << 20
 """The row limit and the target size of a columnar page."""
@@ -228,15 +180,13 @@ def build(
     existing = {row[0] for row in reader.find("event_streams", [row[0] for row in rows])}
     if len(existing) < len(rows):
         return build(reader, source, [row for row in rows if row[0] in existing], stream)
-    from pyesdb.model.errors import Corrupt
-
     raise Corrupt(
         f"An event of store {source.origin.store!r} refers to a stream or type whose name is "
         "missing."
     )
 
 
-class Read(RetryableRead):
+class Read:
     """A read in progress. Call `open`, then `next_page` until it returns an empty page.
 
     A page may need several *pieces*. A piece is the result of one query, and may be empty.
@@ -253,12 +203,21 @@ class Read(RetryableRead):
     _page = _FIRST_PAGE_ROWS
     _last = 0
     _filtered = False
-    _version: StreamVersion = StreamState.NO_STREAM
+    _hides_system = False
+    _stream: str | None = None
+    _id = 0
+    """The name and the id of the stream, for a read of one stream."""
+    version: StreamVersion = StreamState.NO_STREAM
+    """The stream's last version when the read began; NO_STREAM for a read of all streams."""
+    _saved: dict[str, object] | None = None
+    """The attributes before the current query, if that query may be repeated. This happens when a
+    writer disturbs a read-only connection."""
+    advances = True
+    """Tells `ReaderPool` that a failed query may have changed the read, and cannot be repeated.
 
-    @property
-    def version(self) -> StreamVersion:
-        """The stream's last version when the read began; NO_STREAM for a read of all streams."""
-        return self._version
+    Only queries on a read-only connection restore the read first. Saving the attributes for every
+    query would cost a short read 6 % of its time.
+    """
 
     @property
     def head(self) -> int:
@@ -275,14 +234,14 @@ class Read(RetryableRead):
         """Return the state from which another object can resume this read; None at the end."""
         if self.is_done:
             return None
-        version = -1 if self._version is StreamState.NO_STREAM else self._version
-        fields = self._low, 0, self._head, self._remaining, self._last, self._page
-        return q.ReadState(*fields, int(version))  # pyright: ignore[reportArgumentType]
+        version = -1 if self.version is StreamState.NO_STREAM else self.version
+        fields = self._low, self._high, self._head, self._remaining, self._last, self._page
+        return q.ReadState(*fields, int(version), self._id, self._hides_system)  # pyright: ignore[reportArgumentType]
 
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
-        self._low, self._head, self._remaining = state.low, state.head, state.left
-        self._last, self._page = state.last, state.page
-        self._version = version_of(state.version)
+        self._low, self._high, self._head = state.low, state.high, state.head
+        self._remaining, self._last, self._page = state.left, state.last, state.page
+        self.version = version_of(state.version)
 
     def open(self) -> list[RecordedEvent]:
         """Set the read's end and return the first page. Raises if the stream cannot be read."""
@@ -308,13 +267,33 @@ class Read(RetryableRead):
         self._saved = None
         return events
 
+    def _read_first_page(self, reader: Reader) -> list[RecordedEvent]:
+        if reader.read_only or self._saved is not None:
+            self._save_or_restore()
+        return self._open(reader)
+
+    def _read_next_page(self, reader: Reader) -> list[RecordedEvent]:
+        if reader.read_only or self._saved is not None:
+            self._save_or_restore()
+        return self._fetch(reader)
+
+    def _save_or_restore(self) -> None:
+        """Save the read's attributes before a query, or restore them when the query repeats."""
+        attributes = self._saved
+        if attributes is None:
+            attributes = self.__dict__.copy()
+        else:
+            self.__dict__.clear()
+            self.__dict__.update(attributes)
+        self._saved = attributes
+
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         self._start(reader)
         return [] if self.is_done else self._fetch(reader)
 
     def _fetch(self, reader: Reader) -> list[RecordedEvent]:
         page = self._fetch_rows(reader, self._row_limit(), _ROWS)
-        events = self._filter_events(self._build_events(reader, page.rows))
+        events = self._filter_events(build(reader, self._source, page.rows, self._stream))
         self._adapt_page_size(page.size)
         if self._remaining is not None:
             events = events[: self._remaining]
@@ -323,11 +302,9 @@ class Read(RetryableRead):
         return events
 
     def _row_limit(self) -> int:
-        return (
-            self._page
-            if self._remaining is None or self._filtered
-            else min(self._page, self._remaining)
-        )
+        if self._remaining is None or self._filtered:
+            return self._page
+        return min(self._page, self._remaining)
 
     def _count_returned(self, count: int, last: int) -> None:
         self._last = last
@@ -358,14 +335,11 @@ class Read(RetryableRead):
         elif size > BYTES:
             self._page = max(8, self._page // 4)
 
-    def _build_events(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
-        return build(reader, self._source, rows)
-
     def _filter_events(self, events: list[RecordedEvent]) -> list[RecordedEvent]:
         return events
 
     def _start(self, reader: Reader) -> None:
-        """Set `_version`, `_head` and the range to read."""
+        """Set `version`, `_head` and the range to read."""
 
     def _fetch_rows(self, reader: Reader, limit: int, fetcher: Fetcher[P]) -> P:
         """Fetch the next rows, and set `is_done` if they are the last."""
@@ -397,8 +371,6 @@ def position_at(reader: Reader, moment: int) -> int:
 class StreamRead(Read):
     """A read of one stream, by version."""
 
-    _id = 0
-    """The stream's id."""
     _position = 0
 
     def __init__(self, source: Source, query: q.ReadStream) -> None:
@@ -411,14 +383,9 @@ class StreamRead(Read):
         self._high = POSITION_MAX if query.last is None else query.last
         self.is_done = query.limit == 0
 
-    def next_state(self) -> q.ReadState | None:
-        """See `Read.next_state`."""
-        state = super().next_state()
-        return None if state is None else replace(state, high=self._high, stream=self._id)
-
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         super()._resume(reader, state)
-        self._high, self._id, self._position = state.high, state.stream, state.head
+        self._id, self._position = state.stream, state.head
 
     def _open(self, reader: Reader) -> list[RecordedEvent]:
         query = self._query
@@ -431,9 +398,6 @@ class StreamRead(Read):
                 return self._open_forwards(reader)
         return super()._open(reader)
 
-    def _build_events(self, reader: Reader, rows: list[Row]) -> list[RecordedEvent]:
-        return build(reader, self._source, rows, self._stream)
-
     def _open_forwards(self, reader: Reader) -> list[RecordedEvent]:
         """Start the read and fetch its first page in one statement. Most streams fit one page."""
         rows = reader.all("stream_from", self._stream, self._low, _FIRST_PAGE_ROWS)
@@ -441,7 +405,7 @@ class StreamRead(Read):
             return super()._open(reader)
         last = rows[-1][2]
         if len(rows) < _FIRST_PAGE_ROWS:
-            self._head, self._version = rows[0][1], last
+            self._head, self.version = rows[0][1], last
             self.is_done = True
             return build(reader, self._source, rows, self._stream)
         # `_start` determines the end of the read, and may find some of these rows hidden
@@ -459,7 +423,7 @@ class StreamRead(Read):
         rows = reader.all("stream_to", self._stream, self._low, limit)
         if not rows:
             return super()._open(reader)
-        self._head, self._version = rows[0][1:3]
+        self._head, self.version = rows[0][1:3]
         self.is_done = True
         return build(reader, self._source, rows, self._stream)
 
@@ -468,22 +432,22 @@ class StreamRead(Read):
         if not rows:  # read the head first, so that a condition sees later appends
             self._head = int(reader.all("head")[0][0])
             rows = reader.all("stream_at", self._stream)
-            rows = rows or reader.query_erased("stream_at", self._stream)
+            rows = rows or reader.query_erased("stream_at", self._query.stream)
         if rows:
             self._head = int(rows[0][6])
         until = find_end_position(reader, self._query)
         if until is not None:  # an append condition must see the events after that position
             self._head = min(until, self._head)
-        self._version = version_of(-1)
+        self.version = version_of(-1)
         if not rows or rows[0][1] != ACTIVE:
             if not self._query.missing_ok:
                 is_unused = not rows or rows[0][1:3] == (DELETED, 0)  # it has at most metadata
-                raise missing_stream_error(self._stream, None if is_unused else rows[0][1])
+                raise missing_stream_error(self._query.stream, None if is_unused else rows[0][1])
             self.is_done = True
             return
         self._id, _, visible, swept, last, _, _ = rows[0]
         last = swept - 1 if last is None else last
-        self._version = last
+        self.version = last
         self._low = max(self._low, visible)
         self._position = self._head
         if self._high >= last:
@@ -532,21 +496,14 @@ class AllRead(Read):
         self._backwards = query.backwards
         self._low = self._last = query.after
         self._high = 0
-        self._hides_system = False
         self._plan: SelectorPlan | None = None
         self._filtered = query.hidden is False
         self.is_done = query.limit == 0
         self.reach = 0
         """The last position of the store when the read began, even if the read ends earlier."""
 
-    def next_state(self) -> q.ReadState | None:
-        """See `Read.next_state`."""
-        state = super().next_state()
-        return None if state is None else replace(state, high=self._high, hide=self._hides_system)
-
     def _resume(self, reader: Reader, state: q.ReadState) -> None:
         super()._resume(reader, state)
-        self._high = state.high
         self._hides_system = state.hide
         self._filtered = self._filtered or state.hide
         if self._selector is not None:
@@ -631,18 +588,6 @@ class AllRead(Read):
                 e for e in events if selects(self._selector, e.stream, e.type, e.tags, e.data)
             ]
         return events
-
-
-def selects(selector: Selector, stream: str, type_: str, tags: Iterable[str], data: bytes) -> bool:
-    """Whether a selector matches an event. Data that is not JSON has no fields."""
-
-    def document() -> object:
-        try:
-            return decode_json(data, "data")
-        except InvalidEvent:
-            return None
-
-    return selector.matches(stream, type_, tags, document)
 
 
 def create_read(source: Source, query: q.ReadStream | q.ReadAll) -> StreamRead | AllRead:

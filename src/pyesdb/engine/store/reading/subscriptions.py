@@ -1,5 +1,6 @@
 """The settings and statistics of persistent subscriptions."""
 
+from contextlib import suppress
 from datetime import timedelta
 
 from pyesdb.engine.machine.subscriptions import RETIRED, decode_clauses, decode_rules
@@ -84,8 +85,6 @@ def list_subscriptions(reader: Reader) -> list[SubscriptionInfo]:
     """List the subscriptions by name, skipping any that are deleted concurrently."""
     infos: list[SubscriptionInfo] = []
     for (name,) in reader.all("subscription_names"):
-        try:
+        with suppress(SubscriptionNotFound):
             infos.append(subscription(reader, name))
-        except SubscriptionNotFound:
-            continue
     return infos

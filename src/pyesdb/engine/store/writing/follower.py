@@ -141,7 +141,6 @@ class LogFollower:
                 self._on_applied(entry, outcomes)
 
     def _on_apply_error(self, entry: Entry, error: Exception) -> None:
-        """Pause or stop the store after an entry could not be applied."""
         match error:
             case MovedError():
                 reason = moved_error(self._on_moved)
@@ -196,7 +195,6 @@ class LogFollower:
         return failure
 
     def _follow(self) -> None:
-        """Open the file, and follow the log from the file's last entry."""
         with in_sqlite():
             applied, clock = self._applier.begin()
             self._applier.rollback()

@@ -4,11 +4,9 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from time import monotonic
 
-from pyesdb.engine.sqlite.statements import Row, statement
-from pyesdb.engine.store.reader import Reader
+from pyesdb.engine.sqlite.statements import Row
 from pyesdb.model.calls.browsing import ROWS_MAX
 from pyesdb.model.checks import check_int
-from pyesdb.model.sql import SqlValue
 
 SEARCH_S = 0.15
 """A query starts no new step after this many seconds, so it ends within about 200 ms."""
@@ -31,16 +29,6 @@ class Deadline:
 def check_limit(limit: int) -> int:
     """Check the size of a page. Raises RequestError."""
     return check_int(limit, "limit", least=1, most=ROWS_MAX)
-
-
-def scan(reader: Reader, name: str, *args: SqlValue) -> closing[Generator[Row]]:
-    """Iterate over the rows of a named statement, in a `with` block that may exit early."""
-
-    def rows() -> Generator[Row]:
-        with closing(reader.connection.cursor()) as cursor:
-            yield from cursor.execute(statement(name), args)
-
-    return closing(rows())
 
 
 def page_of(

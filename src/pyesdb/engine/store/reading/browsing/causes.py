@@ -11,7 +11,7 @@ import msgspec
 
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.browsing import bounds
-from pyesdb.engine.store.reading.browsing.bounds import Deadline, scan
+from pyesdb.engine.store.reading.browsing.bounds import Deadline
 from pyesdb.engine.store.reading.browsing.previews import PreviewCollector
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.model.calls import browsing as b
@@ -95,7 +95,7 @@ def _add_causes(reader: Reader, causes: list[_Event], low: int) -> int:
     """Add the causes before position `low`. Returns the first position that was searched."""
     deadline, end = Deadline(bounds.SEARCH_S / 2), max(1, low - SPAN)
     while (cause_id := causes[-1].cause) is not None and len(causes) <= LINKS_MAX:
-        with scan(reader, "ids_backwards", end, low, cause_id.bytes) as rows:
+        with reader.scan("ids_backwards", end, low, cause_id.bytes) as rows:
             for position, is_cause in rows:
                 low = position
                 if is_cause and (cause := _read_event(reader, position)):
@@ -118,7 +118,7 @@ def _add_effects(reader: Reader, effects: list[_Event], high: int, last: int) ->
     deadline, end = Deadline(bounds.SEARCH_S / 2), min(last, high + SPAN)
     event_id = str(effects[0].id).encode()
     ids = {effect.id for effect in effects}
-    with scan(reader, "mentions", high, end, event_id, effects[0].correlation or event_id) as rows:
+    with reader.scan("mentions", high, end, event_id, effects[0].correlation or event_id) as rows:
         for row in rows:
             if len(effects) > LINKS_MAX:
                 return high

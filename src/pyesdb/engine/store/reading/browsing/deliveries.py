@@ -8,7 +8,7 @@ from pyesdb.engine.machine import deferring
 from pyesdb.engine.machine.subscriptions import PARKED, decode_rules
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of, scan
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of
 from pyesdb.engine.store.reading.browsing.previews import PreviewCollector, search
 from pyesdb.engine.store.reading.progress import head
 from pyesdb.engine.store.reading.subscriptions import describe, subscription_row
@@ -120,7 +120,7 @@ def parked_groups(reader: Reader, query: b.ParkedGroups) -> b.ParkedSummary:
     exact = True
     with reader.transaction():
         number = subscription_row(reader, query.name).number
-        with scan(reader, "parked_after", number, 0) as rows:
+        with reader.scan("parked_after", number, 0) as rows:
             for position, _, reason, parked in rows:
                 if groups and deadline.has_passed:
                     exact = False
@@ -140,7 +140,7 @@ def _parked_page(
 ) -> tuple[list[Row], int | None]:
     """Return a page of parked deliveries, filtered by reason, and the position to resume from."""
     key, number = cache(_group_key), subscription_row(reader, query.name).number
-    scanned = scan(reader, "parked_after", number, check_int(query.after, "after"))
+    scanned = reader.scan("parked_after", number, check_int(query.after, "after"))
     rows, last = page_of(
         scanned, lambda row: query.group is None or key(row[2]) == query.group, query.limit
     )

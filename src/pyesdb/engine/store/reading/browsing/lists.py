@@ -3,7 +3,7 @@
 from pyesdb.engine.machine.state import ACTIVE
 from pyesdb.engine.sqlite.statements import Row
 from pyesdb.engine.store.reader import NameCache, Reader
-from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of, scan
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, page_of
 from pyesdb.engine.store.reading.plan import TOP
 from pyesdb.engine.store.reading.progress import state
 from pyesdb.engine.store.reading.read import stream_fields
@@ -57,7 +57,7 @@ def stream_rows(reader: Reader, query: b.StreamRows, text: str = "") -> b.Stream
         return (query.deleted or row[1] == ACTIVE) and (query.system or not is_system)
 
     names = _lower_bound(query.after, query.prefix), query.prefix + TOP
-    rows, last = page_of(scan(reader, "streams_from", *names), keep, query.limit)
+    rows, last = page_of(reader.scan("streams_from", *names), keep, query.limit)
     streams = [b.StreamRow(**stream_fields(row[0], row)) for row in rows]
     return b.StreamPage(streams, last[0] if last else None)
 
@@ -66,7 +66,7 @@ def snapshot_rows(reader: Reader, query: b.SnapshotRows) -> b.SnapshotPage:
     """Answer `SnapshotRows`."""
     after = max(query.after or ("", "", -1), (query.stream or "", "", -1))
     check_int(after[2], "The version of `after`", least=-1)
-    scanned = scan(reader, "snapshots_after", *after, TOP if query.stream is None else query.stream)
+    scanned = reader.scan("snapshots_after", *after, TOP if query.stream is None else query.stream)
     rows, last = page_of(scanned, lambda row: query.source in (None, row[1]), query.limit)
     snapshots = [b.SnapshotRow(*row[:3], to_datetime(row[3]), *row[4:]) for row in rows]  # pyright: ignore[reportCallIssue]
     return b.SnapshotPage(snapshots, (last[0], last[1], last[2]) if last else None)

@@ -9,18 +9,18 @@ import msgspec
 
 from pyesdb.engine.machine.state import ACTIVE
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit, scan
+from pyesdb.engine.store.reading.browsing.bounds import Deadline, check_limit
 from pyesdb.engine.store.reading.plan import SelectorPlan
 from pyesdb.engine.store.reading.progress import head
-from pyesdb.engine.store.reading.read import missing_stream_error, position_at, selects
+from pyesdb.engine.store.reading.read import missing_stream_error, position_at
 from pyesdb.model.calls import browsing as b
 from pyesdb.model.checks import check_int, check_optional_int
 from pyesdb.model.durations import to_datetime
 from pyesdb.model.errors import RequestError
 from pyesdb.model.events import ANSWER_BYTES
-from pyesdb.model.formats.encoding import JSON, decode_json
+from pyesdb.model.formats.encoding import JSON, decode_tags
 from pyesdb.model.names import check_stream
-from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector
+from pyesdb.model.selectors import EVERYTHING, Clause, Selector, check_selector, selects
 
 _SPAN = 10_000
 """The limit on positions per statement, if the statement may have to examine each one."""
@@ -54,16 +54,12 @@ def search(
             if plan.residual or hides_system:
                 stream, type_, tags, data = reader.all("event_to_match", position, needs_data)[0]
                 is_selected = not (hides_system and stream[0] == "$" and stream != "$events") and (
-                    not plan.residual or selects(selector, stream, type_, _decode_tags(tags), data)
+                    not plan.residual or selects(selector, stream, type_, decode_tags(tags), data)
                 )
             yield position, is_selected
-        reached = (
-            positions[-1]
-            if len(positions) == _POSITIONS_MAX
-            else high - span
-            if backwards
-            else low + span
-        )
+        reached = high - span if backwards else low + span
+        if len(positions) == _POSITIONS_MAX:
+            reached = positions[-1]
         if not positions or reached != positions[-1]:
             yield reached, False
         low, high = (low, reached) if backwards else (reached, high)
@@ -155,7 +151,7 @@ class PreviewCollector:
             data_size=data_size,
             metadata=metadata,
             metadata_size=metadata_size,
-            tags=_decode_tags(tags),
+            tags=decode_tags(tags),
         )
         self.events.append(preview)
         return preview
@@ -165,10 +161,6 @@ class PreviewCollector:
         handle = reader.connection.blob_open("main", "event", column, position, writeable=False)
         with closing(handle) as blob:
             return blob.read(self._data_bytes) if self._data_bytes else b""
-
-
-def _decode_tags(encoded: bytes) -> tuple[str, ...]:
-    return tuple(decode_json(encoded, "tags")) if encoded else ()
 
 
 def find_positions(reader: Reader, query: b.PositionsAt) -> list[int]:
@@ -216,7 +208,7 @@ def find_event_by_id(reader: Reader, query: b.PositionOfId) -> int:
     deadline = Deadline()
     with (
         reader.transaction(),
-        scan(reader, "ids_backwards", 1, head(reader) + 1, query.id.bytes) as rows,
+        reader.scan("ids_backwards", 1, head(reader) + 1, query.id.bytes) as rows,
     ):
         for position, is_match in rows:
             if is_match:
