@@ -22,7 +22,7 @@ from pyesdb.operations.backups import (
     record_catalog,
     rotate_erased,
 )
-from pyesdb.runtime.concurrency.background import run_in_background
+from pyesdb.runtime.concurrency.threads import run_in_background
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import Summary
 from pyesdb.runtime.telemetry.log import backup_logger as logger

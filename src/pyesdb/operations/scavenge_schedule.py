@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager
 import pyesdb
 from pyesdb.embedded.database import node_of
 from pyesdb.engine.node.scavenging import is_worthwhile, scavenge
-from pyesdb.runtime.concurrency.background import run_periodic
 from pyesdb.runtime.concurrency.backoff import Backoff
+from pyesdb.runtime.concurrency.periodic import run_periodic
 from pyesdb.runtime.telemetry.clock import now_us
 from pyesdb.runtime.telemetry.log import Summary
 from pyesdb.runtime.telemetry.log import store_logger as logger

@@ -22,7 +22,7 @@ import apsw
 import msgspec
 
 from pyesdb.engine.sqlite import files, statements
-from pyesdb.engine.store.offline.identity import begin_after
+from pyesdb.engine.store.offline.commit import begin_after
 from pyesdb.engine.store.writing.applier import Applier
 from pyesdb.model import commands as c
 from pyesdb.model import limits

@@ -10,7 +10,7 @@ import pytest
 
 import pyesdb
 from pyesdb import NewEvent
-from pyesdb.engine.store.writing import pool, slow_disk
+from pyesdb.engine.store.writing import pool
 
 WAIT_S = 20
 SLOW, FAST = 0.002, 0.0003
@@ -96,16 +96,16 @@ def test_commits_continue_if_no_extra_thread_can_start(
 def test_a_low_descriptor_limit_allows_fewer_threads(
     monkeypatch: pytest.MonkeyPatch, limit: int, threads: int
 ) -> None:
-    monkeypatch.setattr(slow_disk, "get_descriptor_limit", lambda: limit)
-    assert slow_disk.thread_count() == threads
+    monkeypatch.setattr(pool, "get_descriptor_limit", lambda: limit)
+    assert pool.slow_thread_count() == threads
 
 
 @pytest.mark.slow
 def test_large_appends_on_a_slow_disk_lose_nothing(
     data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slow_disk, "SLOW_SYNC_S", 0.0)
-    monkeypatch.setattr(slow_disk, "SLOW_FOR_S", 1e-9)
+    monkeypatch.setattr(pool, "SLOW_SYNC_S", 0.0)
+    monkeypatch.setattr(pool, "SLOW_FOR_S", 1e-9)
 
     async def write(store: pyesdb.AsyncStore) -> None:
         for version in range(5):

@@ -14,7 +14,7 @@ from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.backup import FileSnapshot
 from pyesdb.engine.store.checking.verify import verify_file
 from pyesdb.engine.store.offline import fork
-from pyesdb.engine.store.offline.identity import adopt
+from pyesdb.engine.store.offline.commit import adopt
 from pyesdb.engine.store.writing.applier import Control
 from tests.support.machine.lab import Lab
 from tests.support.verify.tools import checkpoint, fill

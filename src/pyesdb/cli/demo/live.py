@@ -22,7 +22,8 @@ from pyesdb.cli.options.settings import current
 from pyesdb.cli.output import show
 from pyesdb.cli.output.documents import Serving
 from pyesdb.projections import Projection
-from pyesdb.runtime.concurrency.background import run_in_background, run_periodic
+from pyesdb.runtime.concurrency.periodic import run_periodic
+from pyesdb.runtime.concurrency.threads import run_in_background
 from pyesdb.worker import Worker
 
 TICK_S, TICK_MINUTES = 0.5, 3

@@ -35,7 +35,7 @@ from pyesdb.model.calls.administration import DescribeMembers
 from pyesdb.model.errors import InvalidConfig, Unavailable
 from pyesdb.model.members import MemberList
 from pyesdb.platform.signals import terminate
-from pyesdb.runtime.concurrency.background import run_periodic
+from pyesdb.runtime.concurrency.periodic import run_periodic
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 _SUBJECT = "pyesdb.members"

@@ -30,7 +30,7 @@ from pyesdb.model.errors import PyesdbError, StoreFailed, Unavailable
 from pyesdb.model.names import SYSTEM
 from pyesdb.model.results import CopyState
 from pyesdb.platform.signals import terminate
-from pyesdb.runtime.concurrency.background import run_periodic
+from pyesdb.runtime.concurrency.periodic import run_periodic
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 2.0

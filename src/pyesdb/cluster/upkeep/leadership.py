@@ -16,7 +16,7 @@ from pyesdb.cluster.nats.connection import API_S, NatsConnection
 from pyesdb.cluster.nats.replies import JetStreamState, RaftGroup
 from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.upkeep.heartbeats import Heartbeats
-from pyesdb.runtime.concurrency.background import run_periodic
+from pyesdb.runtime.concurrency.periodic import run_periodic
 from pyesdb.runtime.telemetry.log import cluster_logger as logger
 
 EVERY_S = 0.25

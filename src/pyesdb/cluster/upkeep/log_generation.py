@@ -17,7 +17,7 @@ from pyesdb.cluster.nats.supervisor import LogServer
 from pyesdb.cluster.peers import Peers, gather_answers
 from pyesdb.engine.node import directory
 from pyesdb.model.calls.administration import DescribeLogs
-from pyesdb.runtime.concurrency.background import run_periodic
+from pyesdb.runtime.concurrency.periodic import run_periodic
 
 EVERY_S = 3.0
 _ASK_S = 3.0

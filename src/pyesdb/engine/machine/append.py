@@ -4,6 +4,7 @@ Most appends add one event to an active stream without retention. `append_one` i
 those appends, with the same results as `append`. A test compares the two.
 """
 
+from collections.abc import Sequence
 from hashlib import blake2b
 from struct import Struct as Layout
 from typing import NamedTuple
@@ -12,7 +13,6 @@ from msgspec.structs import replace
 
 from pyesdb.engine.machine.append_conditions import find_matching_position
 from pyesdb.engine.machine.deduplication import RecordMap
-from pyesdb.engine.machine.parts import Result, join_by_stream, split_results
 from pyesdb.engine.machine.refusals import (
     over_limit,
     refuse,
@@ -59,6 +59,8 @@ _ID = 1
 _DIGEST = -2
 """The digest's column, which only an append's last row fills. The state's column follows."""
 _PLACE = Layout(">qqqqq")
+Result = tuple[int, int, int, int]
+"""The stream's id, the number of events, and the version and position of the last event."""
 
 
 class _Content(NamedTuple):
@@ -147,7 +149,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
     earlier: list[Result] = []
     refusals: list[Refused] = []
     has_new_events = has_duplicate = False
-    joined = join_by_stream(parts) if command.many else parts
+    joined = _join_by_stream(parts) if command.many else parts
     for part in joined:
         check = _check_first_version if part.stream in begins else _check_expected
         outcome = check(tx, part, tx.streams.get(part.stream), has_context=has_context)
@@ -165,7 +167,7 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         else:
             earlier.append(_write_events(tx, part))  # no events: only return the result
     if has_duplicate and not has_new_events:
-        results = earlier if joined is parts else split_results(tx, parts, joined, earlier)
+        results = earlier if joined is parts else _split_results(tx, parts, joined, earlier)
         return Appended(tuple(results), command.many, duplicate=True)
     if refusals:
         return refusals[0]
@@ -177,6 +179,49 @@ def append(tx: Tx, command: AppendEvents) -> Appended | Refused:
         tx.run("set_tracked", *command.tracking)
     command = _add_trace(tx, command, command.trace) if command.trace else command
     return Appended(tuple([_write_events(tx, part) for part in command.appends]), command.many)
+
+
+def _join_by_stream(parts: tuple[StreamAppend, ...]) -> tuple[StreamAppend, ...]:
+    """Merge each stream's parts, or return `parts` itself if no stream appears twice.
+
+    A repeated call is recognised by its merged parts, because only a stream's last part ends the
+    stream. A merged part is only for checks: its digest and size do not match its events.
+    """
+    if len({part.stream for part in parts}) == len(parts):
+        return parts
+    joined: dict[str, StreamAppend] = {}
+    for part in parts:
+        joined_part = joined.get(part.stream)
+        if joined_part is None or (not joined_part.events and joined_part.expected == ANY):
+            joined[part.stream] = replace(part, events=list(part.events))
+        else:
+            joined_part.events.extend(part.events)
+    return tuple(joined.values())
+
+
+def _split_results(
+    tx: Tx, parts: Sequence[StreamAppend], joined: Sequence[StreamAppend], stored: Sequence[Result]
+) -> list[Result]:
+    """Return the result of each part of a repeated call, given the results of the joined parts."""
+    latest: dict[str, Result] = {}
+    for joined_part, (stream, count, version, position) in zip(joined, stored, strict=True):
+        before = _stream_result(tx, stream, 0, version - count) if count else None
+        latest[joined_part.stream] = before or (stream, 0, version, position)
+    results: list[Result] = []
+    for part in parts:
+        stream, _, version, position = latest[part.stream]
+        count = len(part.events)
+        result = stream, 0, version, position
+        if count:
+            result = _stream_result(tx, stream, count, version + count)
+        latest[part.stream] = result
+        results.append(result)
+    return results
+
+
+def _stream_result(tx: Tx, stream: int, count: int, version: int) -> Result:
+    rows = tx.all("stored_ids", stream, version, version)
+    return stream, count, version, rows[0][2] if rows else -1
 
 
 def _add_trace(tx: Tx, command: AppendEvents, trace: str) -> AppendEvents:

@@ -15,8 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from pyesdb.engine.machine import deduplication
-from pyesdb.engine.machine.append import append
-from pyesdb.engine.machine.parts import Result
+from pyesdb.engine.machine.append import Result, append
 from pyesdb.engine.machine.refusals import refuse, stream_deleted, stream_tombstoned, wrong_version
 from pyesdb.engine.machine.state import DELETED, REDACTED_AT, TOMBSTONED, Stream
 from pyesdb.engine.machine.transaction import Tx

@@ -43,7 +43,7 @@ from pyesdb.engine.sqlite.errors import FAILURES, map_errors
 from pyesdb.engine.sqlite.statements import Meta
 from pyesdb.engine.store.checking.repair import try_repair
 from pyesdb.engine.store.checking.verify import verify_file
-from pyesdb.engine.store.offline.identity import begin_after
+from pyesdb.engine.store.offline import commit
 from pyesdb.engine.store.reader import Reader
 from pyesdb.engine.store.reading.read import OneConnection, build
 from pyesdb.engine.store.writing.applier import Applier
@@ -489,7 +489,7 @@ def _write_catalog(
     outcomes: list[Outcome] = []
     with closing(Applier(path, "os")) as applier:
         connection = files.create_staging(path, identity, keyring.for_new(SYSTEM))
-        begin_after(connection, position, now_us())
+        commit.begin_after(connection, position, now_us())
         applier.file.adopt(connection)
         commands = [c.to_command(stream) for stream in changes]
         for start in range(0, len(commands), _BATCH_SIZE):

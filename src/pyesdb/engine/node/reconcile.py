@@ -39,7 +39,6 @@ from pyesdb.engine.sqlite.cipher import Keys
 from pyesdb.engine.sqlite.errors import FAILURES, MovedError, format_remedy, map_errors, translate
 from pyesdb.engine.sqlite.files import content_stamp
 from pyesdb.engine.store.offline import commit
-from pyesdb.engine.store.offline.identity import adopt, begin_after
 from pyesdb.engine.store.reading import answers
 from pyesdb.engine.store.writing.applier import CommitInDoubtError, Control
 from pyesdb.model.commands import Seal, catalog_command
@@ -212,7 +211,7 @@ def _install_draft(node: Context, record: c.Record) -> bool:
         return False
     keys = node.keys.of(record.store_id)
     begins = record.begins or Control(0, {}, record.frozen)
-    adopt(path, _read_identity(node, record), begins, keys)
+    commit.adopt(path, _read_identity(node, record), begins, keys)
     if node.replication:
         if record.key is not None:
             cipher.write_owner(path, cipher.Owner(node.database, record.incarnation))
@@ -292,7 +291,7 @@ def _write_draft(
         draft.mkdir(mode=0o700)
     with closing(files.create_staging(draft / "store.db", identity, key)) as connection:
         if begins:
-            begin_after(connection, begins, 0)
+            commit.begin_after(connection, begins, 0)
         files.finish_staging(connection)
 
 

@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
 from msgspec import Struct
 
@@ -183,3 +183,14 @@ class PeriodicTasks:
         """Whether another thread is needed, because no waiting thread wakes for the next task."""
         task = self._next_unclaimed_task() if self._may_overlap else None
         return task is not None and all(task.due < other.due for other in self._awaited)
+
+
+def run_periodic(
+    work: Callable[[], object],
+    name: str,
+    every_s: float,
+    stop: threading.Event | None = None,
+    level: int = logging.DEBUG,
+) -> AbstractContextManager[None]:
+    """Run a periodic task on its own thread. See `PeriodicTasks.running`."""
+    return PeriodicTasks(name).running(name, work, every_s, stop, level)

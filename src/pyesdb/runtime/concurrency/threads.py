@@ -4,14 +4,15 @@ Since Python 3.12 no thread can be started after the main thread has ended, alth
 continue and `atexit` functions run. The caller then does the work itself.
 
 Invariants:
-- Only `spawn_thread` waits for a lock or for another thread.
+- Only `spawn_thread` and `run_in_background` wait for a lock or for another thread.
 - If a thread cannot be started, the caller is told, so no work is lost.
 """
 
 import _thread
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 
 from pyesdb.runtime.telemetry.log import logger
 
@@ -25,6 +26,22 @@ def spawn_thread(
     thread = threading.Thread(target=function, name=name, args=args, daemon=daemon)
     thread.start()
     return thread
+
+
+@contextmanager
+def run_in_background(
+    work: Callable[[], None], name: str, stop: threading.Event, wait_s: float
+) -> Generator[None]:
+    """Run `work` on a thread of its own until the end of the block, which sets `stop`.
+
+    `work` must return once `stop` is set. The block waits up to `wait_s` seconds for the thread.
+    """
+    thread = spawn_thread(name, work)
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join(wait_s)
 
 
 def start_thread(function: Callable[..., None], *args: object) -> bool:

@@ -6,19 +6,22 @@ is not at the store's path.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 
 from pyesdb.engine.log.periods import End
+from pyesdb.engine.machine import Tx
+from pyesdb.engine.machine.apply import extend_chain
 from pyesdb.engine.machine.state import State, decode_state, load_last_state
 from pyesdb.engine.sqlite import files
 from pyesdb.engine.sqlite.cipher import Keys, read_owner
 from pyesdb.engine.sqlite.errors import map_errors
 from pyesdb.engine.store.damage import try_repair
 from pyesdb.engine.store.reader import Reader
-from pyesdb.engine.store.writing.applier import Applier, parse_last_close
+from pyesdb.engine.store.writing.applier import Applier, Control, parse_last_close
 from pyesdb.engine.store.writing.journal import JournalSwitch
-from pyesdb.model.commands import Command
+from pyesdb.model.commands import Adopt, Command, catalog_command, digest_of
 from pyesdb.model.errors import Corrupt, PyesdbError
 
 
@@ -38,6 +41,31 @@ def commit_into(
         applier.commit(commands)
     finally:
         applier.close()
+
+
+def begin_after(connection: files.Connection, position: int, now: int) -> None:
+    """Start the positions of an empty staging file after `position`, at the time `now` (us)."""
+    connection.execute("BEGIN IMMEDIATE").fetchall()
+    tx = Tx(connection)
+    tx.begin(tx.state.seq + 1, now)
+    tx.state.position = position
+    tx.set_meta("begins", position)  # tells `verify` that no earlier events are missing
+    tx.state.chain = extend_chain(tx.state.chain, tx.state.seq, tx.now, [digest_of(position)])
+    tx.finish()
+    connection.execute("COMMIT").fetchall()
+
+
+def adopt(
+    path: Path, identity: Mapping[str, int | str], control: Control, keys: Keys | None = None
+) -> None:
+    """Durably write a store's identity and settings into a staging file. Idempotent.
+
+    The change is a log entry, so no state of the copy equals any state of its source. It also
+    unseals the file, which is sealed if its source was being removed.
+    """
+    store_key = identity.get("database"), identity["incarnation"]
+    command = catalog_command(Adopt, store_key, 0, dict(identity), *control)
+    commit_into(path, [command], keys)
 
 
 def last_entry(path: Path, keys: Keys | None) -> int:

@@ -23,8 +23,8 @@ from typing import NamedTuple, TypeVar
 
 from pyesdb.engine.sqlite.forking import in_sqlite
 from pyesdb.engine.store.writing.pending import AsyncCall, PendingCall, RemoteCall, Wake, wake_all
-from pyesdb.engine.store.writing.slow_disk import SlowDiskThreads
 from pyesdb.platform.mutexes import new_lock
+from pyesdb.platform.resources import get_descriptor_limit
 from pyesdb.runtime.concurrency.shrinking_pool import ShrinkingPool
 from pyesdb.runtime.concurrency.threads import start_thread
 from pyesdb.runtime.telemetry.log import store_logger as logger
@@ -39,6 +39,16 @@ cost more than they save. With more, the first store would hold its lock for too
 PATIENCE_S, WAITS_MAX = 0.02, 5
 """A sweep adds stores for at most PATIENCE_S. The other leader waits up to WAITS_MAX times that
 long while the sweep makes progress, and then delivers the sweep's answers."""
+SLOW_THREADS_MAX = 6
+"""A volume with 3,000 I/Os a second and 2 ms per sync serves six I/Os at a time. On such a volume,
+sixteen threads cost 10 % more CPU time, because they compete for the GIL."""
+THREAD_DESCRIPTORS = 8
+"""The descriptors reserved for each thread, because its store cannot be closed meanwhile."""
+SLOW_SYNC_S, SLOW_FOR_S = 0.001, 0.05
+"""The disk is slow once consecutive syncs of at least SLOW_SYNC_S each add up to SLOW_FOR_S. A sync
+can also seem slow because its thread waits for the GIL, so one fast sync resets the sum."""
+FIRST_COMMIT_SYNCS = 3
+"""The first COMMIT after an open also syncs the log's header and its directory."""
 
 T = TypeVar("T")
 Work = Callable[[], None]
@@ -165,6 +175,48 @@ class _CommitSweep:
             self._holds_answers = False
             answered, self._held_calls = self._held_calls, []
         wake_all(answered)
+
+
+def slow_thread_count() -> int:
+    """Return as many threads as an eighth of the descriptor limit allows, but at least two."""
+    return max(2, min(SLOW_THREADS_MAX, get_descriptor_limit() // 8 // THREAD_DESCRIPTORS))
+
+
+class SlowDiskThreads:
+    """Extra threads for the stores that join no sweep, used only while the disk syncs slowly.
+
+    On a cloud volume, two leaders would sync two closed stores at a time while the open stores
+    wait. On a fast disk, more threads would only compete for the GIL.
+    """
+
+    def __init__(self) -> None:
+        self._threads = ShrinkingPool(slow_thread_count(), "pyesdb-slow-disk")
+        self._slow_s = 0.0
+        """The duration of the latest consecutive slow syncs. A lost update does no harm."""
+
+    def on_synced(self, commit_s: float, *, was_open: bool) -> None:
+        """Record the duration of a synced COMMIT."""
+        sync_s = commit_s if was_open else commit_s / FIRST_COMMIT_SYNCS
+        self._slow_s = self._slow_s + sync_s if sync_s >= SLOW_SYNC_S else 0.0
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the latest syncs were slow."""
+        return self._slow_s >= SLOW_FOR_S
+
+    def try_run(self, work: Callable[[], None]) -> bool:
+        """Run `work` on a thread. Returns False if the disk is fast, or no thread can start."""
+        if not self.is_slow:
+            return False
+        try:
+            self._threads.submit(work)
+        except RuntimeError:
+            return False
+        return True
+
+    def shutdown(self) -> None:
+        """Wait until the threads have ended."""
+        self._threads.shutdown()
 
 
 class WritePool:
