@@ -1,7 +1,7 @@
 """The command line: `pyesdb`, or `python -m pyesdb`.
 
-Every command decodes its arguments, makes a call of the public interface (`import pyesdb`) and
-prints the answer. Invariant: this package holds no rule of the event store.
+Every command decodes its arguments, calls the public interface (`import pyesdb`) and prints the
+result. Invariant: this package contains no event store logic.
 """
 
 from pyesdb.cli.app import main, run_process

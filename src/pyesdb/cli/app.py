@@ -90,7 +90,7 @@ def _prepare_standard_streams() -> None:
             setattr(sys, name, open(descriptor, mode, closefd=False))  # noqa: SIM115
     use_utf8_in_pipes()
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # for names that its encoding lacks
+        sys.stdout.reconfigure(errors="backslashreplace")  # for characters that it cannot encode
 
 
 def _discard_stdout() -> None:
@@ -134,10 +134,10 @@ def main() -> None:
 
 
 def run_process(prog_name: str | None = None) -> None:
-    """Run the command line as the whole process. Unlike `main`, this is not for other programs."""
+    """Run the command line as the process's entry point. Other programs should call `main`."""
     settings = Settings()
     try:
         main(prog_name=prog_name, obj=settings)
     finally:
         if not settings.runs_application:  # an application's objects may rely on finalizers
-            gc.freeze()  # else the interpreter's last collections take a fifth of a short command
+            gc.freeze()  # saves the final collections, a fifth of a short command's run time

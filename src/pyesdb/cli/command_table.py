@@ -1,4 +1,4 @@
-"""The commands of `pyesdb`. Each is imported when it is used, so that the others cost no time."""
+"""The commands of `pyesdb`. Each is imported on first use, to keep the start fast."""
 
 # ruff: noqa: F401
 # pyright: reportUnusedImport=false
@@ -21,7 +21,7 @@ if TYPE_CHECKING:  # for programs that find modules by their import statements, 
 
 
 class Entry(NamedTuple):
-    """What `pyesdb` knows about a command before it is imported."""
+    """The location and summary of a command, which are available without importing it."""
 
     place: str
     """The command's module below `pyesdb.cli`, and its name in that module."""
@@ -105,7 +105,7 @@ class Commands(MutableMapping[str, click.Command]):
         return len(self._commands)
 
     def summaries(self) -> list[click.Command]:
-        """Return the commands for a list in the help. Most have only a name and a summary."""
+        """Return the commands for `--help`. A command of `TABLE` is a stub with a summary."""
         return [
             click.Command(name, help=entry.summary) if isinstance(entry, Entry) else entry
             for name, entry in self._commands.items()

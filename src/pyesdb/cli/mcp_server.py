@@ -29,7 +29,7 @@ from pyesdb.model.sql import VIEWS, to_json_rows
 T = TypeVar("T")
 ANSWER_BYTES_MAX = 64 << 10
 _FRAME_BYTES = 4 << 10
-"""Room in an answer for `next`, which may be an escaped name, and for other small fields."""
+"""The bytes reserved for `next`, which may be an escaped name, and for other small fields."""
 _PAGE, _REASONS = 100, 10
 
 INSTRUCTIONS = f"""\
@@ -262,7 +262,7 @@ def _fit_items(items: Sequence[object], used: int = 0) -> _Fitting:
 def _page(
     name: str, items: Sequence[Mapping[str, object]], key: str, next_key: object, **more: object
 ) -> str:
-    """Encode the items that fit. If some do not, `next` is the `key` of the last one that does."""
+    """Encode the items that fit. If any are left out, `next` is the last included item's `key`."""
     page = _fit_items(items).items
     if len(page) < len(items):
         next_key = items[len(page) - 1][key]

@@ -7,7 +7,7 @@ Each application has its own event store in that database, named after the appli
 aggregate is a stream in that store. For the settings see docs/coming-from/eventsourcing.md.
 
 Invariants: a tracking record and its events are in one transaction. A notification id is always a
-position of the store. An error of the store never reaches `eventsourcing` as an empty result.
+position of the store. A store error is never reported as an empty result.
 This package uses only public names of pyesdb.
 """
 

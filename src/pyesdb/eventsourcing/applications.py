@@ -60,7 +60,7 @@ class PyesdbApplicationRecorder(PyesdbAggregateRecorder, ApplicationRecorder):
 
 
 class PyesdbSubscription(Subscription[PyesdbApplicationRecorder]):
-    """Follows an application. It has no thread: the store wakes it, and it reads a page.
+    """Follows an application. It has no thread: it reads a page whenever the store signals.
 
     Use it from one thread at a time, except `stop()`.
     """

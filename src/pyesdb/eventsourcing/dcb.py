@@ -33,7 +33,7 @@ def to_sequenced_event(event: RecordedEvent) -> DCBSequencedEvent:
 
 
 class PyesdbDCBReadResponse(DCBReadResponse):
-    """The events of a read, page by page. `head`: the last examined position, or None."""
+    """Iterates over the events of a read. `head` is the last examined position, or None."""
 
     def __init__(self, events: Iterator[RecordedEvent], head: int | None) -> None:
         self._events = events
@@ -41,7 +41,7 @@ class PyesdbDCBReadResponse(DCBReadResponse):
 
     @property
     def head(self) -> int | None:
-        """The position for `after` of a condition. With a limit, the last event's position."""
+        """The value for a condition's `after`. With a limit, this is the last event's position."""
         return self._head
 
     @translate_errors

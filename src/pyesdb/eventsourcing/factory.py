@@ -155,7 +155,7 @@ class PyesdbFactory(
 
     def _exact_setting(self, key: str) -> str | None:
         """Return the value of exactly this key, without the application's name."""
-        return self.env[key] if key in self.env else None  # noqa: SIM401  (its get adds the name)
+        return self.env[key] if key in self.env else None  # noqa: SIM401  (get() adds a prefix)
 
     def _application_setting(self, key: str) -> str | None:
         """Return the application's own value. `pyesdb.open` itself reads process-wide values."""

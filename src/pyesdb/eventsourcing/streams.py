@@ -1,9 +1,9 @@
-"""Aggregates as streams: names, versions, and the fields of events.
+"""Maps aggregates to streams: their names, their versions, and the fields of their events.
 
 An aggregate is the stream named by its id. `eventsourcing` counts versions from 1 (or 0, if an
 aggregate class says so), a stream from 0. The difference is the *base* of the stream, and each
-event has its own `originator_version` in its metadata. An unknown base is looked up. It can change
-only if a stream was deleted and its name is reused, which is detected.
+event has its own `originator_version` in its metadata. An unknown base is read from the stream. The
+base changes only if a stream is deleted and its name is reused, and this module detects that.
 
 Invariant: an event is stored only if it directly follows the aggregate's last version.
 """
@@ -297,7 +297,7 @@ class Streams:
 
 
 Part = tuple[int, list[int]]
-"""Events of one stream in one call: the version of the first, and the index of each."""
+"""One stream's events in a call: the first event's version, and each event's index in the call."""
 
 
 def new_event(event: StoredEvent) -> NewEvent:

@@ -16,7 +16,7 @@ from pyesdb.eventsourcing.streams import to_tracking
 
 
 class PyesdbTrackingRecorder(PyesdbRecorder, TrackingRecorder):
-    """Records the processed positions of applications; the base of materialised views.
+    """Records the processed positions of applications. Materialised views subclass it.
 
     A view that keeps its state in the store writes it with `record`, and reads it from `store`.
     """

@@ -1,6 +1,7 @@
-"""Access tokens of a server: add, rotate, remove, list.
+"""Adds, rotates, removes and lists the access tokens of a server.
 
-They work on the directory, even while a server uses it, and on a server with the right "admin".
+The functions accept a directory, even while a server uses it. Through a server, they need the right
+"admin".
 """
 
 from collections.abc import Iterable, Iterator
@@ -89,7 +90,7 @@ def _prepare_add(
 
 
 def rotate_token(db: "pyesdb.Database", name: str, *, expires: Expiry | None = None) -> str:
-    """Return a new secret for a token, and end the old secret's connections.
+    """Return a new secret for a token, and close the connections that use the old secret.
 
     Args:
         db: An open database.
@@ -124,7 +125,7 @@ def _prepare_rotate(name: str, expires: Expiry | None) -> tuple[str, a.Request[N
 
 
 def remove_token(db: "pyesdb.Database", name: str) -> None:
-    """Remove an access token. Its connections end, and the token is refused.
+    """Remove an access token. The server closes its connections, and refuses it from now on.
 
     Args:
         db: An open database.
@@ -158,7 +159,7 @@ async def tokens_async(db: "pyesdb.AsyncDatabase") -> list[AccessToken]:
 
 
 def check_expiries(listed: list[AccessToken]) -> Iterator[Finding]:
-    """Report the tokens that have expired or soon will, and the next expiry."""
+    """Report the tokens that have expired or expire soon, and the next token to expire."""
     now = to_datetime(now_us())
     if listed and all(token_expiry.has_expired(token.expires, now) for token in listed):
         yield Finding("access", "problem", _ALL_EXPIRED, _WAY_BACK)
@@ -171,5 +172,5 @@ def check_expiries(listed: list[AccessToken]) -> Iterator[Finding]:
 
 
 def expiry_warnings(listed: list[AccessToken]) -> list[str]:
-    """The findings of `check_expiries` that need attention, each with its advice."""
+    """Return the findings of `check_expiries` that need attention, each with its advice."""
     return [f"{one.what} {one.advice}" for one in check_expiries(listed) if one.level != "ok"]

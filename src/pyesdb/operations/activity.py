@@ -14,7 +14,7 @@ from pyesdb.runtime.telemetry.clock import now_us
 
 @dataclass(frozen=True)
 class Sample:
-    """The statistics of all stores, and of the server's clients, at a moment."""
+    """The statistics of all stores, and of the server's clients, at one point in time."""
 
     stores: tuple[StoreFigures, ...]
     clients: tuple[ClientFigures, ...]
@@ -22,7 +22,7 @@ class Sample:
     clock: float = field(default_factory=monotonic)
 
     def rates(self, previous: "Sample | None") -> dict[str, float]:
-        """Events per second that each store has stored since an earlier sample."""
+        """Return each store's appended events per second since an earlier sample."""
         if previous is None:
             return {}
         seconds = self.clock - previous.clock
@@ -34,7 +34,7 @@ class Sample:
         }
 
     def calls(self, previous: "Sample | None") -> dict[tuple[str, datetime], float]:
-        """Calls per second of each client, by its address and the time of its connection."""
+        """Return each client's calls per second, keyed by its address and connection time."""
         if previous is None:
             return {}
         seconds = self.clock - previous.clock

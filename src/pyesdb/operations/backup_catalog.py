@@ -3,7 +3,7 @@
 Each database has a file of its own. A new server that backs up into the same directory before the
 restore must not overwrite the record that the restore needs.
 
-Invariant: a record is replaced as a whole, and a changed byte is detected by its checksum.
+Invariant: a record is replaced as a whole, and its checksum detects any changed byte.
 """
 
 from datetime import datetime
@@ -45,12 +45,12 @@ class _File(msgspec.Struct, frozen=True):
 
 
 def identity_of(db: pyesdb.Database) -> str:
-    """The id of a database, as recorded in the manifests of its backups."""
+    """Return the id of a database, as recorded in the manifests of its backups."""
     return backend_of(db).identity
 
 
 def summarize(db: pyesdb.Database) -> CatalogSummary | None:
-    """The summary of a database's catalog; None if its server is too old for summaries."""
+    """Return the summary of a database's catalog, or None if its server is too old."""
     try:
         return backend_of(db).administer(SummarizeCatalog(knows_expiry=True))
     except pyesdb.NewerFormat:
@@ -68,7 +68,7 @@ def write(directory: Path, database: str, summary: CatalogSummary, *, always: bo
         previous = read(directory, database)
     except pyesdb.Corrupt:
         previous = None
-    # A catalog that was lost and rebuilt does not know that there were tokens.
+    # A catalog that was lost and rebuilt has no record of earlier tokens.
     guarded = summary.guarded or (previous is not None and previous.catalog.guarded)
     catalog = replace(summary, guarded=guarded, erased={})
     encode = msgspec.json.encode  # compared as JSON, which has no tuples
@@ -93,7 +93,7 @@ def _replace_file(path: Path, content: bytes) -> None:
 
 
 def read(directory: Path, database: str) -> CatalogRecord | None:
-    """The record of a database; None if there is none. Raises Corrupt, NewerFormat."""
+    """Return a database's record, or None if it has none. Raises Corrupt, NewerFormat."""
     path = record_path(directory, database)
     with map_errors(path):
         if not path.exists():

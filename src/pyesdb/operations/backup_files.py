@@ -22,7 +22,7 @@ SUFFIX = ".pyesdb"
 _TIME = "%Y%m%dT%H%M%S%fZ"
 _STAMP = re.compile(r"[0-9]{8}T[0-9]{12}Z")
 _SAME_TIME_US = 1000
-"""A name that is further ahead of the clock comes from a clock that was set back."""
+"""If a backup's name is further in the future than this, the clock was set back."""
 
 
 def backups_in(directory: str | PathLike[str], store_id: str) -> list[Path]:
@@ -36,7 +36,7 @@ def backups_in(directory: str | PathLike[str], store_id: str) -> list[Path]:
 
 
 def list_files(folder: Path, store_id: str, suffix: str) -> list[Path]:
-    """The files in a store's folder that are named by a time and `suffix`, the oldest first."""
+    """List a store's files whose names end with a timestamp and `suffix`, the oldest first."""
     if not folder.is_dir():
         return []
     return sorted(path for path in folder.iterdir() if _is_dated(path.name, store_id, suffix))
@@ -49,7 +49,7 @@ def _is_dated(name: str, store_id: str, suffix: str) -> bool:
 
 
 def list_ids(directory: str | PathLike[str]) -> list[str]:
-    """The store ids that have a folder in a directory of backups. `lost+found` is skipped."""
+    """List the store ids that have a folder in a backup directory. `lost+found` is skipped."""
     ids: list[str] = []
     for path in Path(directory).iterdir():
         with suppress(pyesdb.InvalidStoreId):
@@ -61,8 +61,8 @@ def list_ids(directory: str | PathLike[str]) -> list[str]:
 def new_name(directory: Path, store_id: str) -> str:
     """Return the file name for a backup that starts now. Raises OSError.
 
-    If the clock has not advanced since the last backup, as on Windows, the name follows that
-    backup's name by a microsecond.
+    If the clock has not advanced since the last backup, as on Windows, the new name's timestamp is
+    one microsecond after that backup's timestamp.
     """
     start_us = now_us()
     future = _format_name(store_id, start_us + _SAME_TIME_US)
@@ -83,7 +83,7 @@ def parse_start_time(path: Path) -> float:
 
 
 def try_read_manifest(path: Path) -> Manifest | None:
-    """The manifest of a backup; None if it is not readable."""
+    """Return a backup's manifest, or None if it is unreadable."""
     try:
         return read_manifest(path)
     except pyesdb.PyesdbError:

@@ -1,7 +1,7 @@
-"""Backups of all stores by a server, on a schedule.
+"""Backs up all stores of a server on a schedule.
 
-A store is due when its newest backup is older than the interval. So a restart of the server begins
-no new round, which would rotate good backups away, and a new store gets its first backup soon.
+A store is due when its newest backup is older than the interval. So a new store gets its first
+backup soon, and a server restart does not start a round that would rotate out good backups.
 A second thread keeps the record of templates and tokens current, also during a long backup.
 """
 
@@ -60,7 +60,7 @@ class BackupSchedule:
         """Keeps one thread from writing an older summary over a newer one."""
 
     def back_up_due(self) -> list[str]:
-        """Back up the stores that are due now; returns their ids."""
+        """Back up the stores that are due now, and return their ids."""
         stores = self._db.list_stores()
         self._due = {
             info.incarnation: self._due.get(info.incarnation) or self._first_due_time(info)
@@ -104,7 +104,7 @@ class BackupSchedule:
             logger.error("Templates, tokens and erasures were not recorded for backups: %s", error)
 
     def _watch_catalog(self) -> None:
-        """Record the catalog after each change, and a last time when the server stops."""
+        """Record the catalog after each change, and once more when the server stops."""
         recorded, is_last = -1, False
         while True:
             try:

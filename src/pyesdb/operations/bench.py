@@ -1,4 +1,4 @@
-"""`measure`: is this disk fast enough? The speed of durable calls, compared with the disk's syncs.
+"""Measures whether a disk is fast enough, by comparing durable calls with plain syncs.
 
 Invariants: `measure` leaves nothing on the disk, and never touches a database of the user.
 """
@@ -29,7 +29,7 @@ from pyesdb.platform.resources import count_cores, get_cpu_name
 ROUNDS = 5
 SECONDS_MAX = 600
 SPACE_LEFT, SPACE_PER_S = 64 << 20, 400 << 20
-"""Space that must stay free, and an upper estimate of what a fast disk writes in a second."""
+"""The bytes that must stay free, and the most that a fast disk is expected to write per second."""
 
 SYNC, ALONE, MANY = "disk: write and sync 4 KiB", "append, 1 caller", "append, 64 threads"
 BUSY = 0.5
@@ -42,7 +42,7 @@ ROUGH = 0.1
 """Results are unreliable if other programs use more than this fraction of the cores."""
 
 PREFIX = ".pyesdb-bench-"
-"""A database tolerates names with the prefix .pyesdb in its directory."""
+"""A database ignores the files in its directory whose names begin with .pyesdb."""
 
 
 class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -85,10 +85,11 @@ def measure(
 ) -> Bench:
     """Measure for `seconds` per case in a temporary directory inside `directory`, and remove it.
 
-    Everything is durable (fsync), whatever the environment sets. Progress is (done, total) turns.
-    Directories of killed measurements are removed, too. Raises InvalidTarget if it is not a
-    directory, AccessDenied, and DiskFull if there is less space than it may need. Space is checked
-    before anything is written, and again before each turn, because other programs may use it.
+    All writes are durable (fsync), regardless of the environment. `on_progress` gets (runs done,
+    runs total). Directories that killed benchmarks left behind are removed, too.
+
+    Raises InvalidTarget if `directory` is not a directory, AccessDenied, or DiskFull. Free space is
+    checked before the first write and before each run, because other programs may use the disk.
     """
     if not 0 < seconds <= SECONDS_MAX:
         raise pyesdb.RequestError(
@@ -182,7 +183,7 @@ def _take_turns(
     seconds: float,
     on_progress: Callable[[int, int], None] | None,
 ) -> list[Case]:
-    """Interleave the cases, so that a load spike affects them all. Round one is a warm-up."""
+    """Interleave the cases, so that a load spike affects them all. The first round warms up."""
     samples: dict[str, list[tuple[float, float]]] = {step.case: [] for step in steps}
     for done in range(total := len(steps) * (ROUNDS + 1)):
         number, turn = divmod(done, len(steps))
@@ -213,7 +214,7 @@ def _take_turns(
 
 
 def measure_rate(step: Step, seconds: float) -> tuple[float, float]:
-    """Return the total rate per second and the share of one CPU. Raises the error of a caller."""
+    """Return the total rate per second and the CPU utilization. Re-raises any caller's error."""
     stop = threading.Event()
 
     def call(caller: int) -> int:
@@ -247,8 +248,8 @@ def _check_space(directory: Path, needed: float) -> None:
 def scratch_directory(place: Path) -> Generator[Path]:
     """Create a directory inside `place` for the duration of a block.
 
-    The process has a lock on the directory, which the kernel releases when the process dies.
-    Directories that killed measurements left are not locked; they are deleted first.
+    The process holds a lock on the directory, which the kernel releases when the process dies.
+    So an unlocked directory belongs to a killed benchmark, and is deleted first.
     """
     with map_errors(place):
         for leftover in place.glob(f"{PREFIX}*"):

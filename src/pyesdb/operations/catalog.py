@@ -1,7 +1,7 @@
-"""The catalog, `$system`: verifying it, and rebuilding it from the existing stores.
+"""Verifies the catalog (`$system`), and rebuilds it from the existing stores.
 
-Every store depends on the catalog, and it has no backup. The file of each store has the same facts,
-except the settings that only affect a process.
+Every store depends on the catalog, which has no backup. Each store's file repeats its catalog
+entry, except for the settings that only affect a process.
 """
 
 from collections.abc import Callable, Mapping
@@ -42,8 +42,9 @@ def rebuild_catalog(
     come from the old catalog as far as it is readable; otherwise they are reset to defaults.
 
     The audit starts again, and access tokens must be added again. If the old catalog shows that
-    there were some, servers refuse clients until then. A damaged catalog is moved to `trash/` and
-    kept. A crash leaves no catalog: call this again. The errors below change nothing.
+    there were tokens, servers refuse clients until one is added. A damaged catalog is moved to
+    `trash/`. After a crash there is no catalog, so call this again. The errors below change
+    nothing.
 
     Args:
         directory: The database's directory.

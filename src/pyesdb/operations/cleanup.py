@@ -1,7 +1,7 @@
 """Clean-up policies: freeze or remove stores that are idle or old.
 
-Invariants: a store that was written to meanwhile is not removed, so it is frozen first and checked
-again. The default store is never removed.
+Invariants: the default store is never removed. A store that receives a write during the clean-up is
+not removed either, so each store is frozen first and then checked again.
 """
 
 from collections import deque
@@ -76,8 +76,8 @@ class Cleaned:
 def last_write_time(db: pyesdb.Database, info: pyesdb.StoreInfo) -> datetime:
     """Return when a store's last event was written, or its creation time if it never had one.
 
-    If that event was removed since, the result is the time at which a stream was last truncated,
-    deleted or scavenged. That is never earlier.
+    If that event has been removed, the result is the time of the last truncation, deletion or
+    scavenge, which is never earlier than the event.
     """
     if info.store_id.startswith("$"):  # the catalog, whose events are the audit
         last_events = deque(db.audit(), maxlen=1)

@@ -1,4 +1,4 @@
-"""The state of a cluster, as reported by the node that the client is connected to."""
+"""Inspects and administers a cluster, through the node that the client is connected to."""
 
 from collections.abc import Callable
 from os import PathLike
@@ -46,7 +46,7 @@ def is_stopped_node(db: pyesdb.Database) -> bool:
 
 
 def catch_up_catalog(db: pyesdb.Database, timeout_s: float) -> None:
-    """Wait until the node has every earlier change of the catalog. Raises Unavailable."""
+    """Wait until the node has applied all earlier catalog changes. Raises Unavailable."""
     backend = backend_of(db)
     if isinstance(backend, EmbeddedDatabase):
         backend.node.system.catch_up(timeout_s)
@@ -71,12 +71,12 @@ def drain(db: pyesdb.Database, node: str, *, drained: bool = True) -> None:
 
 
 def members(db: pyesdb.Database) -> MemberList:
-    """The members of the cluster, and the nodes that are joining."""
+    """Return the members of the cluster, and the nodes that are joining."""
     return backend_of(db).administer(DescribeMembers())
 
 
 def add_nodes(db: pyesdb.Database, nodes: str) -> MemberList:
-    """Record nodes, given as in `--nodes`, as joining. Each becomes a member when it runs.
+    """Register joining nodes, in the format of `--nodes`. Each becomes a member once it runs.
 
     Raises RequestError, and ConflictError during another change or before `upgrade`.
     """
@@ -84,7 +84,7 @@ def add_nodes(db: pyesdb.Database, nodes: str) -> MemberList:
 
 
 def remove_nodes(db: pyesdb.Database, *names: str) -> MemberList:
-    """Begin to remove nodes, running or not. `describe` shows the progress.
+    """Start removing nodes, whether or not they run. `describe` shows the progress.
 
     Raises RequestError if too few nodes would be left, and ConflictError during another change, or
     if the cluster would lose its majority or the last current replica of a store.
@@ -95,13 +95,13 @@ def remove_nodes(db: pyesdb.Database, *names: str) -> MemberList:
 def upgrade(db: pyesdb.Database) -> ClusterUpgrade:
     """Upgrade the cluster to the newest machine version of its nodes.
 
-    Raises Unavailable if a node does not answer, ConflictError if one does not know that version.
+    Raises Unavailable if a node does not answer, ConflictError if a node lacks that version.
     """
     return backend_of(db).administer(UpgradeCluster())
 
 
 def finish_erasure(db: pyesdb.Database, store_id: str) -> bool:
-    """After a purge: wait briefly until no file of any node has the store's data.
+    """Wait briefly until no file on any node holds the data of a purged store.
 
     Args:
         db: An open database.
@@ -131,12 +131,12 @@ def verify_copy(
 
 
 def plan_recovery(db: pyesdb.Database) -> LogRecovery:
-    """What `recover_logs` would do. Raises Unavailable while a node does not answer."""
+    """Return the plan of `recover_logs`. Raises Unavailable while a node does not answer."""
     return backend_of(db).administer(PlanRecovery())
 
 
 def recover_logs(db: pyesdb.Database) -> LogRecovery:
-    """Make new logs for stores whose logs were lost on a majority of the nodes.
+    """Create new logs for stores whose logs were lost on a majority of the nodes.
 
     Each store continues from its newest replica, so events that only other nodes had are lost.
     """
@@ -169,5 +169,5 @@ def open_stopped_node(
 
 
 def copies(db: pyesdb.Database) -> list[CopyState]:
-    """The state of each replica on the connected node, or in the opened directory."""
+    """Return the state of each replica on the connected node, or in the opened directory."""
     return backend_of(db).administer(ListCopies())

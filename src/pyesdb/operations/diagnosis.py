@@ -1,4 +1,4 @@
-"""Findings of `doctor`: each with its area, its level, and what to do."""
+"""The findings of `doctor`. Each has an area, a level and advice."""
 
 from collections.abc import Iterable
 from typing import Literal
@@ -9,7 +9,7 @@ Level = Literal["ok", "hint", "problem"]
 
 
 class Finding(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The result of one check. `advice` says what to do, "" if nothing."""
+    """The result of one check. `advice` says what to do, or is empty."""
 
     area: str
     level: Level
@@ -24,12 +24,12 @@ class Diagnosis(msgspec.Struct, frozen=True):
 
     @property
     def ok(self) -> bool:
-        """Whether there is no problem; hints do not count."""
+        """True if no finding is a problem. Hints do not count."""
         return all(finding.level != "problem" for finding in self.findings)
 
 
 def name_list(names: Iterable[str], most: int = 5) -> str:
-    """Format names for a message: the first ones, and how many more there are."""
+    """Format the first few names for a message, followed by the number of the others."""
     ordered = sorted(names)
     more = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""
     return ", ".join(ordered[:most]) + more

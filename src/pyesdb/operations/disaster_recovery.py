@@ -1,7 +1,7 @@
 """Restores an empty directory from its continuous backup, before anything else uses it.
 
-Invariant: it returns only if the database has data of its own, if its restore has finished, or if
-the bucket was read and has nothing to restore.
+Invariant: `restore_if_empty` returns only if the database has its own data, if the restore has
+finished, or if the bucket was read and has nothing to restore.
 """
 
 import os
@@ -54,7 +54,7 @@ def restore_if_empty(
         The report, or None if the directory has data, or if the bucket has none.
 
     Raises:
-        RequestError: Several databases could be meant, so `database` must name one.
+        RequestError: The URL has several candidates, so `database` must name one.
     """
     began, node = time.monotonic(), node_of(db)
     node.check_writable()
@@ -130,9 +130,9 @@ def _begin_restore(db: pyesdb.Database, url: str, wanted: str | None) -> BackupF
 
 
 def _restore_clashing_tokens(node: Node, tokens: tuple[TokenDigest, ...]) -> None:
-    """Restore under another name each token whose name the empty database has used.
+    """Restore a token under a new name if the empty database already has a token of that name.
 
-    A start without the restore may have added `admin`. Clients may hold either secret by now.
+    An earlier start without a restore may have added `admin`. Clients may now hold either secret.
     """
     names, digests = {token.name for token in tokens}, {t.digest for t in node.catalog.tokens()}
     for token in tokens:

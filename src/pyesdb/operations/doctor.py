@@ -1,7 +1,7 @@
 """`doctor` diagnoses a database and its host system, and suggests remedies.
 
-`doctor` only reads: no file is created or changed. It works on a database in use, on a broken one,
-and without one. Invariant: a problem is reported as a finding, never as an exception.
+`doctor` only reads: no file is created or changed. The database may be in use, broken or
+missing. Invariant: a problem is reported as a finding, never as an exception.
 """
 
 import os
@@ -122,7 +122,7 @@ def _check_foreign_files(base: Path) -> Iterator[Finding]:
 
 
 def _check_litestream(base: Path) -> Iterator[Finding]:
-    """Recognize Litestream by the folder that it keeps beside a file, which may be unreadable."""
+    """Detect Litestream by its folder, because the store's file itself may be unreadable."""
     stores, folder = base / "stores", ".store.db-litestream"
     names = [name for name in list_names(stores) if os.path.exists(stores / name / folder)]
     if names:
@@ -165,7 +165,7 @@ def _check_backup(db: pyesdb.Database) -> Iterator[Finding]:
     state = f"The bucket {status.url} is {lag}."
     if status.warning:
         what, advice = status.warning
-        # A copy of a healthy directory is healthy, until changes in it are overdue.
+        # A copy of a healthy directory is reported as healthy until its own changes are overdue.
         is_problem = status.overdue or (status.error and not status.copied)
         yield Finding("backup", "problem" if is_problem else "hint", f"{what} {state}", advice)
     elif status.url:
@@ -240,7 +240,7 @@ def _check_store(db: pyesdb.Database, info: pyesdb.StoreInfo) -> Iterator[Findin
         except pyesdb.PyesdbError as error:
             yield _report_open_failure(store_id, to_message(error))
             return
-        if has_failed:  # in a part of the file that was not read now
+        if has_failed:  # the damage is in a part of the file that this check did not read
             yield _report_open_failure(store_id, to_message(info.reason))
         for setting, counter in _LIMITS.items():
             limit, value = getattr(info.config, setting), getattr(stats, counter)

@@ -38,7 +38,7 @@ def check_keys(db: pyesdb.Database, store_ids: Iterable[str]) -> Iterator[Findin
 
 
 def is_node_directory(base: Path) -> bool:
-    """Whether a directory belongs to a node, which may still be waiting for its cluster."""
+    """True if a directory belongs to a node, which may still be waiting for its cluster."""
     try:
         marker = read_marker(base)
     except (pyesdb.PyesdbError, OSError):  # opening the database reports that

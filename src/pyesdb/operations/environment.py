@@ -33,7 +33,7 @@ from pyesdb.platform.resources import (
 )
 
 SAFE_SQLITE = (3, 51, 3)
-"""The first SQLite without the defect that can lose commits when a write-ahead log restarts."""
+"""The first SQLite version that cannot lose commits when the write-ahead log restarts."""
 
 FILES_MIN = 1024
 FREE_BYTES_MIN = 100 << 20
@@ -116,7 +116,7 @@ def check_disk(base: Path) -> Iterator[Finding]:
 
 
 def detect_file_system(base: Path) -> str:
-    """The type of the file system, if the system reports it."""
+    """Return the type of the file system, if the system reports it."""
     mount = find_file_system(base)
     return mount.kind if mount and mount.kind else "unknown file system"
 
@@ -198,7 +198,7 @@ def check_permissions(base: Path) -> Iterator[Finding]:
 
 
 def _database_paths(base: Path) -> Iterator[Path]:
-    """The database's own files and directories. Other files are not checked."""
+    """Yield the database's own files and directories. Other files are not checked."""
     yield base
     yield base / "pyesdb.json"
     for name in ("stores", "locks", "trash", "drafts"):
@@ -218,12 +218,12 @@ def list_names(folder: Path) -> list[str]:
 
 
 def system() -> str:
-    """The operating system with its version."""
+    """Return the name and version of the operating system."""
     return f"{platform.system()} {platform.release()}"
 
 
 class ForeignCpuUsage:
-    """How many cores other programs used: all busy time minus our own (Linux)."""
+    """Measures the CPU usage of other programs on Linux: all busy time minus this process's."""
 
     def __init__(self) -> None:
         self._start = time.monotonic()
@@ -231,7 +231,7 @@ class ForeignCpuUsage:
         self._own = _own_cpu_s()
 
     def cores(self) -> float | None:
-        """Average since this object was created, or None. Child processes must have ended."""
+        """Return the average number of busy cores, or None. Child processes must have exited."""
         busy = read_total_cpu_s()
         if busy is None or self._busy is None:
             return None

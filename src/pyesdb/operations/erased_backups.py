@@ -1,9 +1,9 @@
-"""Backups of erased stores: each gets a mark, and is deleted when rotation would have deleted it.
+"""Marks the backups of erased stores, and deletes each one when normal rotation would have.
 
-An erased store gets no new backups that could displace the old ones. So a mark counts the rounds.
+An erased store gets no new backups that could displace the old ones. So each mark counts rounds.
 
 Invariant: a backup is marked only if its manifest names this database and an incarnation that the
-catalog records as purged. A store that is absent, or was removed without `purge=True`, keeps them.
+catalog records as purged. The backups of a missing store, or of one removed without a purge, stay.
 """
 
 from collections.abc import Collection, Mapping
@@ -53,7 +53,7 @@ def mark(directory: Path, database: str, erased: Mapping[str, Collection[int]]) 
         for newer, path in enumerate(reversed(own)):
             if not _mark_of(path).exists():
                 _mark_of(path).write_bytes(msgspec.json.encode(_Mark(newer, now_us())))
-                files.sync(path.parent)  # the name is the mark: its content only counts rounds
+                files.sync(path.parent)  # only the file's existence must be durable
 
 
 def _belongs_to(path: Path, database: str, incarnations: Collection[int]) -> bool:
@@ -68,7 +68,7 @@ def _belongs_to(path: Path, database: str, incarnations: Collection[int]) -> boo
 def rotate(folder: Path, keep: int, *, in_use: bool, round_s: float = 0.0) -> None:
     """Count a round for the marked backups of a store id, and delete them after `keep` rounds.
 
-    `in_use`: a store has this id now. `round_s`: the minimum time between rounds. Raises OSError.
+    `in_use` is true if a store has this id. Rounds are at least `round_s` apart. Raises OSError.
     """
     marks = _list_marks(folder)
     if not marks:

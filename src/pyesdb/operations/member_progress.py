@@ -1,10 +1,10 @@
-"""Says what an addition or a removal of nodes still waits for. No I/O.
+"""Reports what still blocks an addition or a removal of nodes. This module does no I/O.
 
 `requested` is the cluster's answer to the request. `members` must be fetched before `state`, so
 that the state is at least as new as the list.
 
 Invariant: a result is empty only if the change is complete. A removal is complete when the nodes
-are not listed, and no log server of theirs counts toward the majority.
+are not listed, and none of their log servers counts toward the majority.
 """
 
 from collections.abc import Collection, Sequence
@@ -20,7 +20,7 @@ _BEHIND = "the node that answers does not have the new list of members yet"
 def addition_blockers(
     state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
 ) -> list[str]:
-    """Return why the nodes are not yet members that have their stores.
+    """Return the reasons why the nodes have not yet joined and received their stores.
 
     Raises ConflictError if the addition was cancelled.
     """
@@ -46,7 +46,7 @@ def addition_blockers(
 def removal_blockers(
     state: ClusterState, members: MemberList, requested: MemberList, names: Collection[str]
 ) -> list[str]:
-    """Return why the nodes are not yet out of the cluster.
+    """Return the reasons why the nodes have not yet left the cluster.
 
     Raises ConflictError if the removal was cancelled.
     """
@@ -74,7 +74,7 @@ def removal_blockers(
     if state.former_servers:
         reasons.append("a former log server still counts toward the majority")
     reasons += filter(None, [state.problem])
-    if reasons:  # a node that is down, or cannot copy a store, holds up every step
+    if reasons:  # a node that is down, or cannot copy a store, blocks every step
         reasons += [
             f"node {node.name} is down"
             if node.silent_since
@@ -87,7 +87,7 @@ def removal_blockers(
 
 
 def _describe_problems(stores: Sequence[ReplicatedStore]) -> list[str]:
-    """Return one line about the stores that have a problem, or none."""
+    """Summarize the problems of the stores in at most one line."""
     problems = {
         store.store_id: store.problem or f"on node {copies[0].node}, {copies[0].problem}"
         for store in stores

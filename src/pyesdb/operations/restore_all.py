@@ -1,6 +1,6 @@
-"""A restore of everything: the newest backup of each store, the templates and the access tokens.
+"""Restores a whole database: the newest backup of each store, the templates and the access tokens.
 
-Invariant: nothing that the target has is changed, so an interrupted restore can be repeated.
+Invariant: existing data in the target is never changed, so an interrupted restore can be repeated.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -43,7 +43,7 @@ class Outcome:
 
 
 class CatalogRestore:
-    """Restores `record` around its stores: `begin`, `restore_store` for each, `finish`."""
+    """Restores a catalog record. Call `begin`, `restore_store` for each store, then `finish`."""
 
     def __init__(self, db: pyesdb.Database) -> None:
         self._db = db
@@ -52,13 +52,13 @@ class CatalogRestore:
         self.outcome = Outcome()
         self.record: CatalogRecord | None = None
         self._linkable: dict[str, dict[str, Any]] = {}
-        """The templates that the target has with the recorded settings, and those settings."""
+        """The recorded settings of each template that is the same in the target."""
         # The first token ends the connection to a server that requires no token.
         is_open = self._target is not None and not self._target.guarded
         self._tokens_last = is_open and not isinstance(self._backend, EmbeddedDatabase)
 
     def begin(self) -> None:
-        """Restore the templates. Restore the tokens now if possible, so no store is unguarded."""
+        """Restore the templates. Also restore the tokens if possible, to protect the stores."""
         if (summary := self._restorable_summary()) is None:
             self._warn_catalog_skipped()
             return
@@ -72,7 +72,7 @@ class CatalogRestore:
             self._restore_tokens(summary)
 
     def _restorable_summary(self) -> CatalogSummary | None:
-        """The recorded summary; None if there is none, or if this client cannot restore it."""
+        """Return the recorded summary, or None if it is missing or cannot be restored."""
         can_restore = self._target is not None and self._target.tokens is not None
         return self.record.catalog if self.record is not None and can_restore else None
 
@@ -188,7 +188,7 @@ class CatalogRestore:
         return WantedStore.of(manifest)
 
     def _link_template(self, wanted: WantedStore) -> None:
-        """Let a store follow its template, unless that would change the settings of its backup."""
+        """Reassign a store's template, unless that would change the restored settings."""
         name, warnings = wanted.settings["template"], self.outcome.warnings
         if name not in self._linkable:
             return
@@ -211,7 +211,7 @@ class Restore(CatalogRestore):
     """One restore from a directory of backups."""
 
     def __init__(self, db: pyesdb.Database, directory: Path) -> None:
-        """Choose backups and record, and change nothing. Raises Corrupt for a damaged record."""
+        """Select the backups and the catalog record. Raises Corrupt for a damaged record."""
         super().__init__(db)
         self.backups: list[Path] = []
         """The backups to restore."""
@@ -256,9 +256,9 @@ class Restore(CatalogRestore):
         return manifest.database == self._backend.identity and manifest.incarnation in erased
 
     def _newest_record(self, directory: Path) -> CatalogRecord | None:
-        """The newest record of the databases whose stores are restored.
+        """Return the newest catalog record of the databases whose stores are restored.
 
-        The target's own record, and one without content, count only if there is no other.
+        An empty record, or the target's own record, is used only if there is no other.
         """
         databases = sorted({manifest.database for manifest in self._manifests.values()})
         records = [record for id_ in databases if (record := backup_catalog.read(directory, id_))]
@@ -300,7 +300,7 @@ def _reset_inherited(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _batch_tokens(tokens: list[TokenDigest]) -> Iterator[tuple[TokenDigest, ...]]:
-    """Yield one batch of tokens for each request, at least one. Administrators come first."""
+    """Split the tokens into one or more request-sized batches. Admin tokens come first."""
     batch: list[TokenDigest] = []
     size = 0
     for token in sorted(tokens, key=lambda token: "admin" not in token.may):

@@ -1,7 +1,7 @@
 """A dry run of a restore: which stores it would create, as of which time, and what it would read.
 
 Nothing is changed, and no backup is verified. `db` is None if the restore would create it.
-`keys` are those that the restore would have, or None if a server has them.
+`keys` is the keyring that the restore would use, or None if a server holds the keys.
 """
 
 from collections.abc import Iterable
@@ -33,7 +33,7 @@ _LISTINGS = 16
 
 @dataclass
 class RestorePlan:
-    """What a restore would do. The store "$system" stands for the templates and access tokens."""
+    """The result of a dry run. The store "$system" stands for the templates and access tokens."""
 
     stores: list[PlannedStore] = field(default_factory=list[PlannedStore])
     errors: dict[str, pyesdb.PyesdbError] = field(default_factory=dict[str, pyesdb.PyesdbError])
@@ -43,7 +43,7 @@ class RestorePlan:
 def plan_file(
     db: pyesdb.Database | None, path: Path, as_: str | None, keys: Keyring | None
 ) -> PlannedStore:
-    """Plan `Database.restore_backup`. Raises the errors that can be foreseen."""
+    """Plan `Database.restore_backup`. Raises each error that a dry run can detect."""
     manifest = read_manifest(path)
     wanted = WantedStore.of(manifest)._replace(store_id=check_store_id(as_ or manifest.store_id))
     _check_unused(db, wanted)
@@ -80,7 +80,7 @@ def plan_store(
     database: str | None,
     keys: Keyring | None = None,
 ) -> PlannedStore:
-    """Plan `restore_store`. Raises the errors that can be foreseen."""
+    """Plan `restore_store`. Raises each error that a dry run can detect."""
     target = check_store_id(check_store_id(store_id) if as_ is None else as_)
     if url is None:
         assert db is not None, "a database that does not exist has no bucket"

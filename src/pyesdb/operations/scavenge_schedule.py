@@ -1,4 +1,4 @@
-"""Scavenges of all stores by a server, on a schedule.
+"""Scavenges all stores of a server on a schedule.
 
 A round begins at each multiple of the interval since 1970 (UTC). So a restart neither begins nor
 postpones a round, and the nodes of a cluster agree on its time without any stored state.
@@ -27,7 +27,7 @@ RETRY_S = 60.0
 class ScavengeSchedule:
     """Scavenges the stores that have something to remove, one after the other.
 
-    `is_own(incarnation)` says whether this node is the one in its cluster that scavenges a store.
+    `is_own(incarnation)` is true if this node is responsible for scavenging the store.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class ScavengeSchedule:
         )
         summary.add(store_id, events=result.events, unfinished=not result.erased)
         periods = node.periods if result.kept_by_cluster else None
-        # Age retires a shared stream, so repeating the scavenge would gain nothing there.
+        # A shared NATS stream is deleted by age, so another scavenge would not erase it sooner.
         if periods and periods.is_on and not periods.records.streams_with_data(runtime.incarnation):
             self._failed.add(runtime.incarnation)
         if result.held_by:

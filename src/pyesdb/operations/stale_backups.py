@@ -1,7 +1,7 @@
-"""Stale backups in a directory of backups: backups that may lack acknowledged events.
+"""Marks and compares stale backups, which may lack acknowledged events.
 
-Such a backup may be the last trace of a lost cluster, so a round keeps it if it is ahead of the
-store's newest backup. An empty file marks such a backup, for a schedule that restarts.
+A stale backup may be the only remaining data of a lost cluster. So a round keeps it if it is ahead
+of the store's newest backup. An empty file marks it, so that a restarted schedule recognizes it.
 
 Invariant: a marked backup displaces only other marked backups.
 """

@@ -1,4 +1,4 @@
-"""Tells a store that an earlier run has restored from any other store that has the wanted id.
+"""Decides whether an existing store comes from an earlier run of the same restore.
 
 The catalog records each restored store's backup in the event that creates the store. So the answer
 is right even after a kill, and through a server.
@@ -24,7 +24,7 @@ class WantedStore(NamedTuple):
     store_id: str
     incarnation: int
     chain: str
-    """Empty if only a replay can find the chain."""
+    """The chain hash, or "" if it is known only after a replay."""
     source: str
     settings: Mapping[str, Any]
 
@@ -40,11 +40,11 @@ class ExistingStore(NamedTuple):
 
     error: pyesdb.StoreAlreadyExists
     is_as_restored: bool
-    """Whether the store is the wanted one, and its settings were never changed."""
+    """True if this store came from the wanted backup, and its settings were never changed."""
 
 
 def find_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore | None:
-    """Look for the id before a download. A default store without events may be replaceable."""
+    """Return the store that has the wanted id. An empty default store may be replaced."""
     with suppress(pyesdb.StoreNotFound):
         db.get_store_status(wanted.store_id)
         if wanted.store_id != backend_of(db).default or _has_events(db, wanted.store_id):
@@ -53,7 +53,7 @@ def find_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore | N
 
 
 def restored_incarnations(db: pyesdb.Database) -> set[int]:
-    """The incarnations whose backups the database has restored, even if it has removed them."""
+    """Return the incarnations that were restored here, including stores removed since."""
     failed = {
         info.incarnation for info in db.list_stores().values() if info.status not in _COMPLETE
     }
@@ -68,7 +68,7 @@ def _has_events(db: pyesdb.Database, store_id: str) -> bool:
 
 
 def describe_existing(db: pyesdb.Database, wanted: WantedStore) -> ExistingStore:
-    """Compare the store that has an id with the wanted store. Raises StoreNotFound."""
+    """Compare the wanted store with the existing store of that id. Raises StoreNotFound."""
     store_id = wanted.store_id
     info = db.list_stores(prefix=store_id)[store_id]
     events = list(db.audit(after=info.incarnation - 1, store_id=store_id))

@@ -71,7 +71,7 @@ class HttpConnection:
                 return Response(int(status[1]), {}, b"")
             raise
         text = bytearray()
-        with suppress(*ERRORS):  # the status is what counts
+        with suppress(*ERRORS):  # only the status matters
             while len(text) < ANSWER_BYTES_MAX and isinstance(part := self._receive(end), h11.Data):
                 text += part.data
         if protocol.our_state is protocol.their_state is h11.DONE:

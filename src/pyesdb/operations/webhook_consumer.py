@@ -38,7 +38,7 @@ class Pusher:
         self._wakeups = SimpleQueue[None]()
         """Unlike a `threading.Event`, this queue is safe in a signal handler."""
         self._pause_ends: list[float] = []
-        """One monotonic time for each concurrent request that was answered with a pause."""
+        """The monotonic end time of each pause that a concurrent request has received."""
         self._gone: EndpointGone | None = None
 
     def run(self, workers: int = 1) -> None:

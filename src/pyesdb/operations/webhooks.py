@@ -111,7 +111,7 @@ class Endpoint:
         self._idle: list[HttpConnection] = []
         self._backoffs = 0
         self._failures: dict[str, int] = {}
-        """By message id: how many requests in a row have found the endpoint down."""
+        """The number of consecutive requests that found the endpoint down, by message id."""
 
     def post(self, event: RecordedEvent, message_id: str) -> None:
         """Post an event. Raises EndpointDown or EventRefused unless the status is 2xx."""

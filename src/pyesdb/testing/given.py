@@ -1,7 +1,7 @@
 """`given(decider, *events).when(decide).then(*events)`: tests a decision without a store.
 
 Invariant: no test passes without a comparison. `then` raises the error of `decide` again, and
-events are compared by all values that a user gave.
+events are compared by all fields that the user has specified.
 """
 
 import asyncio

@@ -49,7 +49,7 @@ class Row(NamedTuple):
 
 
 def column_key(name: str) -> str:
-    """A column's key in a row's JSON. Never change it: imports recognise files by that JSON."""
+    """Return a column's JSON key. Never change this rule: imports identify files by that JSON."""
     return _WORD.sub("_", name.strip()).lower()
 
 
@@ -117,7 +117,7 @@ class Cells:
         return None if value is None else parse_time(value, names[0], utc=utc)
 
     def raw(self, name: str) -> bytes:
-        """The JSON of a field, unchanged; b"" if it is missing."""
+        """Return a field's JSON unchanged, or b"" if the field is missing."""
         return bytes(self._fields.get(name, b""))
 
     def json(self, *names: str) -> bytes | None:

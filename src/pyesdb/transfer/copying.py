@@ -26,8 +26,8 @@ def copy_events(
     `source` is not carried over to `target`. Ids, types, data, metadata, tags, content types and
     times are kept; versions, positions and `created` are new.
 
-    A repeated call continues after the stored events. A copy is tracked like an import of an export
-    with the same selection, so either continues where the other one ended. The call also raises the
+    A repeated call resumes after the stored events. A copy has the same tracking name as an import
+    of an export with the same selection, so each can resume the other. The call also raises the
     errors of `Store.read_all` and `Store.append_many`.
 
     Args:
@@ -56,5 +56,5 @@ def copy_events(
 
 
 def _store_identity(store: pyesdb.StoreInfo) -> object:
-    """Return what identifies a store. A server hides `data_dir` from some clients."""
+    """Return the values that identify a store. A server hides `data_dir` from some clients."""
     return store.config.data_dir, store.store_id, store.incarnation, store.created

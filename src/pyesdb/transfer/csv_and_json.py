@@ -1,7 +1,7 @@
 """Reads CSV and JSON files other than PyESDB exports. The first event determines the format.
 
-JSON Lines, JSON arrays, objects over several lines and CSV, with our own fields, as CloudEvents, or
-from another event store. Invariant: an event with an ambiguous format is an error, never a guess.
+A file is JSON Lines, a JSON array, multi-line objects or CSV. Its events are in PyESDB's format,
+CloudEvents, or from another event store. Invariant: an ambiguous format is an error, never a guess.
 """
 
 import csv
@@ -63,8 +63,8 @@ class Documents(NamedTuple):
 class HeaderlessFile:
     """The events of a file without a header.
 
-    `names`: the names under which it may be tracked. The first is derived from the values of its
-    first event. The others, which version 0.1.0 uses, are derived from the bytes of the first line.
+    `names` holds the file's possible tracking names. The first is derived from the first event's
+    values. The others, which version 0.1.0 uses, are derived from the bytes of the first line.
     """
 
     def __init__(self, lines: LineReader, documents: Documents | None) -> None:
@@ -177,7 +177,7 @@ def whitespace_variants(raw: bytes) -> list[bytes]:
     """Return a line, and the whitespace variants that an earlier import may have seen.
 
     Files are tracked by the bytes of their first line, and an event without an id gets one derived
-    from its bytes. With these variants both are found again.
+    from its bytes. The variants reproduce those names and ids.
     """
     body = raw.strip()
     bodies = [body] * 3
@@ -256,7 +256,7 @@ def _choose_reader(lines: LineReader, raw: bytes) -> Read:
 
 
 class _ResolvedEvent(msgspec.Struct):
-    """The form in which clients of KurrentDB return an event, maybe with a link to it."""
+    """The wrapper in which KurrentDB clients return an event and its optional link."""
 
     event: msgspec.Raw
 
@@ -308,7 +308,7 @@ def _warn_if_double_encoded(line: export_format.Line) -> None:
 
 
 def read_native_csv(raw: bytes, new: NewId) -> Row:
-    """Read an event in our own format from a CSV row, in which all fields are text."""
+    """Read an event in PyESDB's format from a CSV row, in which all fields are text."""
     cells = Cells(raw, new)
     if unknown := cells.names - _FIELDS:
         raise pyesdb.InvalidEvent(
@@ -414,7 +414,7 @@ class _Header(NamedTuple):
 
 
 def _parse_header(text: str) -> _Header | None:
-    """Parse the header of a table; None if the line is not a header."""
+    """Parse the header of a table, or return None if the line is not a header."""
     for delimiter in _DELIMITERS:
         try:
             rows = list(csv.reader([text], delimiter=delimiter, skipinitialspace=True))

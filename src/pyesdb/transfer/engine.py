@@ -40,7 +40,7 @@ class ImportBatch:
         self.position = 0
 
     def fits(self, arrival: SourceEvent) -> bool:
-        """Whether an event can be added without breaking the order or a limit."""
+        """True if an event can be added without breaking the order or a limit."""
         if not self.count:
             return True
         if (next_version := self._next_versions.get(arrival.stream)) is not None:
@@ -90,10 +90,10 @@ class BatchWriter:
     def store(self, batch: ImportBatch) -> None:
         """Store a batch after the last batch.
 
-        Tracked positions must increase but may skip numbers, and a second import of the same source
-        may have other batch boundaries. That import also stores a prefix, so it cannot have
-        continued without storing the first event of this batch. Therefore the stream of that event
-        must have no event after the head at which the cursor was read.
+        Tracked positions must increase but may skip numbers, and a concurrent import of the same
+        source may use other batch boundaries. But that import also stores a prefix. If it has made
+        progress, it has stored this batch's first event. So the append requires that this event's
+        stream has not changed since the cursor was read.
         """
         result = self._append(batch)
         if result.duplicate:

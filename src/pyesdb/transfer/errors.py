@@ -4,7 +4,7 @@ import pyesdb
 
 
 class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
-    """A file of events is damaged or has another format. Events before that line are stored."""
+    """A file of events is damaged or has an unknown format. Events before that line are stored."""
 
     file: str
     line: int
@@ -23,7 +23,7 @@ class InvalidExport(pyesdb.Fault, pyesdb.RequestError):
 
 
 class TruncatedExport(InvalidExport):
-    """A file of events is truncated. The events before the end are stored, the rest is missing."""
+    """A file of events is truncated. The events before the cut are stored."""
 
 
 class SourceConflict(pyesdb.ConflictError):

@@ -17,7 +17,7 @@ from pyesdb.model.formats.json_text import escape_separators
 
 VERSION = 1
 LINE_BYTES_MAX = 4 << 20
-"""Enough for an event of 1 MiB, as base64 or with every quote escaped, plus its names."""
+"""A line fits an event of 1 MiB and its names, even as base64 or with every quote escaped."""
 JSON = "application/json"
 EVENTS = "$events"
 HEADER_KEY = b'{"pyesdb_export":'
@@ -80,8 +80,8 @@ _decode_json = msgspec.json.Decoder().decode
 def source_of(store: pyesdb.Store, select: pyesdb.Selector | None) -> Header:
     """Return the header for a full export. Target stores track it under the name in `source`.
 
-    The name stands for one history and one selection: store id, incarnation and time of creation,
-    which differs between databases that use the same ids.
+    The name identifies one history and one selection. It covers the store's id, its incarnation,
+    and its creation time, which differs between databases that use the same ids.
     """
     info = store.info()
     clauses = selector_to_plain(select)
@@ -127,7 +127,7 @@ def _get_metadata(event: pyesdb.RecordedEvent) -> JsonDict:
 
 
 def can_embed_as_json(data: bytes, content_type: str) -> bool:
-    """Whether data can be written into a line unchanged: JSON, no line break, no outer blanks."""
+    """True if the data is JSON that fits into a line unchanged: no line breaks or outer spaces."""
     if not content_type.startswith(JSON) or b"\n" in data or b"\r" in data:
         return False
     if not data or data[0] == 0x20 or data[-1] == 0x20 or b"\t" in data:
@@ -136,7 +136,7 @@ def can_embed_as_json(data: bytes, content_type: str) -> bool:
 
 
 def is_json_text(data: bytes) -> bool:
-    """Whether bytes are a JSON text."""
+    """True if the bytes are valid JSON."""
     try:
         _decode_json(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -147,8 +147,8 @@ def is_json_text(data: bytes) -> bool:
 def line_to_event(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.NewEvent:
     """Convert a line to an event with the id `id_`. Raises InvalidEvent or LimitExceeded.
 
-    `recorded`: the event was exported from a store, so it stays unchanged, even if it is declared
-    as JSON but is not.
+    Set `recorded` for an event that was exported from a store. Its data then stays unchanged, even
+    if it is declared as JSON but is invalid.
     """
     data, content_type = bytes(line.data), line.content_type
     if line.data_base64 is None:
@@ -172,7 +172,7 @@ def line_to_event(line: Line, id_: UUID, *, recorded: bool = False) -> pyesdb.Ne
 
 
 def is_json(content_type: str) -> bool:
-    """Whether data of this type is written as JSON, not as text.
+    """True if data of this type is written as JSON, not as text.
 
     Exports also write types such as application/json-seq that way; see `can_embed_as_json`.
     """

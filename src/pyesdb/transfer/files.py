@@ -26,7 +26,7 @@ def open_for_writing(target: PathOrFile, *, overwrite: bool) -> Generator[Binary
 
     A name that ends in .gz or .zst is compressed. A file object is written directly and left open.
     A pipe or a device is written directly, too. A symbolic link stays, and its target is written.
-    Raises RequestError if it exists and `overwrite` is not given, or if it belongs to a database.
+    Raises RequestError if the file exists without `overwrite`, or if it belongs to a database.
     """
     if not isinstance(target, (str, PathLike)):
         yield target
@@ -84,7 +84,7 @@ def import_zstd() -> Any:
 
 
 def _is_special(path: str) -> bool:
-    """Whether a path exists and is neither a file nor a directory: a pipe, a device."""
+    """True if the path is a special file, such as a pipe or a device."""
     return os.path.exists(path) and not os.path.isfile(path) and not os.path.isdir(path)
 
 

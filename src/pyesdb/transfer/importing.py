@@ -104,7 +104,7 @@ def _check_file(
 ) -> None:
     """Refuse an export that was modified. This check takes 5 % of the import time.
 
-    Also refuse a file without a source name if the store has all its events except the first.
+    With a `store`, also refuse a file that differs from an imported file only at its start.
     """
     with LineReader(path, encoding) as lines:
         events = _detect_format(lines, allow_partial=True)
@@ -115,7 +115,7 @@ def _check_file(
 
 
 def _detect_format(lines: LineReader, *, allow_partial: bool) -> ExportFile | HeaderlessFile:
-    """Recognise the format of a file by its beginning."""
+    """Detect a file's format from its first bytes."""
     if lines.begins_with(b"["):
         return HeaderlessFile(lines, detect_format(lines, b""))
     first = next((line for line in lines if not line.isspace()), b"")

@@ -1,4 +1,4 @@
-"""Reads events from other event stores' table dumps, clients and APIs.
+"""Reads events from the table dumps, clients and APIs of other event stores.
 
 Each store is recognised by the names of its fields. Fields that pyesdb does not have are kept in
 the metadata, or left out if they only hold the position of the event.
@@ -17,7 +17,7 @@ from pyesdb.transfer.cells import Cells, NewId, Row, normalise_name
 from pyesdb.transfer.export_format import decode_metadata
 
 _Place = tuple[str, int | None, str | None]
-"""A field of the old store, its number, and the stream within which that number counts."""
+"""A position in the old store: the field's name, its value, and its stream unless it is global."""
 
 
 def _build_row(

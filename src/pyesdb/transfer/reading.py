@@ -1,7 +1,7 @@
 """Reads files of events from any origin: decompressed, as UTF-8, by lines or by JSON values.
 
-Compression and encoding are recognised by the content, never by the name. Memory is bounded for any
-file: by a line, a value and the window of the compression.
+The content determines the compression and the encoding; the file name is ignored. Memory use is
+bounded by the size of one line, one JSON value and the decompression window.
 """
 
 import codecs
@@ -62,7 +62,7 @@ PG_COPY_HINT = (
     "; its backslashes are doubled, as by PostgreSQL's COPY in text format: write it WITH (FORMAT "
     "csv, HEADER), or with psql -At"
 )
-"""Explains JSON that doubled backslashes made invalid. In valid JSON they cannot be detected."""
+"""Advice for JSON that is invalid because of doubled backslashes. Valid JSON hides them."""
 _TOKEN_LENGTH_MAX = 12
 """The longest JSON keyword or escape sequence. An error this near the end may be truncation."""
 
@@ -134,7 +134,7 @@ class _CarriageReturnConverter:
 
 
 class LineReader(Iterator[bytes]):
-    """The lines of a file in UTF-8, with their line ends. Errors name file and line.
+    """The lines of a file in UTF-8, with their line ends. Errors name the file and the line.
 
     `encoding` applies only if the file has no byte order mark. By default, the reader detects
     UTF-16, and otherwise assumes UTF-8. Use the reader as a context manager. It closes a file that
@@ -222,7 +222,7 @@ class LineReader(Iterator[bytes]):
             raise self.invalid(f"this is not text in {error.encoding} ({error.reason})") from None
 
     def bytes_read(self) -> int:
-        """Bytes read so far, of `size`; 0 if unknown."""
+        """Return the number of bytes read so far, or 0 if the file's size is unknown."""
         return self._raw.tell() if self.size else 0
 
     def __next__(self) -> bytes:
@@ -236,7 +236,7 @@ class LineReader(Iterator[bytes]):
         return line
 
     def begins_with(self, start: bytes) -> bool:
-        """Whether the next bytes after white space are these. Consumes nothing."""
+        """True if the next bytes after any whitespace are `start`. This consumes no input."""
         return self._convert_errors(self._file.peek).lstrip().startswith(start)
 
     def objects(self, first: bytes = b"") -> Iterator[bytes]:

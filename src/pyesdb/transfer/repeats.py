@@ -1,9 +1,9 @@
-"""Finds the events of a file that earlier imports have stored, with proof for each event.
+"""Determines, with proof, which events of a file an earlier import has already stored.
 
-A file without a header is identified only by its content, and the target tracks a number of lines.
-So the target also records a seal: how many events are stored, with a digest over their content. If
-the seal proves nothing (the import was killed, an older version ran it, the file has become
-shorter), every event that would be skipped is looked up in its stream.
+A file without a header is identified only by its content, and the target tracks a line number. So
+the target also records a seal, which holds the number of stored events and a digest of their
+content. The seal proves nothing if the import was killed, if an older version ran it, or if the
+file has become shorter. Each event that would be skipped is then looked up in its stream.
 
 Invariants: an event that was never stored is never skipped, and no event is stored twice.
 """
@@ -44,7 +44,7 @@ class SealMismatch(Exception):
 
 
 class _TailDigest:
-    """A digest of the events after the first one, at a few lengths.
+    """Digests the events that follow a file's first event, at a few fixed event counts.
 
     A file is identified by its first event. If that event is corrected, these digests show that the
     file is not new. The target records the digest for the largest length that the file reaches.
@@ -95,9 +95,9 @@ def refuse_changed_start(store: pyesdb.Store, records: HeaderlessFile) -> None:
 
 
 class DeduplicatedFile:
-    """The events of a file without a header that its earlier imports have not stored.
+    """Yields the events of a headerless file that no earlier import has stored.
 
-    `thorough`: look up every skipped event, whatever the seal proves.
+    With `thorough`, every skipped event is looked up, regardless of the seal.
     """
 
     after: int = 0
@@ -155,10 +155,10 @@ class DeduplicatedFile:
             look_up.finish()
 
     def on_stored(self, position: int) -> None:
-        """Record the proof that everything up to here is in the store.
+        """Record the proof that all events up to `position` are stored.
 
-        Version 0.1.0 finds the proof under its own name for the file. If the store accepts nothing
-        now (it is frozen, its disk is full), the next import looks the events up.
+        The position is also recorded under the name that version 0.1.0 uses. If the store refuses
+        writes because it is frozen or its disk is full, the next import looks the events up.
         """
         last = self._last
         if last is None or last.position != position:
@@ -190,8 +190,8 @@ class _FileEvent(NamedTuple):
 class _StoredEventCheck:
     """Looks up events in the streams of the store, many at a time.
 
-    Events that a stream has lost since (truncated, deleted, expired) cannot be found. They count as
-    stored if other events of the file are there, unless `strict`.
+    Truncated, deleted or expired events cannot be found. Unless `strict` is set, they count as
+    stored if the store has other events of the file.
     """
 
     def __init__(
@@ -318,7 +318,7 @@ def _core_metadata(metadata: Mapping[str, object]) -> Mapping[str, object]:
 
 
 def conflict(source: str, position: int, why: str) -> SourceConflict:
-    """The error for a source name that was used for other events."""
+    """Build the error for a source name that was used for other events."""
     return SourceConflict(
         f"Source {source!r} was imported before, up to {position} or further, but {why}: this is "
         "another file, or events in it were changed. Nothing from this file was stored. To store "

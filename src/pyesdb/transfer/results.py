@@ -4,9 +4,9 @@ import msgspec
 
 
 class ExportResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The result of an export: `events` in `bytes` (before compression), with their BLAKE2b digest.
+    """The number of exported `events`, their uncompressed `bytes`, and their BLAKE2b `digest`.
 
-    `head` is the last position that was read: `after=` of the next export.
+    `head` is the last position that was read. Pass it as `after` to the next export.
     """
 
     events: int

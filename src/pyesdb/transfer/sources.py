@@ -39,9 +39,9 @@ class SkippedEvent(NamedTuple):
 class EventSource(Protocol):
     """The interface through which the import engine reads events.
 
-    `names`: the name to track by default, and others that may have been used. `after`: events up to
-    this position are left out on purpose. `skipped`: how many events were skipped because they are
-    stored; `last_skipped`: the last of them, if it must still be compared with the target.
+    `names` holds the default tracking name, followed by names that earlier imports may have used.
+    The source deliberately omits the events up to position `after`. `skipped` counts the events
+    that are already stored. `last_skipped` is the last such event, if the engine must verify it.
     """
 
     names: tuple[str, ...]
@@ -50,7 +50,7 @@ class EventSource(Protocol):
     skipped: int
 
     def events(self, past: int, source: str) -> Iterator[SourceEvent]:
-        """The events after a position."""
+        """Yield the events after a position."""
         ...
 
     def progress(self) -> tuple[int, int]:
@@ -94,7 +94,7 @@ class ExportFile:
                 pass
 
     def events(self, past: int, source: str) -> Iterator[SourceEvent]:
-        """The events after a position. At the end, the trailer is checked."""
+        """Yield the events after a position, and then check the trailer."""
         try:
             yield from self._events(past)
         except TruncatedExport:
@@ -188,7 +188,7 @@ class StoreEvents:
         self.skipped = 0
 
     def events(self, past: int, source: str) -> Iterator[SourceEvent]:
-        """The events after a position, up to the current head."""
+        """Yield the events after a position, up to the current head."""
         if past:
             self._find_last_stored(past)
         events = self._store.read_all(

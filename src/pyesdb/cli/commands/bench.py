@@ -1,4 +1,4 @@
-"""`pyesdb bench`: whether the disk is fast enough, and what limits stores on it."""
+"""`pyesdb bench`: measures whether the disk is fast enough, and names the bottleneck."""
 
 import os
 import signal

@@ -1,7 +1,7 @@
 """`pyesdb cluster add`, `drain` and `remove`: change the members of a running cluster.
 
-The cluster carries out a change by itself. These commands request it, keep the operator's folder in
-step, and show the progress.
+The cluster carries out a change by itself. These commands request the change, update the operator's
+folder, and show the progress.
 
 Invariant: the folder is checked before the request, and written only after the cluster accepted it.
 """
@@ -260,7 +260,7 @@ def _fetch_members(db: pyesdb.Database) -> MemberList:
 
 
 def _wait_for(pending: _Pending, requested: MemberList, names: Collection[str]) -> MemberList:
-    """Print what a change waits for, until it is complete. Returns the members at that time."""
+    """Print what blocks a change until it completes, and then return the members."""
     shown: list[str] = []
     for answer in _poll(requested, names):
         if isinstance(answer, pyesdb.PyesdbError):
@@ -279,10 +279,10 @@ def _wait_for(pending: _Pending, requested: MemberList, names: Collection[str]) 
 def _poll(
     requested: MemberList, changing: Collection[str]
 ) -> Iterator[tuple[ClusterState, MemberList] | pyesdb.PyesdbError]:
-    """Yield the cluster's state or a temporary error, without end.
+    """Poll the cluster forever, and yield its state or a temporary error.
 
-    The operator's address may name only a node that leaves. The members' own addresses may be
-    unreachable from here. So each is tried when the other has failed.
+    The operator's address may name only a leaving node, and the members' own addresses may be
+    unreachable from this machine. So the function alternates between both after each failure.
     """
     from pyesdb.client.address import replace_hosts
     from pyesdb.operations import cluster
@@ -298,7 +298,7 @@ def _poll(
         except pyesdb.Unavailable as error:
             yield error
         except pyesdb.PyesdbError as error:
-            if address == url and not isinstance(error, pyesdb.Ended):  # Ended: the node stops
+            if address == url and not isinstance(error, pyesdb.Ended):  # Ended: a shutdown
                 raise
             yield error
 

@@ -1,4 +1,4 @@
-"""`pyesdb cluster recover`: makes new logs for the stores of a cluster whose logs are lost."""
+"""`pyesdb cluster recover`: creates new logs for stores whose logs were lost."""
 
 import click
 

@@ -1,4 +1,4 @@
-"""`pyesdb cluster status` and `verify`: whether all nodes run and have the same stores."""
+"""`pyesdb cluster status` and `verify`: check that all nodes run and have equal replicas."""
 
 from collections.abc import Iterable
 
@@ -159,7 +159,7 @@ def _format_replica(copy: ClusterCopy) -> str:
 
 
 def _upgrade_notes(report: ClusterStatus) -> Iterable[str]:
-    """Describe an unfinished upgrade. The status stays healthy, as each upgrade step requires."""
+    """Describe an unfinished upgrade. It counts as healthy, because each step waits for that."""
     nodes = [node for node in report.nodes if node.machine is not None]
     if len({(node.version, node.machine) for node in nodes}) > 1:
         versions = [f"{node.node} has {node.version} and knows {node.machine}" for node in nodes]
@@ -246,7 +246,7 @@ def verify(pattern: str | None) -> int:
                                       equal=copy.equal), copy.remedy)  # fmt: skip
                 all_ok = all_ok and ok
     listed = {copy.node for store in report.stores for copy in store.copies}
-    members = [node for node in report.nodes if node.state != "joining"]  # the others hold no store
+    members = [node for node in report.nodes if node.state != "joining"]  # joining nodes are empty
     missing = [node for node in members if report.stores and node.node not in listed]
     show.say(*(f"node {node.node} was not verified: {node.problem}" for node in missing))
     if not report.stores:

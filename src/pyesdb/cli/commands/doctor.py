@@ -54,7 +54,7 @@ def _report_findings(findings: "Sequence[Finding]") -> int:
 
 
 def _rebuild_catalog(directory: str | None) -> "list[Finding]":
-    """Rebuild the catalog. A good catalog is never replaced, and a damaged one is kept."""
+    """Rebuild the catalog. An intact catalog is never replaced, and a damaged one is kept."""
     from pyesdb.operations import Finding, rebuild_catalog
 
     result = rebuild_catalog(directory, config=current().config)

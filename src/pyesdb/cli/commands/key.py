@@ -1,4 +1,4 @@
-"""`pyesdb key new`, `pyesdb store rekey`: keys of encrypted stores. No key is stored here."""
+"""`pyesdb key new`, `pyesdb store rekey`: manage encryption keys. Neither command stores a key."""
 
 import click
 

@@ -1,4 +1,4 @@
-"""`pyesdb read` and `pyesdb streams`: the contents of a store."""
+"""`pyesdb read` and `pyesdb streams`: print the contents of a store."""
 
 from datetime import datetime
 from typing import Any
@@ -82,7 +82,7 @@ def read(
         else:
             events = store.read(name, from_version=first, to_version=last, **common)
         show.print_events(events)
-        if limit is None:  # otherwise the search could take much longer than the read
+        if limit is None:  # with a limit, this search could take much longer than the read
             bounds: Options = {"after": after or 0, "before": before, "as_of": as_of}
             warn_of_near_misses(store, selector, hidden=not no_hidden, **bounds)
 

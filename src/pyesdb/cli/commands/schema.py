@@ -1,4 +1,4 @@
-"""`pyesdb schema`: the JSON Schema of what a command prints under --json."""
+"""`pyesdb schema`: prints the JSON Schema of a command's --json output."""
 
 import json
 from pkgutil import resolve_name

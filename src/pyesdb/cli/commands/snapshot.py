@@ -1,4 +1,4 @@
-"""`pyesdb snapshot ...`: snapshots of streams that applications store."""
+"""`pyesdb snapshot ...`: records, shows and deletes the snapshots of streams."""
 
 import sys
 

@@ -17,7 +17,7 @@ from pyesdb.model.sql import VIEWS, to_csv_lines, to_json_rows
 
 _COLUMNS = "\n\n".join(f"{view}: {', '.join(columns)}" for view, columns in VIEWS.items())
 _STDIN_BYTES = 2 * SQL_TEXT_BYTES_MAX + 4
-"""A statement that is cut here exceeds the limit, even in UTF-16 with a byte order mark."""
+"""Input longer than this exceeds the statement limit, even in UTF-16 with a byte order mark."""
 
 
 @click.command(epilog=_COLUMNS, cls=show.JsonCommand, prints=SqlRows)

@@ -30,9 +30,9 @@ yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmati
 
 
 def _subscription_options(*, preset: bool) -> Callable[[F], F]:
-    """Add an option for each setting of a subscription. Options not given are not passed on.
+    """Add an option for each setting of a subscription. Omitted options are not passed on.
 
-    With `preset`, the help shows the defaults. A test checks these on a real subscription.
+    With `preset`, the help shows the defaults. A test compares them with a real subscription.
     """
 
     def help_text(text: str, default: str) -> str:

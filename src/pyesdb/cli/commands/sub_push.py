@@ -80,7 +80,7 @@ def push(
 
 
 def _read_secret(path: str | None) -> tuple[str, str]:
-    """Return the secret's text, and where it comes from."""
+    """Return the secret's text, and the name of its source."""
     if path is None:
         if SECRET not in os.environ:
             raise click.UsageError(f"Set {SECRET}, or name a file with --secret-file.")

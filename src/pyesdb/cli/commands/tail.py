@@ -1,4 +1,4 @@
-"""`pyesdb tail`: the newest events of a store, then new ones, until Ctrl-C."""
+"""`pyesdb tail`: prints the newest events of a store, and follows it until Ctrl-C."""
 
 import sys
 from contextlib import suppress

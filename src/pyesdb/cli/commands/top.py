@@ -1,4 +1,4 @@
-"""`pyesdb top`: what all stores are doing, live."""
+"""`pyesdb top`: shows the live activity of all stores."""
 
 import io
 import shutil

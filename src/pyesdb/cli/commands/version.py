@@ -1,4 +1,4 @@
-"""`pyesdb version`: like `pyesdb --version`, and with --json."""
+"""`pyesdb version`: prints the version like `pyesdb --version`, but supports --json."""
 
 import click
 

@@ -1,4 +1,4 @@
-"""`pyesdb work`: runs an application's worker, or checks or maintains what it has built."""
+"""`pyesdb work`: runs an application's worker, or inspects or maintains its projections."""
 
 import importlib
 import logging
@@ -227,7 +227,7 @@ def _rebuild(
         nonlocal count
         count = total
         bar.at(done, total)
-        if done == total:  # the log's summary needs the terminal's line
+        if done == total:  # clear the bar before the summary is logged
             bar.end()
 
     advice = (
@@ -288,12 +288,12 @@ def _remove_consumer(
 def _log_to_stderr(form: "Form | None", level: str | None, *, is_task: bool) -> Generator[None]:
     """Log to stderr, unless the application has configured logging and no option overrides that.
 
-    A task prints its warnings once in any case, because an operator is waiting for it.
+    A one-off task always prints each warning once, because an operator is watching its output.
     """
     from pyesdb.runtime.telemetry.log_output import log_to_stderr, use_log_level
 
     logger = logging.getLogger("pyesdb")
-    # dictConfig disables the loggers that exist, and this command has created its own by then.
+    # The application's dictConfig disables existing loggers, which include PyESDB's loggers.
     for name, each in logging.root.manager.loggerDict.copy().items():
         if name.partition(".")[0] == "pyesdb" and isinstance(each, logging.Logger):
             each.disabled = False

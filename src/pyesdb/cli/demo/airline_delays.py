@@ -138,7 +138,7 @@ def delays_per_airline(run: DemoRun) -> Step:
 
 
 def _list_most_delayed(run: DemoRun, delays: dict[tuple[str, str], tuple[int, int]]) -> list[str]:
-    """The airlines with the highest mean delay."""
+    """Describe the airlines with the highest mean delay."""
     means: list[tuple[float, str, int]] = []
     for carrier in run.airline_codes:
         rows = [row for (store, _), row in delays.items() if store == store_id(carrier)]

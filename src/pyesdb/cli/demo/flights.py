@@ -98,7 +98,7 @@ def to_day_number(minute: int) -> int:
 
 
 def sorted_occurrences(flights: list[Flight]) -> list[Occurrence]:
-    """All occurrences of these flights, in order of time."""
+    """Return all occurrences of these flights, in order of time."""
     occurrences: list[Occurrence] = []
     for row, flight in enumerate(flights):
         occurrences.append(Occurrence(flight.planned, flight.stream, row, 0))

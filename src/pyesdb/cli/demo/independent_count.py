@@ -1,4 +1,4 @@
-"""The independent count: what the stores must contain, computed from the csv alone.
+"""Computes the expected contents of the stores from the CSV file alone.
 
 Invariant: it shares no code with the loader (`flights.py`, `loader.py`). It opens the file in its
 own way, reads by column name, and uses other columns where the data allows it. Only the names of

@@ -82,7 +82,7 @@ class ReportConsumers:
             yield
 
     def _run(self, store_id: str, report: Report) -> None:
-        """Consume until the end. The user may remove or freeze the store, and restore it later."""
+        """Consume until stopped. The user may remove or freeze the store, and restore it later."""
         while not self._stop.is_set():
             with (
                 suppress(pyesdb.PyesdbError),
@@ -114,7 +114,7 @@ routes = Projection("routes")
 
 @routes.setup
 def create_table(tx: sqlite3.Connection) -> None:
-    """One table has the routes of all airlines."""
+    """Create the table that holds the routes of all airlines."""
     tx.execute(
         "CREATE TABLE IF NOT EXISTS routes (airline TEXT, origin TEXT, destination TEXT, "
         "departures INTEGER, PRIMARY KEY (airline, origin, destination))"
@@ -123,7 +123,7 @@ def create_table(tx: sqlite3.Connection) -> None:
 
 @routes.on(flights.DEPARTED)
 def count_departure(tx: sqlite3.Connection, event: pyesdb.RecordedEvent) -> None:
-    """A departure without a route stops its airline's projection, which the console shows."""
+    """Count a departure. An event without a route stops the projection, as the console shows."""
     data = event.json()
     tx.execute(
         "INSERT INTO routes VALUES (?, ?, ?, 1) "

@@ -24,7 +24,7 @@ EVENTS_MAX = 2_000
 
 
 class FlightBatch(NamedTuple):
-    """The events of one append_many; `last` is the number of the airline's events up to its end."""
+    """The events of one append_many. `last` is the tracking position of the last event."""
 
     streams: dict[str, list[pyesdb.NewEvent]]
     size: int

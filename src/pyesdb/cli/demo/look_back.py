@@ -152,7 +152,7 @@ def world_as_of(run: DemoRun) -> Step:
 
 
 def _middle_day_start(run: DemoRun) -> datetime:
-    """The start of the middle day of the flights; of the second day if there are two."""
+    """Return the start of the flights' middle day, or of the second day if there are only two."""
     all_counts = run.counted.values()
     first = min(counts.first for counts in all_counts if counts.first)
     last = max(counts.last for counts in all_counts if counts.last)
@@ -160,7 +160,7 @@ def _middle_day_start(run: DemoRun) -> datetime:
 
 
 def position_before(store: Store, day: datetime) -> int:
-    """The position of the last event before the start of a day; 0 if there is none."""
+    """Return the position of the last event before `day`, or 0 if there is none."""
     newest = store.read_all(backwards=True, limit=1).first()
     low, high = 0, newest.position if newest else 0
     while low < high:

@@ -37,7 +37,7 @@ def race_for_gates(run: DemoRun) -> Step:
 
 
 def _race_for_gate(store: pyesdb.Store, gate: str, dispatchers: ThreadPoolExecutor) -> list[str]:
-    """The flights that got the gate. The condition of the append must allow only one."""
+    """Return the flights that got the gate. The append condition must admit only one."""
     start = Barrier(len(FLIGHTS))
     selector = select.tags(gate)
     if previous_holder := _gate_holder(store.read_all(select=selector)):
@@ -69,7 +69,7 @@ def _gate_holder(events: pyesdb.Events) -> str | None:
 
 
 def remove_an_airline(run: DemoRun) -> Step:
-    """Remove the store of an airline. Every caller must see that, and no other store may change."""
+    """Remove an airline's store. Calls to it must then fail, and no other store may change."""
     carrier = MERGED if MERGED in run.airline_codes else run.airline_codes[-1]
     removed = run.removed = store_id(carrier)
     others = [name for name in run.db.list_stores() if name != removed]

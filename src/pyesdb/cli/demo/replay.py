@@ -1,4 +1,4 @@
-"""Appends the events of flights in order of time, each with the event that caused it.
+"""Appends the events of flights in order of time, and links each event to its cause.
 
 After the last day, the same flights are replayed with later dates.
 """
@@ -12,7 +12,7 @@ from pyesdb.cli.demo.source import store_id
 
 DAY = 24 * 60
 FIRST_MINUTES = 7 * DAY + 12 * 60
-"""How much is loaded before the replay begins: a week, and the next day until noon."""
+"""The minutes that are loaded before the replay begins: a week, and the next day until noon."""
 BATCH_MAX = 1000
 
 
@@ -69,7 +69,7 @@ class Airline:
         return self._ordered[index].minute + rounds * self._period
 
     def fly_until(self, minute: int) -> None:
-        """Append the events up to a minute. An append never holds an event and its cause."""
+        """Append the events up to a minute. An event and its cause are in separate appends."""
         while self.to_minute(self.done) <= minute:
             batch: dict[int, tuple[str, pyesdb.NewEvent]] = {}
             while self.to_minute(self.done) <= minute and len(batch) < BATCH_MAX:

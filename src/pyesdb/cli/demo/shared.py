@@ -67,7 +67,7 @@ class DemoRun:
     """The error that ended the projection during the load, if any."""
 
     def store(self, carrier: str) -> pyesdb.Store:
-        """The store of an airline."""
+        """Return the store of an airline."""
         return self.db.store(store_id(carrier))
 
     @property
@@ -77,7 +77,7 @@ class DemoRun:
 
     @contextmanager
     def open_to_loaders(self) -> Generator[None]:
-        """Let other processes open the directory. On Windows, this one must close it meanwhile."""
+        """Let other processes open the directory. On Windows, this process must close it first."""
         if IS_WINDOWS:
             self.db.close()
         yield
@@ -89,7 +89,7 @@ class DemoRun:
         self.db.close()
 
     def stored_count(self) -> int:
-        """Events that the loaders have stored so far, by the tracked positions of the stores."""
+        """Return the number of events loaded so far, from the stores' tracked positions."""
         return sum(self.store(c).tracked(self.source.name) or 0 for c in self.airline_codes)
 
 
@@ -170,7 +170,7 @@ def count_source(path: Path) -> independent_count.ExpectedCounts:
 
 @contextmanager
 def demo_directory(path: str | None, *, keep: bool) -> Generator[Path]:
-    """The directory that the user names, else a temporary one. Raises UsageError for a server."""
+    """Yield the user's directory, or else a temporary one. Raises UsageError for a server."""
     if path == ":memory:" or "://" in (path or ""):
         raise click.UsageError(
             "The demo needs a directory: its loaders are processes that share it."

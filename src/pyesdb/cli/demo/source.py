@@ -27,22 +27,22 @@ class Source:
 
 
 def january() -> Source:
-    """The month that comes with the package."""
+    """Return the month of flights that is bundled with the package."""
     return Source(JANUARY, "flights out of New York, January 2013")
 
 
 def from_file(path: Path) -> Source:
-    """A file named by the user: .csv, .csv.gz or .zip with the columns of flights.csv."""
+    """Return a user's .csv, .csv.gz or .zip file, which has the columns of flights.csv."""
     return Source(path, f"flights of {path.name}")
 
 
 def choose_source(path: Path | None, *, year: bool) -> Source:
-    """The file that the user names, else the year or the month."""
+    """Return the user's file if there is one, otherwise the whole year or January."""
     return from_file(path) if path else find_full_year() if year else january()
 
 
 def find_full_year() -> Source:
-    """The whole year from the installed package, found by path: importing it needs pandas."""
+    """Find the whole year in the installed package, without importing it, which needs pandas."""
     try:
         files = metadata.files(PACKAGE) or []
     except metadata.PackageNotFoundError:
@@ -57,11 +57,11 @@ def find_full_year() -> Source:
 
 
 def airline_names() -> dict[str, str]:
-    """The names of all 16 airlines by their codes."""
+    """Return the names of all 16 airlines by their codes."""
     with (DATA / "airlines.csv").open(newline="", encoding="utf-8") as file:
         return {row["carrier"]: row["name"] for row in csv.DictReader(file)}
 
 
 def store_id(carrier: str) -> str:
-    """The store of an airline. A store id starts with a letter, unlike codes such as 9E."""
+    """Return an airline's store id. It needs a prefix, because an id cannot start like 9E."""
     return f"airline-{carrier.lower()}"

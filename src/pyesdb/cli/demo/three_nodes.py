@@ -44,7 +44,7 @@ class NodeOutage:
     _latest: float = field(default_factory=time.monotonic)
 
     def at(self, stored: int) -> None:
-        """Called after each append."""
+        """Record the progress after an append, and kill or restart the node when that is due."""
         now = time.monotonic()
         if self.killed_at is not None:
             self.pause = max(self.pause, now - self._latest)
@@ -62,7 +62,7 @@ class NodeOutage:
         return self.cluster.nodes[0]
 
     def restart(self, stored: int) -> None:
-        """Start the node; this does not wait until it is ready."""
+        """Start the node without waiting until it is ready."""
         self.again_at = stored
         self.cluster.restart(self.node)
 
@@ -196,7 +196,7 @@ def _compare_nodes(run: DemoRun, cluster: LocalCluster) -> Step:
 
 
 def _read_chains(node: LocalNode) -> dict[str, tuple[int, str]]:
-    """The last entry and the chain of each store on one node."""
+    """Return the last entry and the chain of each store on one node."""
     with pyesdb.open(node.url, read_only=True) as db:
         return {copy.store_id: (copy.entry, copy.chain) for copy in copies(db)}
 

@@ -97,7 +97,7 @@ def refuse_nodes_on_windows() -> None:
 
 
 def read_cluster_options(tls_cert: str | None, tls_key: str | None) -> "Cluster | None":
-    """The cluster that this node joins; None without --cluster. Raises RequestError, UsageError.
+    """Return the cluster to join, or None without --cluster. Raises RequestError, UsageError.
 
     With a certificate, the nodes use TLS between each other.
     """

@@ -44,7 +44,7 @@ def _store_option(context: click.Context, param: click.Parameter, value: tuple[s
 
 
 def read_filter_options() -> dict[str, Sequence[str]]:
-    """The options of this command line that select events, with their values."""
+    """Return the event filter options of this command line, with their values."""
     filters: dict[str, Sequence[str]] = click.get_current_context().meta.get(_META_KEY, {})
     return {f"--{name}": values for name, values in filters.items()}
 

@@ -33,11 +33,11 @@ class Settings:
     config: str | None = None
     json: bool = False
     runs_application: bool = False
-    """Not an option: whether the command has imported the code of an application."""
+    """True once the command has imported application code. No option sets this field."""
 
 
 def current() -> Settings:
-    """The settings of the current command."""
+    """Return the settings of the current command."""
     return click.get_current_context().ensure_object(Settings)
 
 
@@ -172,7 +172,7 @@ def directory_options(command: F) -> F:
 
 
 def is_remote() -> bool:
-    """Whether this command line works on the database of a server."""
+    """True if this command targets a server."""
     settings = current()
     return is_address(resolve_target(settings.url or settings.data))
 
@@ -194,7 +194,7 @@ def database(
 ) -> Generator[pyesdb.Database]:
     """Open the database of this command line. Only commands that write pass `create=True`.
 
-    `local`: the command needs the database's files, so a server is refused.
+    With `local`, a server is refused, because the command needs the database's files.
     """
     settings = current()
     if local:
@@ -234,8 +234,8 @@ def setting_options(command: F) -> F:
 def read_setting_options(*, clearing: bool = False) -> dict[str, Any]:
     """Return the settings on this command line, as keyword arguments for `create_store` etc.
 
-    `clearing`: include settings that are None, which resets them to their inherited values. A new
-    store has nothing to reset. Raises InvalidConfig, before a database is opened or created.
+    With `clearing`, the result includes None values, which reset settings to their inherited
+    values. Raises InvalidConfig, before a database is opened or created.
     """
     settings: dict[str, object] = dict(click.get_current_context().meta.get(_META_KEY, {}))
     check_settings(settings, clearing=True)

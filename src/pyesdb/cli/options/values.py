@@ -127,7 +127,7 @@ NUMBER = click.IntRange(min=0)
 
 
 def warn_of_position(as_of: object, end: int) -> None:
-    """Warn that `--as-of 2024` is a position, if the store has fewer events."""
+    """If `--as-of 2024` is past the store's head, warn that it is a position and not a year."""
     if isinstance(as_of, int) and as_of > end:
         year = f"; for the year use {as_of}-01-01" if 1970 <= as_of < 2100 else ""
         click.echo(f"--as-of {as_of} is a position, and the last one is {end:,}{year}", err=True)

@@ -1,6 +1,6 @@
-"""The documents that commands print under --json, and from which `pyesdb schema` is made.
+"""The documents that commands print under --json. `pyesdb schema` generates their schemas.
 
-Most are made from a struct of the public interface, with `of`. Each `JsonCommand` names its own.
+`Document.of` builds most documents from public structs. Each `JsonCommand` declares its type.
 """
 
 from collections.abc import Mapping
@@ -32,7 +32,7 @@ class Document(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Event(Document):
-    """A recorded event; `data` when it is JSON, else `data_base64`."""
+    """A recorded event. It has `data` if the content is JSON, and otherwise `data_base64`."""
 
     position: int
     stream: str
@@ -49,7 +49,7 @@ class Event(Document):
 
 
 class Appended(Document):
-    """What an append did."""
+    """The result of an append."""
 
     stream: str
     version: int | None
@@ -62,7 +62,7 @@ class Appended(Document):
 
 
 class ConvertedPosition(Document):
-    """The position in the store for a position in KurrentDB's $all."""
+    """The store position that corresponds to a position in KurrentDB's $all."""
 
     position: int
 
@@ -74,7 +74,7 @@ class Version(Document):
 
 
 class Subscriber(Document):
-    """How far a persistent subscription is."""
+    """The progress of a persistent subscription."""
 
     subscription: str
     lag: int
@@ -85,7 +85,7 @@ class Subscriber(Document):
 
 
 class StoreActivity(Document):
-    """A store, and how many events it has stored per second since the line before."""
+    """A store's statistics, and its events per second since the previous document."""
 
     store: str
     status: Status
@@ -109,7 +109,7 @@ class ClientActivity(Document):
 
 
 class Activity(Document):
-    """What all stores and clients are doing at a moment."""
+    """The activity of all stores and clients at one point in time."""
 
     time: datetime
     stores: list[StoreActivity]
@@ -123,7 +123,7 @@ class Serving(Document):
 
 
 class LocalNode(Document):
-    """A node of a cluster on this machine. The last one has the address of the whole cluster."""
+    """A node of a cluster on this machine. The last document has the whole cluster's URL."""
 
     url: str
     name: OptionalField[str] = UNSET
@@ -149,11 +149,11 @@ class InitializedCluster(Document):
 
 
 class ClusterNode(Document):
-    """A node of a cluster. `clock_offset`: by how many seconds its clock is ahead, at least.
+    """A node of a cluster. Its clock is ahead by at least `clock_offset` seconds.
 
-    `left`: how many stores a drained node still has. `zone`: "" if it has none.
-    `machine`: the newest machine version that it knows. `state`: whether it is being added or
-    removed.
+    `left` counts the stores that a drained node still has. `zone` is empty if the node has none.
+    `machine` is the newest machine version that the node supports. `state` says whether the node is
+    being added or removed.
     """
 
     node: str
@@ -170,7 +170,7 @@ class ClusterNode(Document):
 
 
 class AddedNodes(Document):
-    """Nodes that join a cluster. `joining`: which of them are not members yet.
+    """Nodes that join a cluster. `joining` lists the nodes that are not members yet.
 
     `nodes`: the `--nodes` to start them with. `folders`: their folders, if `--folder` was given.
     `updated`: the other nodes whose settings files got the new list.
@@ -197,7 +197,7 @@ class RemovedNodes(Document):
 
 
 class DrainedNode(Document):
-    """A node that gives its stores to the others, or takes stores again."""
+    """A node that was drained, or whose drain was undone."""
 
     node: str
     drained: bool
@@ -212,7 +212,7 @@ class UpgradedCluster(Document):
 
 
 class ClusterCopy(Document):
-    """The copy of a store on a node; `equal` None: there is nothing to compare it with."""
+    """A store's replica on one node. `equal` is None if there is no replica to compare it with."""
 
     node: str
     entry: int
@@ -223,10 +223,10 @@ class ClusterCopy(Document):
 
 
 class ClusterStore(Document):
-    """A store of a cluster: the entries in its log, and the copies on the running nodes.
+    """A store of a cluster: the entries in its log, and its replicas on the running nodes.
 
-    `hosts`: the nodes that are to have one. `asleep`: it has no leader until its next write.
-    `shared_stream`: the stream that it shares; "" if it has its own Raft group, or sleeps.
+    `hosts` lists the nodes that should have a replica. A store that is `asleep` has no leader until
+    its next write. `shared_stream` is empty if the store has its own Raft group, or is asleep.
     """
 
     store: str
@@ -246,12 +246,10 @@ class ClusterStore(Document):
 class ClusterStatus(Document):
     """Whether all nodes of a cluster run and have the same stores.
 
-    `warnings`: about zones, missing copies, certificates and shared streams. They do not change
-    `ok`.
-    `machine`: the machine version in use.
-    `awake`: how many of all stores are awake, without the catalog; None from an earlier release.
-    `sharing`: how many of these share their Raft group.
-    `former_servers`: how many log servers of former nodes still count toward the majority.
+    `warnings` concern zones, missing replicas, certificates and shared streams. They do not affect
+    `ok`. `machine` is the machine version in use. `awake` counts the awake stores except the
+    catalog, and is None on earlier releases. `sharing` counts the awake stores that share a Raft
+    group. `former_servers` counts the log servers of former nodes that are still voters.
     """
 
     cluster: str
@@ -289,7 +287,7 @@ class StreamInfo(Document):
 
 
 class RecoveredStream(Document):
-    """How many events are visible again, and what has not come back.
+    """The number of events that are visible again, and the losses.
 
     `reclaimed` events were lost to a scavenge, and `expired` events are hidden by retention.
     """
@@ -304,7 +302,7 @@ class RecoveredStream(Document):
 
 
 class Snapshot(Document):
-    """A snapshot; `data` when it is JSON, else `data_base64`."""
+    """A snapshot. It has `data` if the content is JSON, and otherwise `data_base64`."""
 
     source: str
     stream: str
@@ -316,7 +314,7 @@ class Snapshot(Document):
 
 
 class SnapshotDeleted(Document):
-    """A deleted snapshot; `version` None: all of its source and stream."""
+    """A deleted snapshot. `version` is None if all versions were deleted."""
 
     source: str
     stream: str
@@ -325,7 +323,7 @@ class SnapshotDeleted(Document):
 
 
 class Store(Document):
-    """A store; `written` is the time of its last event, under --idle-for."""
+    """A store. With --idle-for, `written` is the time of its last event."""
 
     store: str
     status: Status
@@ -363,7 +361,7 @@ class Recovered(Document):
 
 
 class Rekeyed(Document):
-    """A store with its new key; `rekeyed` False: it had this key already."""
+    """The result of `store rekey`. `rekeyed` is false if the store already had this key."""
 
     store: str
     rekeyed: bool
@@ -396,7 +394,7 @@ class StoreSettings(Document, kw_only=True):
 
 
 class Settings(Document, kw_only=True):
-    """Every setting by name, of new stores or of one store."""
+    """All settings by name, either for new stores or for one store."""
 
     store: OptionalField[str] = UNSET
     data_dir: OptionalField[str] = UNSET
@@ -431,7 +429,7 @@ class Cleaned(Document):
 
 
 class Backup(Document, kw_only=True):
-    """A backup; with --all, why there is none (`error`) and which old ones were deleted.
+    """A backup. With --all, `error` explains a failure, and `deleted` lists the rotated backups.
 
     `unchanged`: the store was not copied, and `path` is a hard link to its previous backup.
     `stale`: the backup may lack acknowledged events.
@@ -481,7 +479,7 @@ class BackupState(Document):
 
 
 class BackedUpDatabase(Document):
-    """A database with a folder at a URL. `continued_by`: those restored from its last state."""
+    """A database at a backup URL. `continued_by` lists databases restored from its last state."""
 
     database: str
     stores: tuple[str, ...]
@@ -551,7 +549,7 @@ class Stats(Document):
 
 
 class Verified(Document):
-    """What a verification found."""
+    """The result of verifying a store."""
 
     store: str
     ok: bool
@@ -562,7 +560,7 @@ class Verified(Document):
 
 
 class LostLog(Document):
-    """A store whose log was lost; `made`: a new one begins after the last entry of this copy."""
+    """A store whose log was lost. If `made`, a new log starts after this replica's last entry."""
 
     store: str
     incarnation: int
@@ -575,7 +573,7 @@ class LostLog(Document):
 
 
 class VerifiedCopy(Document):
-    """What a verification of a store found on one node; `equal` as in `cluster status`."""
+    """The result of verifying a store on one node. `equal` is as in `cluster status`."""
 
     store: str
     node: str
@@ -660,7 +658,7 @@ class Redacted(Document):
 
 
 class Scavenged(Document):
-    """What was removed, which subscriptions need hidden events, and whether traces are left.
+    """The result of a scavenge. `held_by` lists the subscriptions that still need hidden events.
 
     `kept_by_cluster`: the scavenge is complete, but `erased` is false because a node of the
     cluster has not confirmed that the data is gone. `kept_by_trash`: the trash may have a copy of

@@ -1,4 +1,4 @@
-"""Progress of long calls: a bar on stderr if it is a terminal, else no output."""
+"""Shows the progress of long calls as a bar on stderr, but only on a terminal."""
 
 import sys
 from collections.abc import Generator

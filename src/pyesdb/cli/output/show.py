@@ -1,4 +1,4 @@
-"""Printing of answers: aligned columns for people (coloured if rich is installed), or JSON.
+"""Prints results as aligned columns (coloured if rich is installed), or as JSON.
 
 A command prints one JSON document, or JSON Lines, as docs/howto/command-line.md says. Invariant:
 under --json, no command prints anything else to stdout.
@@ -43,7 +43,7 @@ def line(document: object) -> None:
 
 
 def to_json(document: object) -> str:
-    """Encode a document for any terminal and parser. Raises ValueError, RecursionError.
+    """Encode a document as JSON that is safe for any terminal. Raises ValueError, RecursionError.
 
     A field of a struct that is `msgspec.Raw` is stored JSON, and is printed unchanged.
     """
@@ -247,7 +247,7 @@ def format_metadata(metadata: bytes) -> Any:
 
 
 def _is_valid_json(record: pyesdb.RecordedEvent | pyesdb.Snapshot) -> bool:
-    """Whether data is valid JSON. Earlier versions did not check data that was declared as JSON."""
+    """True if the data is valid JSON. Earlier versions did not validate the declared type."""
     try:
         record.json()
     except pyesdb.InvalidEvent:

@@ -1,4 +1,4 @@
-"""Formatting of values for people: times, numbers, settings, text without control characters.
+"""Formats times, numbers and settings for people, and escapes control characters.
 
 Invariant: programs never have to parse this text. They read JSON, which `show` prints.
 """
@@ -41,7 +41,7 @@ def prettify_json(stored: bytes) -> str:
 
 
 def when(moment: datetime) -> str:
-    """Format a time in UTC, with its zone, so that an option or a form reads it back correctly."""
+    """Format a time in UTC, with its zone, so that options and forms can parse the text."""
     return f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%S}Z"
 
 
@@ -85,5 +85,5 @@ def cell_colour(word: str) -> str:
 
 
 def is_number(value: object) -> bool:
-    """Whether a value fits a numeric column: an integer or None."""
+    """True if a value fits a numeric column: an integer or None."""
     return value is None or (isinstance(value, int) and not isinstance(value, bool))

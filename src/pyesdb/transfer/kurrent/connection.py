@@ -100,7 +100,7 @@ class Connection:
 
 
 def _to_client_error(error: Any) -> Exception:
-    """Convert a gRPC error. NOT_FOUND does not imply a missing stream: ex-leaders send it too."""
+    """Convert a gRPC error. NOT_FOUND may come from a former leader, not a missing stream."""
     code, details = error.code().name, error.details() or ""
     if code == "FAILED_PRECONDITION" and "is deleted" in details:
         return errors.StreamIsDeletedError(details)

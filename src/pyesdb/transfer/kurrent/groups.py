@@ -16,7 +16,7 @@ _GENERATION = "imported"
 
 
 def import_group(store: pyesdb.Store, source: str, info: SubscriptionInfo) -> ImportedGroup:
-    """Create or update one group, or say why not."""
+    """Create or update one group. If that is impossible, the result has the reason."""
     stream, checkpoint = info.event_source, info.last_checkpointed_event_position
     if (start := _parse_position(checkpoint)) is None:
         start = _parse_position(info.start_from)
@@ -41,7 +41,7 @@ def import_group(store: pyesdb.Store, source: str, info: SubscriptionInfo) -> Im
 
 
 def _parse_position(text: str) -> int | None:
-    """Parse a revision, or a position such as C:12/P:12. The end, -1, is None."""
+    """Parse a revision, or a position such as C:12/P:12. Return None for -1 (the end)."""
     digits = text.removeprefix("C:").partition("/")[0]
     return int(digits) if digits.isascii() and digits.isdigit() and int(digits) < 2**62 else None
 

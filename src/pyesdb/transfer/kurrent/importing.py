@@ -2,8 +2,8 @@
 
 Invariants:
 - Each event is appended with its revision as `first_version`, so it cannot be stored twice.
-- The tracked position marks a whole commit. The store has all events, deletions and metadata up to
-  that position. One more batch may already be stored; the next run skips its events.
+- The tracked position is always the end of a commit. The store has all events, deletions and
+  metadata up to that position. One more batch may already be stored; the next run skips its events.
 """
 
 from __future__ import annotations
@@ -109,14 +109,14 @@ class _Import:
         self._limits = store.info().config
         self._events_max = min(batch, self._limits.max_append_events)
         self._target = TargetStreams(store, name, self._limits.max_append_events)
-        positions.read_head(store)  # brings a node of a cluster up to date
+        positions.read_head(store)  # makes a cluster node catch up
         self._recorded = self._copied_position = store.tracked(name)
         self._batch = self._new_batch()
         self._states: dict[str, SourceStream] = {}
         self._next_revisions: dict[str, int] = {}
         """The next revision of the streams that this run has appended to."""
         self._changed_streams: dict[str, tuple[int, int] | None] = {}
-        """Streams whose state must be copied, with revision and position of a hidden last event."""
+        """The streams to synchronize, each with the revision and position of a hidden last event."""
         self._events = self._skipped = self._hidden = 0
         self._streams_by_warning: defaultdict[str, set[str]] = defaultdict(set)
         self._absent: set[str] = set()
@@ -160,7 +160,7 @@ class _Import:
         return compare_streams(self._store, self._source, self._name, included)
 
     def _check_source(self, head: int) -> None:
-        """Check that the source has the last imported event, or that its absence is explained."""
+        """Check that the source has the last imported event, unless its absence is expected."""
         is_same = head >= (self._recorded or 0)
         imported_events = positions.read_imported_events(self._store, self._name, backwards=True)
         last = next((pair for pair in imported_events if pair[0].type != PLACEHOLDER), None)
@@ -267,12 +267,12 @@ class _Import:
                 return False
             shown = self._source.read_event_from(stream, revision)
             if shown is not None and shown.stream_position == revision and shown.id != event.id:
-                self._hidden += 1  # `$all` has this revision twice, and the stream shows the other
+                self._hidden += 1  # `$all` has this revision twice; the other event is visible
                 return False
             self._store_batch()
             raise target_changed_error(stream)
         if info is not None and (info.max_count or info.max_age):
-            # a limit that the source has lifted would hide the new events for good
+            # Otherwise a limit that the source has removed would hide the new events permanently.
             self._target.update_metadata(info, self._source.metadata(stream).document)
         if revision > next_revision and revision != state.first:
             state = self._fill_gap(event, info, next_revision)
@@ -286,7 +286,7 @@ class _Import:
     def _fill_gap(
         self, event: KurrentEvent, info: pyesdb.StreamInfo | None, next_revision: int
     ) -> SourceStream:
-        """Account for the revisions that the target lacks before an event. Return the new state."""
+        """Handle missing revisions before an event, and return the source stream's new state."""
         stream, revision, old = event.stream_name, event.stream_position, event.commit_position
         visible = self._source.read_event_from(stream, next_revision)
         state = self._states[stream] = self._source.stream(stream)
@@ -308,7 +308,7 @@ class _Import:
 
     @untraced()
     def _store_batch(self) -> None:
-        """Store the batch, and track the position up to which everything was already copied."""
+        """Store the batch, and track the position up to which the import is complete."""
         batch, position = self._batch, self._copied_position
         tracking = (
             None if position is None or position == self._recorded else (self._name, position)
@@ -359,7 +359,7 @@ class _Import:
             self._next_revisions.clear()
 
     def _read_metadata(self, stream: str) -> JsonDict:
-        """Return the metadata of a stream, and record a warning for what will not be copied."""
+        """Return a stream's metadata, and record a warning for settings that are not copied."""
         metadata = self._source.metadata(stream)
         if metadata.document.get("$acl"):
             self._streams_by_warning[_ACL_WARNING].add(stream)

@@ -78,7 +78,7 @@ def position_from_kurrentdb(
         )
     if matches := events_at(store, source, commit_position):
         return matches[-1].position
-    low, high = 0, head  # a binary search: old positions grow with the new ones
+    low, high = 0, head  # binary search: old and new positions have the same order
     while low < high:
         middle = (low + high) // 2
         candidate = next(read_imported_events(store, source, after=middle, before=high + 1), None)

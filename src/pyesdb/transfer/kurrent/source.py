@@ -205,7 +205,7 @@ class KurrentSource:
     def _read_one_of_stream(
         self, stream: str, revision: int | None
     ) -> tuple[_State, StreamEvent | None]:
-        """Return the state of a stream, and its first event from a revision on (None: its last)."""
+        """Return the state of a stream, and the event at or after a revision (None: the last)."""
         errors = self._errors
 
         def read() -> tuple[_State, StreamEvent | None]:

@@ -43,7 +43,7 @@ class TargetStreams:
         raise target_changed_error(info.stream)
 
     def hide_before(self, stream: str, revision: int, old_position: int) -> None:
-        """Hide the events below a revision, and let the next event get at least that revision."""
+        """Hide the events below a revision, and advance the stream to at least that revision."""
         info = self.info(stream)
         self.check(info)
         next_revision = revision - 1 if info is None or info.version < 0 else info.version + 1

@@ -297,7 +297,7 @@ def _restore_from_bucket(
 
 
 def _warn_of_workers(store: pyesdb.Store, original: str) -> None:
-    """Warn if a second store has the original's subscriptions, and workers may serve it."""
+    """Warn if a copy has the original store's subscriptions and is not frozen."""
     if (
         store.id != original
         and store.info().status is not pyesdb.StoreStatus.FROZEN
@@ -343,7 +343,7 @@ def _restore_everything(directory: Path) -> int:
 
 
 def _report_errors(errors: Mapping[str, pyesdb.PyesdbError]) -> int:
-    """Print the errors by store, and return the exit code. Finished stores share one line."""
+    """Print each store's error, and return the exit code. Restored stores share one line."""
     finished = {
         store_id: error
         for store_id, error in errors.items()
@@ -419,7 +419,7 @@ def _print_plan(plan: "RestorePlan") -> int:
 
 
 def _print_catalog(outcome: "Outcome", time: datetime | None) -> None:
-    """List templates and tokens. Under --json they go to stderr: stdout has only stores."""
+    """List templates and tokens. Under --json they go to stderr, as stdout lists only stores."""
     as_json, written = current().json, time.isoformat(timespec="seconds") if time else ""
 
     def say(message: str, **fields: object) -> None:

@@ -1,4 +1,4 @@
-"""`--prefix` and `--tag`, with which a command acts on many stores instead of named ones."""
+"""`--prefix` and `--tag`, which select the stores for a command instead of their ids."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -32,7 +32,7 @@ def store_or_filter(command: F) -> F:
 
 @dataclass(frozen=True)
 class StoreSelection:
-    """The stores of a command line: `ids`, or else the stores that match the filters."""
+    """The stores that a command acts on: `ids`, or else the stores that match the filters."""
 
     ids: Sequence[str]
     prefix: str | None

@@ -1,4 +1,4 @@
-"""`pyesdb store verify`: whether store files are intact, and what to do if not."""
+"""`pyesdb store verify`: checks that store files are intact, and suggests remedies."""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
